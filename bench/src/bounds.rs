@@ -20,7 +20,7 @@ const MIXED: [&str; 2] = ["mixed-maildir", "mixed-mdbox"];
 const MAILBOXES: [&str; 2] = ["mailbox-maildir", "mailbox-mdbox"];
 const MILLION: &str = "million";
 
-pub(crate) fn judge(results: &Results) -> Vec<Verdict> {
+pub(crate) fn evaluate(results: &Results) -> Vec<Verdict> {
     let worst = |bound,
                  at_most,
                  loads: &[&str],
@@ -66,12 +66,12 @@ pub(crate) fn judge(results: &Results) -> Vec<Verdict> {
             &wall,
         ),
         worst("An idle session: share of its memory, hibernated", 1.0, &["idle"], &any, &held),
-        alike(
+        size_ratio(
             results,
             "STORE in the largest mailbox beside one of ten messages",
             ["STORE in the large one", "STORE in the small one"],
         ),
-        alike(
+        size_ratio(
             results,
             "Delivery to the largest mailbox beside one of ten messages",
             ["delivery to the large one", "delivery to the small one"],
@@ -99,7 +99,7 @@ fn select(results: &Results) -> Verdict {
 }
 
 /// The ratio of Roost's costs for two steps, in wall time or CPU time, whichever ratio is higher.
-fn alike(results: &Results, bound: &'static str, [large, small]: [&str; 2]) -> Verdict {
+fn size_ratio(results: &Results, bound: &'static str, [large, small]: [&str; 2]) -> Verdict {
     let cost = |step| results.row(MILLION, step).map(|row| &row.roost);
     let measured = cost(large).zip(cost(small)).map(|(large, small)| {
         let wall = large.wall_ms.told / small.wall_ms.told;

@@ -7,9 +7,9 @@ use crate::results::{Cost, Results, Row};
 
 const ROW: f64 = 20.0;
 const HEAD: f64 = 50.0;
-const NAMES: f64 = 300.0;
-const SCALE: f64 = 460.0;
-const FIGURES: f64 = 190.0;
+const LABEL_WIDTH: f64 = 300.0;
+const AXIS_WIDTH: f64 = 460.0;
+const VALUE_WIDTH: f64 = 190.0;
 /// The axis runs from a hundredth of Dovecot's cost to ten times that cost.
 const LOWEST: f64 = 0.01;
 const HIGHEST: f64 = 10.0;
@@ -27,14 +27,14 @@ const WORSE: &str = "#c0504d";
 
 pub(crate) fn svg(title: &str, results: &Results, of: fn(&Cost) -> f64) -> Result<String, std::fmt::Error> {
     let lines = results.loads.iter().map(|load| load.rows.len() + 1).sum::<usize>() as f64;
-    let (width, height) = (NAMES + SCALE + FIGURES, HEAD + lines * ROW + 10.0);
+    let (width, height) = (LABEL_WIDTH + AXIS_WIDTH + VALUE_WIDTH, HEAD + lines * ROW + 10.0);
     let mut text = format!(
         "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {width} {height}\" font-family=\"sans-serif\" font-size=\"12\">\n\
          <rect width=\"{width}\" height=\"{height}\" fill=\"white\"/>\n\
          <text x=\"10\" y=\"18\" font-size=\"14\" font-weight=\"bold\">{title}</text>\n"
     );
     for (share, name) in MARKS {
-        let (x, colour) = (place(share), if share == 1.0 { "#444" } else { "#ddd" });
+        let (x, colour) = (x_position(share), if share == 1.0 { "#444" } else { "#ddd" });
         writeln!(text, "<text x=\"{x:.0}\" y=\"40\" text-anchor=\"middle\" fill=\"#555\">{name}</text>")?;
         writeln!(
             text,
@@ -57,13 +57,13 @@ pub(crate) fn svg(title: &str, results: &Results, of: fn(&Cost) -> f64) -> Resul
 fn bar(text: &mut String, row: &Row, y: f64, of: fn(&Cost) -> f64) -> std::fmt::Result {
     let (theirs, ours) = (of(&row.dovecot), of(&row.roost));
     let share = ours / theirs.max(1e-6);
-    let (from, to) = (place(share.min(1.0)), place(share.max(1.0)));
+    let (from, to) = (x_position(share.min(1.0)), x_position(share.max(1.0)));
     let colour = if share <= 1.0 { BETTER } else { WORSE };
     let (top, line) = (y - ROW + 4.0, y - 5.0);
     writeln!(
         text,
         "<text x=\"{:.0}\" y=\"{line:.0}\" text-anchor=\"end\">{}</text>",
-        NAMES - 10.0,
+        LABEL_WIDTH - 10.0,
         row.step
     )?;
     writeln!(
@@ -73,12 +73,16 @@ fn bar(text: &mut String, row: &Row, y: f64, of: fn(&Cost) -> f64) -> std::fmt::
         ROW - 7.0
     )?;
     let figures = format!("{ours:.2} of {theirs:.2} ms");
-    writeln!(text, "<text x=\"{:.0}\" y=\"{line:.0}\" fill=\"#333\">{figures}</text>", NAMES + SCALE + 20.0)
+    writeln!(
+        text,
+        "<text x=\"{:.0}\" y=\"{line:.0}\" fill=\"#333\">{figures}</text>",
+        LABEL_WIDTH + AXIS_WIDTH + 20.0
+    )
 }
 
-fn place(share: f64) -> f64 {
+fn x_position(share: f64) -> f64 {
     let share = share.clamp(LOWEST, HIGHEST);
-    NAMES + SCALE * (share / LOWEST).log10() / (HIGHEST / LOWEST).log10()
+    LABEL_WIDTH + AXIS_WIDTH * (share / LOWEST).log10() / (HIGHEST / LOWEST).log10()
 }
 
 #[cfg(test)]
@@ -86,9 +90,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn equal_shares_are_equally_far_apart_and_none_is_off_the_chart() {
-        assert!((place(1.0) - place(0.1) - (place(0.1) - place(0.01))).abs() < 1e-9);
-        assert_eq!(place(0.0), NAMES);
-        assert_eq!(place(1e9), NAMES + SCALE);
+    fn the_axis_is_logarithmic_and_clamped() {
+        assert!((x_position(1.0) - x_position(0.1) - (x_position(0.1) - x_position(0.01))).abs() < 1e-9);
+        assert_eq!(x_position(0.0), LABEL_WIDTH);
+        assert_eq!(x_position(1e9), LABEL_WIDTH + AXIS_WIDTH);
     }
 }

@@ -28,7 +28,7 @@ pub(crate) struct Machine {
 }
 
 impl Machine {
-    pub(crate) fn here(data: &Path) -> anyhow::Result<Self> {
+    pub(crate) fn detect(data: &Path) -> anyhow::Result<Self> {
         let field = |file: &str, name: &str| -> String {
             let text = fs::read_to_string(file).unwrap_or_default();
             let line = text.lines().find_map(|line| line.strip_prefix(name)?.trim_start().strip_prefix(':'));
@@ -77,8 +77,10 @@ pub(crate) fn now() -> anyhow::Result<String> {
 /// Returns the reason if Roost or Dovecot is not available on this machine.
 pub(crate) fn missing() -> Option<String> {
     let dovecot = Kind::Dovecot.missing().map(|why| {
-        format!("{why}: install Debian's dovecot-imapd and dovecot-lmtpd, which the benchmark compares \
-         with Roost")
+        format!(
+            "{why}: install Debian's dovecot-imapd and dovecot-lmtpd, which the benchmark compares \
+         with Roost"
+        )
     });
     Kind::Roost.missing().or(dovecot)
 }

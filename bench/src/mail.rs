@@ -5,7 +5,7 @@
 
 use std::fmt::Write as _;
 
-use jepsen::dice::Dice;
+use jepsen::dice::SeedRng;
 
 const SEED: u64 = 367;
 /// Messages per thread. They are consecutive in the mailbox.
@@ -23,9 +23,9 @@ const WORDS: [&str; 16] = [
 
 /// Generates a message with CRLF line endings.
 pub(crate) fn message(number: u64) -> Vec<u8> {
-    let mut dice = Dice::part(SEED, number);
+    let mut dice = SeedRng::substream(SEED, number);
     let first = number - number % THREAD;
-    let mut topic = Dice::part(SEED + 1, first);
+    let mut topic = SeedRng::substream(SEED + 1, first);
     let mut word = || topic.pick(&WORDS).copied().unwrap_or_default();
     let subject = format!("{} {} {first}", word(), word());
     let sender = dice.below(SENDERS);
@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn dates_are_those_of_the_calendar() {
+    fn dates_match_the_calendar() {
         assert_eq!(date(0), "Thu, 1 Jan 1970 00:00:00 +0000");
         assert_eq!(date(951_827_696), "Tue, 29 Feb 2000 12:34:56 +0000");
         assert_eq!(date(FIRST_SENT), "Mon, 1 Jan 2024 00:00:00 +0000");

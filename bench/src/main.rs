@@ -101,7 +101,7 @@ fn run(arguments: &Arguments) -> anyhow::Result<()> {
     ensure!(!chosen.is_empty(), "no load matches {only}: see --list");
 
     let stores = Stores::open(&arguments.data)?;
-    let mut results = Results { machine: Machine::here(stores.path())?, loads: Vec::new() };
+    let mut results = Results { machine: Machine::detect(stores.path())?, loads: Vec::new() };
     let out = match (&arguments.out, arguments.messages) {
         (Some(out), _) => Some(out.as_path()),
         (None, None) => Some(Path::new(OUT)),
@@ -140,7 +140,7 @@ fn measure_growth(arguments: &Arguments, only: &str, stores: &Stores) -> anyhow:
 fn write(out: &Path, results: &Results, is_latest: bool) -> anyhow::Result<()> {
     fs::create_dir_all(out).with_context(|| format!("cannot create {}", out.display()))?;
     let raw = out.join("results.json");
-    let results = results.clone().after(Results::read(&raw)?);
+    let results = results.clone().merged_with(Results::read(&raw)?);
     fs::write(raw, serde_json::to_string_pretty(&results)? + "\n")?;
     fs::write(out.join("README.md"), markdown::page(&results)?)?;
     let wall =
@@ -149,8 +149,9 @@ fn write(out: &Path, results: &Results, is_latest: bool) -> anyhow::Result<()> {
     let title = "Processor time of an operation, as a share of Dovecot's";
     fs::write(out.join("processor.svg"), chart::svg(title, &results, |cost| cost.processor_ms.told)?)?;
     if is_latest {
-        let readme = fs::read_to_string(README).context("cannot read README.md: run from the repository root, or pass --out")?;
-        fs::write(README, markdown::into_readme(&readme, &results)?)?;
+        let readme = fs::read_to_string(README)
+            .context("cannot read README.md: run from the repository root, or pass --out")?;
+        fs::write(README, markdown::update_readme(&readme, &results)?)?;
     }
     Ok(())
 }

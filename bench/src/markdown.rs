@@ -4,9 +4,9 @@ use std::fmt::Write as _;
 
 use jepsen::figure::Figure;
 
-use crate::bounds::{Verdict, judge};
+use crate::bounds::{Verdict, evaluate};
 use crate::machine::Machine;
-use crate::results::{Cost, Measured, Results, Row};
+use crate::results::{Cost, LoadResult, Results, Row};
 
 /// Markers around the generated section of the README.
 const BEGIN: &str = "<!-- written by `cargo xtask bench` -->";
@@ -14,7 +14,7 @@ const END: &str = "<!-- until here -->";
 
 /// Renders the full report.
 pub(crate) fn page(results: &Results) -> Result<String, std::fmt::Error> {
-    let mut text = format!("# Roost beside Dovecot\n\n{}\n\n{}", conditions(&results.machine), HOW);
+    let mut text = format!("# Roost beside Dovecot\n\n{}\n\n{}", conditions(&results.machine), METHODOLOGY);
     text.push_str("\n## What was promised\n\n");
     text.push_str(&bounds(results)?);
     text.push_str("\n[Where the time goes](missed.md), for those that are missed.\n");
@@ -26,14 +26,14 @@ pub(crate) fn page(results: &Results) -> Result<String, std::fmt::Error> {
     Ok(text)
 }
 
-const HOW: &str = "Both servers run side by side, over the same messages, and take turns; figures are medians, with the lowest and \
+const METHODOLOGY: &str = "Both servers run side by side, over the same messages, and take turns; figures are medians, with the lowest and \
     the highest round in brackets. *Processor* is the time of all processes of the server. Syncs, calls that name a file, and peak \
     memory were seen in a run of their own. Syncs in `state_dir` are among Roost's, and are told apart, too: they follow \
     the clock, and nobody waits for them. Dovecot is tuned as its manual advises: processes are reused, idle sessions \
     hibernated. Both acknowledge what is on stable storage (`mail_fsync = always`). Once more, with everything as it was:\n\n    cargo xtask bench\n";
 
 /// Returns `readme` with its generated section replaced by `results`.
-pub(crate) fn into_readme(readme: &str, results: &Results) -> anyhow::Result<String> {
+pub(crate) fn update_readme(readme: &str, results: &Results) -> anyhow::Result<String> {
     let cut = readme.split_once(BEGIN).and_then(|(before, rest)| Some((before, rest.split_once(END)?.1)));
     let Some((before, after)) = cut else {
         anyhow::bail!("README.md lacks the markers `{BEGIN}` and `{END}`")
@@ -56,7 +56,7 @@ fn conditions(machine: &Machine) -> String {
 
 fn bounds(results: &Results) -> Result<String, std::fmt::Error> {
     let mut text = "| | at most | measured | |\n|---|---|---|---|\n".to_owned();
-    for verdict in judge(results) {
+    for verdict in evaluate(results) {
         let Verdict { bound, at_most, ref measured } = verdict;
         let (value, place) = measured
             .as_ref()
@@ -72,8 +72,8 @@ fn bounds(results: &Results) -> Result<String, std::fmt::Error> {
     Ok(text)
 }
 
-fn table(load: &Measured) -> Result<String, std::fmt::Error> {
-    let Measured { load: name, about, when, load_average: [before, after], rows } = load;
+fn table(load: &LoadResult) -> Result<String, std::fmt::Error> {
+    let LoadResult { load: name, about, when, load_average: [before, after], rows } = load;
     let mut text = format!(
         "\n## {name}\n\n{about}. {when} UTC, load average {before:.1} before and {after:.1} after.\n\n"
     );

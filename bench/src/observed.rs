@@ -23,18 +23,18 @@ const CALLS: &str = "calls";
 const SYNCS: [&str; 5] = ["fsync", "fdatasync", "sync_file_range", "msync", "syncfs"];
 /// Path fragment that identifies the coordination service's files.
 const COORDINATION: &str = "/state/raft/";
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(20);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Seen {
+pub(crate) struct TraceSummary {
     /// Counts of syncs and of calls that take a path. `None` without `strace`.
-    pub calls: Option<Calls>,
+    pub calls: Option<SyscallCounts>,
     /// Peak memory of all the server's processes, with shared pages counted once.
     pub peak_kib: u64,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Calls {
+pub(crate) struct SyscallCounts {
     pub syncs: u64,
     /// The part of `syncs` made by Roost's coordination service. These run on a timer, and requests do not
     /// wait for them.
@@ -47,7 +47,7 @@ pub(crate) struct Trace {
 }
 
 impl Trace {
-    pub(crate) fn below(dir: &Path) -> Self {
+    pub(crate) fn in_dir(dir: &Path) -> Self {
         Self { calls: dir.join(CALLS) }
     }
 
@@ -76,22 +76,22 @@ impl Trace {
         words.map(str::to_owned).to_vec()
     }
 
-    pub(crate) fn begin(&self, group: u32) -> anyhow::Result<Watch> {
+    pub(crate) fn begin(&self, group: u32) -> anyhow::Result<ActiveTrace> {
         let (stopping, peak) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
         let (stop, highest) = (Arc::clone(&stopping), Arc::clone(&peak));
         let looking = std::thread::spawn(move || {
             while !stop.load(Ordering::Acquire) {
                 // The server may be restarting.
                 highest.fetch_max(resident_kib(group).unwrap_or(0), Ordering::Relaxed);
-                std::thread::sleep(LOOK_EVERY);
+                std::thread::sleep(SAMPLE_INTERVAL);
             }
         });
-        Ok(Watch { calls: self.calls.clone(), from: length(&self.calls), stopping, peak, looking })
+        Ok(ActiveTrace { calls: self.calls.clone(), from: length(&self.calls), stopping, peak, looking })
     }
 }
 
 /// A measurement in progress.
-pub(crate) struct Watch {
+pub(crate) struct ActiveTrace {
     calls: PathBuf,
     from: usize,
     stopping: Arc<AtomicBool>,
@@ -99,8 +99,8 @@ pub(crate) struct Watch {
     looking: JoinHandle<()>,
 }
 
-impl Watch {
-    pub(crate) fn end(self, group: u32) -> anyhow::Result<Seen> {
+impl ActiveTrace {
+    pub(crate) fn end(self, group: u32) -> anyhow::Result<TraceSummary> {
         self.stopping.store(true, Ordering::Release);
         self.looking.join().map_err(|_| anyhow!("the memory sampling thread panicked"))?;
         let peak_kib = self.peak.load(Ordering::Relaxed).max(resident_kib(group)?);
@@ -108,7 +108,7 @@ impl Watch {
             Ok(told) => Some(count(&String::from_utf8_lossy(told.get(self.from..).unwrap_or_default()))),
             Err(_) => None,
         };
-        Ok(Seen { calls, peak_kib })
+        Ok(TraceSummary { calls, peak_kib })
     }
 }
 
@@ -117,8 +117,8 @@ fn length(calls: &Path) -> usize {
 }
 
 /// Counts the calls in `strace` output. An interrupted call has a second line, which begins with `<...`.
-fn count(told: &str) -> Calls {
-    let mut calls = Calls::default();
+fn count(told: &str) -> SyscallCounts {
+    let mut calls = SyscallCounts::default();
     for line in told.lines() {
         let call = line.trim_start_matches(|letter: char| letter.is_ascii_digit() || letter == ' ');
         let Some((name, _)) = call.split_once('(') else { continue };
@@ -163,9 +163,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_call_counts_once_and_syncs_by_themselves() {
+    fn calls_are_counted_once_and_syncs_separately() {
         let told = "12 openat(AT_FDCWD, \"a(b\", O_RDONLY) = 3\n12 fsync(3 <unfinished ...>\n7  rename(\"a\", \"b\") = 0\n\
                     12 <... fsync resumed>) = 0\n9 fdatasync(4</x/state/raft/log>) = 0\n12 +++ exited with 0 +++\n";
-        assert_eq!(count(told), Calls { syncs: 2, coordination_syncs: 1, files: 2 });
+        assert_eq!(count(told), SyscallCounts { syncs: 2, coordination_syncs: 1, files: 2 });
     }
 }

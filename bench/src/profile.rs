@@ -15,23 +15,23 @@ use jepsen::server::Kind;
 use crate::loads::{Load, Scale};
 use crate::machine::now;
 use crate::stores::Stores;
-use crate::subject::Subject;
+use crate::subject::BenchServer;
 
 const SAMPLES_A_SECOND: &str = "1999";
 /// Number of functions and system calls listed for each step.
-const NAMED: usize = 12;
+const ROWS_MAX: usize = 12;
 const KERNEL: &str = "kernel: ";
 
 /// Sample counts by function or system call.
 pub(crate) type Profile = BTreeMap<String, u64>;
 
 /// A running `perf record`. It samples the whole machine, because a step may restart the server.
-pub(crate) struct Sampling {
+pub(crate) struct PerfRecorder {
     perf: Child,
     file: PathBuf,
 }
 
-impl Sampling {
+impl PerfRecorder {
     pub(crate) fn begin(directory: &Path) -> anyhow::Result<Self> {
         let (file, mut command) = (directory.join("perf.data"), Command::new("perf"));
         command.args(["record", "-q", "-a", "-g", "-N", "-F", SAMPLES_A_SECOND, "-o"]).arg(&file);
@@ -47,13 +47,16 @@ impl Sampling {
         drop(self.perf.stdin.take());
         self.perf.wait()?;
         let (server, file) = (server.to_string(), self.file.to_string_lossy());
-        Ok(read(&tool("perf", ["script", "--no-inline", "-F", "ip,sym", "--pid", &server, "-i", &file])?))
+        Ok(parse_samples(&tool(
+            "perf",
+            ["script", "--no-inline", "-F", "ip,sym", "--pid", &server, "-i", &file],
+        )?))
     }
 }
 
 /// Parses `perf script` output. Blank lines separate samples. Each line has an address and a function,
 /// innermost frame first.
-fn read(script: &str) -> Profile {
+fn parse_samples(script: &str) -> Profile {
     let mut profile = Profile::new();
     for sample in script.split("\n\n") {
         let frames: Vec<_> = sample.lines().filter_map(|frame| frame.trim().split_once(' ')).collect();
@@ -87,7 +90,7 @@ fn short(function: &str) -> String {
 
 /// Runs each step whose name contains `wanted` once on Roost, and returns a Markdown report.
 pub(crate) fn page(load: &Load, stores: &Stores, scale: Scale, wanted: &str) -> anyhow::Result<String> {
-    let mut subject = Subject::start(Kind::Roost, &(load.stage)(scale), stores, scale)?;
+    let mut subject = BenchServer::start(Kind::Roost, &(load.stage)(scale), stores, scale)?;
     subject.is_sampled = true;
     let (name, about, when) = (load.name, (load.about)(scale), now()?);
     let mut page = format!("# Where Roost's processor time goes: {name}\n\n{about}. {when} UTC, by\n\n");
@@ -115,7 +118,7 @@ fn table(profile: &Profile) -> Result<String, std::fmt::Error> {
     let mut text = format!("{all} samples, {} % in the kernel.\n\n| % | where |\n|---|---|", share(kernel));
     let mut places: Vec<_> = profile.iter().collect();
     places.sort_by_key(|(_, samples)| std::cmp::Reverse(**samples));
-    for (place, samples) in places.into_iter().take(NAMED) {
+    for (place, samples) in places.into_iter().take(ROWS_MAX) {
         write!(text, "\n| {} | `{place}` |", share(*samples))?;
     }
     Ok(text)
@@ -126,11 +129,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_sample_counts_for_its_system_call_or_its_innermost_function() {
+    fn a_sample_is_attributed_to_its_system_call_or_innermost_function() {
         let script = "\n\tffffffff81a00001 ext4_lookup\n\tffffffff81a00002 do_sys_openat2\n\tffffffff81a00003 __x64_sys_openat\n\t 1234 open64\n\n\
             \n\t 55aa <store::Maildir as store::Format>::open\n\t 55bb main\n\n\
             \n\t 55cc model::pack::h0123456789abcdef\n\n\n\tffffffff81a00004 schedule\n\n";
         let places = ["kernel: openat", "kernel: other", "model::pack", "store::Maildir::open"];
-        assert_eq!(read(script), places.map(|place| (place.to_owned(), 1)).into());
+        assert_eq!(parse_samples(script), places.map(|place| (place.to_owned(), 1)).into());
     }
 }

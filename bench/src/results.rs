@@ -12,17 +12,17 @@ use serde::{Deserialize, Serialize};
 
 use crate::loads;
 use crate::machine::Machine;
-use crate::observed::Calls;
-use crate::subject::Turn;
+use crate::observed::SyscallCounts;
+use crate::subject::RoundResult;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Results {
     pub machine: Machine,
-    pub loads: Vec<Measured>,
+    pub loads: Vec<LoadResult>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Measured {
+pub(crate) struct LoadResult {
     pub load: String,
     pub about: String,
     pub when: String,
@@ -54,14 +54,16 @@ pub(crate) struct Cost {
 
 impl Cost {
     /// Summarizes the timed rounds and the traced round, if there was one.
-    pub(crate) fn of(turns: &[Turn], observed: Option<&Turn>) -> anyhow::Result<Self> {
+    pub(crate) fn summarize(turns: &[RoundResult], observed: Option<&RoundResult>) -> anyhow::Result<Self> {
         let median =
-            |of: &dyn Fn(&Turn) -> Option<f64>| Figure::median(turns.iter().filter_map(of).collect());
-        let each = |turn: &Turn, value: f64| value / turn.operations.max(1) as f64;
-        let ms = |turn: &Turn, time: std::time::Duration| Some(each(turn, time.as_secs_f64() * 1000.0));
+            |of: &dyn Fn(&RoundResult) -> Option<f64>| Figure::median(turns.iter().filter_map(of).collect());
+        let each = |turn: &RoundResult, value: f64| value / turn.operations.max(1) as f64;
+        let ms =
+            |turn: &RoundResult, time: std::time::Duration| Some(each(turn, time.as_secs_f64() * 1000.0));
         let seen = observed.and_then(|turn| Some((turn, turn.seen?)));
-        let call =
-            |of: fn(Calls) -> u64| seen.and_then(|(turn, seen)| Some(each(turn, of(seen.calls?) as f64)));
+        let call = |of: fn(SyscallCounts) -> u64| {
+            seen.and_then(|(turn, seen)| Some(each(turn, of(seen.calls?) as f64)))
+        };
         Ok(Self {
             wall_ms: median(&|turn| ms(turn, turn.wall)).context("no rounds")?,
             processor_ms: median(&|turn| ms(turn, turn.processor)).context("no rounds")?,
@@ -81,12 +83,12 @@ impl Results {
     }
 
     /// Adds the loads from `earlier` that this run did not measure.
-    pub(crate) fn after(mut self, earlier: Option<Self>) -> Self {
+    pub(crate) fn merged_with(mut self, earlier: Option<Self>) -> Self {
         let kept = earlier.into_iter().flat_map(|earlier| earlier.loads);
-        let kept: Vec<Measured> =
+        let kept: Vec<LoadResult> =
             kept.filter(|one| self.loads.iter().all(|new| new.load != one.load)).collect();
         self.loads.extend(kept);
-        let place = |one: &Measured| loads::ALL.iter().position(|load| load.name == one.load);
+        let place = |one: &LoadResult| loads::ALL.iter().position(|load| load.name == one.load);
         self.loads.sort_by_key(place);
         self
     }

@@ -10,7 +10,7 @@ pub(crate) enum Format {
 }
 
 impl Format {
-    fn word(self) -> &'static str {
+    fn as_str(self) -> &'static str {
         match self {
             Self::Maildir => "maildir",
             Self::Mdbox => "mdbox",
@@ -50,7 +50,7 @@ const TUNED: &str = "mail_fsync = always\nmaildir_very_dirty_syncs = yes\ndefaul
 /// The setup for measurements. Both servers acknowledge a change only once it is durable.
 pub(crate) fn tuned(kind: Kind, format: Format) -> Setup {
     Setup {
-        mail: format!("format = \"{}\"\n", format.word()),
+        mail: format!("format = \"{}\"\n", format.as_str()),
         limits: "connections_per_user = 100\n".to_owned(),
         dovecot: format!("{}{TUNED}", format.dovecot()),
         ..Setup::of(kind)
@@ -58,7 +58,7 @@ pub(crate) fn tuned(kind: Kind, format: Format) -> Setup {
 }
 
 /// The setup for generating an mdbox. It skips syncs, because the store can be generated again.
-pub(crate) fn hasty(kind: Kind) -> Setup {
+pub(crate) fn without_sync(kind: Kind) -> Setup {
     let tuned = tuned(kind, Format::Mdbox);
     Setup {
         mail: format!("{}durability = \"relaxed\"\n", tuned.mail),

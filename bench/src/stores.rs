@@ -27,7 +27,7 @@ use jepsen::strangers::{run_with, unprivileged_command, with_lf};
 use crate::mail::message;
 use crate::servers::{self, Format};
 
-const IMPORT_PATIENCE: Duration = Duration::from_secs(3600);
+const IMPORT_TIMEOUT: Duration = Duration::from_secs(3600);
 /// Files per subdirectory of `messages`.
 const SHARD: u64 = 1000;
 /// Base of the timestamps in file names, which make the names sort in arrival order.
@@ -38,7 +38,7 @@ pub(crate) const MAILDIR: [&str; 3] = ["cur", "new", "tmp"];
 const DOMAIN: &str = "example.org";
 
 /// Prefixes of temporary directories, which a killed run leaves behind.
-const PASSING: [&str; 3] = ["jepsen-", "mail-", "making-"];
+const TEMP_PREFIXES: [&str; 3] = ["jepsen-", "mail-", "making-"];
 
 /// The data directory, which caches stores between runs.
 #[derive(Debug)]
@@ -58,14 +58,17 @@ impl Stores {
             for above in data.ancestors() {
                 let may_pass = fs::metadata(above)?.mode() & 1 != 0;
                 let above = above.display();
-                ensure!(may_pass, "the servers run as user nobody, who cannot enter {above}: choose another --data");
+                ensure!(
+                    may_pass,
+                    "the servers run as user nobody, who cannot enter {above}: choose another --data"
+                );
             }
         }
         let lock = File::create(data.join("lock"))?;
         lock.try_lock().with_context(|| format!("another benchmark is using {}", data.display()))?;
         for entry in fs::read_dir(&data)? {
             let entry = entry?;
-            if PASSING.iter().any(|passing| entry.file_name().to_string_lossy().starts_with(passing)) {
+            if TEMP_PREFIXES.iter().any(|passing| entry.file_name().to_string_lossy().starts_with(passing)) {
                 remove(&entry.path())?;
             }
         }
@@ -150,9 +153,12 @@ impl Stores {
         if kept.exists() {
             return Ok(kept);
         }
-        eprintln!("{}: importing {count} messages into an mdbox for this and later runs", servers::name(kind));
+        eprintln!(
+            "{}: importing {count} messages into an mdbox for this and later runs",
+            servers::name(kind)
+        );
         let making = tempfile::Builder::new().prefix("making-").tempdir_in(&self.data)?;
-        own(making.path())?;
+        chown_to_server(making.path())?;
         let (from, root) = (making.path().join("from"), making.path().join("root"));
         self.link(&from, count)?;
         make_dir(&root)?;
@@ -160,7 +166,7 @@ impl Stores {
             users: 1,
             mail_root: Some(root.clone()),
             place: Some(self.data.clone()),
-            ..servers::hasty(kind)
+            ..servers::without_sync(kind)
         })?;
         let config = server.config_path();
         let mut import = match kind {
@@ -181,8 +187,8 @@ impl Stores {
                 command
             }
         };
-        let ran = run_with(&mut import, b"", IMPORT_PATIENCE)?;
-        ensure!(ran.status.success(), "{import:?} ended with {}: {}", ran.status, ran.said());
+        let ran = run_with(&mut import, b"", IMPORT_TIMEOUT)?;
+        ensure!(ran.status.success(), "{import:?} ended with {}: {}", ran.status, ran.combined_output());
         server.stop()?;
         fs::rename(root, &kept)?;
         Ok(kept)
@@ -190,7 +196,7 @@ impl Stores {
 }
 
 /// Removes all server metadata from a user's Maildir and the mail root, leaving only the messages.
-pub(crate) fn strip(root: &Path, number: usize) -> anyhow::Result<()> {
+pub(crate) fn strip_metadata(root: &Path, number: usize) -> anyhow::Result<()> {
     remove(&root.join(".roost"))?;
     let home = home(root, number)?;
     remove(&home.join(".roost"))?;
@@ -224,7 +230,7 @@ pub(crate) fn make_dir(path: &Path) -> anyhow::Result<()> {
     if !path.exists() {
         let made = DirBuilder::new().recursive(true).mode(0o755).create(path);
         made.with_context(|| format!("cannot create {}", path.display()))?;
-        own(path)?;
+        chown_to_server(path)?;
     }
     Ok(())
 }
@@ -232,10 +238,10 @@ pub(crate) fn make_dir(path: &Path) -> anyhow::Result<()> {
 /// Writes a file that the servers own.
 pub(crate) fn write(path: &Path, text: &str) -> anyhow::Result<()> {
     fs::write(path, text)?;
-    own(path)
+    chown_to_server(path)
 }
 
-fn own(path: &Path) -> anyhow::Result<()> {
+fn chown_to_server(path: &Path) -> anyhow::Result<()> {
     if let Some(owner) = unprivileged()? {
         chown(path, Some(owner.uid.as_raw()), Some(owner.gid.as_raw()))?;
     }

@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - CPU time covers all the server's processes. It is read from outside, before and after the work.
-//! - System calls and memory are recorded in a separate run ([`Subject::observe`]), whose timings are
+//! - System calls and memory are recorded in a separate run ([`BenchServer::observe`]), whose timings are
 //!   discarded.
 
 use std::collections::BTreeSet;
@@ -14,32 +14,32 @@ use jepsen::server::{Kind, Ports, Server, Setup, password, processor_time, user}
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 
-use crate::loads::{Scale, Stage};
-use crate::observed::{Seen, Trace};
-use crate::profile::{Profile, Sampling};
+use crate::loads::{InitialMail, Scale};
+use crate::observed::{Trace, TraceSummary};
+use crate::profile::{PerfRecorder, Profile};
 use crate::servers;
 use crate::stores::{self, Stores};
 
 /// The first open of a large mailbox takes minutes.
-const PATIENCE: Duration = Duration::from_secs(1800);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(1800);
 
 /// The first message number used for deliveries. Lower numbers are for the initial mailboxes.
 const FIRST_SENT: u64 = 100_000_000;
 
 /// The result of one round of a step on one server.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Turn {
+pub(crate) struct RoundResult {
     pub operations: u64,
     pub wall: Duration,
     pub processor: Duration,
     /// Memory retained per operation, for steps that measure it.
     pub held_kib: Option<f64>,
-    pub seen: Option<Seen>,
+    pub seen: Option<TraceSummary>,
     /// Empty unless the server is being profiled.
     pub profile: Profile,
 }
 
-pub(crate) struct Subject {
+pub(crate) struct BenchServer {
     server: Server,
     pub scale: Scale,
     pub is_sampled: bool,
@@ -52,9 +52,14 @@ pub(crate) struct Subject {
     _root: TempDir,
 }
 
-impl Subject {
+impl BenchServer {
     /// Creates the initial mail, starts the server and waits until it is ready.
-    pub(crate) fn start(kind: Kind, stage: &Stage, stores: &Stores, scale: Scale) -> anyhow::Result<Self> {
+    pub(crate) fn start(
+        kind: Kind,
+        stage: &InitialMail,
+        stores: &Stores,
+        scale: Scale,
+    ) -> anyhow::Result<Self> {
         let root = tempfile::Builder::new().prefix("mail-").tempdir_in(stores.path())?;
         let mail = root.path().join("mail");
         stores::make_dir(&mail)?;
@@ -91,14 +96,14 @@ impl Subject {
         self.server.log_tail()
     }
 
-    pub(crate) fn group(&self) -> anyhow::Result<u32> {
+    pub(crate) fn process_group(&self) -> anyhow::Result<u32> {
         self.server.pid().context("not started")
     }
 
     /// Restarts the server with tracing of system calls and memory.
     pub(crate) fn observe(&mut self) -> anyhow::Result<()> {
-        let trace = Trace::below(self.server.dir());
-        self.server.restart_below(trace.wrapper())?;
+        let trace = Trace::in_dir(self.server.dir());
+        self.server.restart_with_wrapper(trace.wrapper())?;
         self.trace = Some(trace);
         self.warm.clear();
         Ok(())
@@ -109,12 +114,15 @@ impl Subject {
         &mut self,
         operations: u64,
         work: impl FnOnce(&mut Self) -> anyhow::Result<()>,
-    ) -> anyhow::Result<Turn> {
+    ) -> anyhow::Result<RoundResult> {
         self.measure_counted(|subject| work(subject).map(|()| operations))
     }
 
     /// Like `measure`, but repeats a fast operation for long enough to time it.
-    pub(crate) fn repeat(&mut self, mut work: impl FnMut(u64) -> anyhow::Result<()>) -> anyhow::Result<Turn> {
+    pub(crate) fn repeat(
+        &mut self,
+        mut work: impl FnMut(u64) -> anyhow::Result<()>,
+    ) -> anyhow::Result<RoundResult> {
         let lasting = self.scale.repeated_for;
         self.measure_counted(|_| {
             let begun = Instant::now();
@@ -130,35 +138,35 @@ impl Subject {
     fn measure_counted(
         &mut self,
         work: impl FnOnce(&mut Self) -> anyhow::Result<u64>,
-    ) -> anyhow::Result<Turn> {
-        let group = self.group()?;
+    ) -> anyhow::Result<RoundResult> {
+        let group = self.process_group()?;
         let watch = self.trace.as_ref().map(|trace| trace.begin(group)).transpose()?;
-        let sampling = self.is_sampled.then(|| Sampling::begin(self.server.dir())).transpose()?;
+        let sampling = self.is_sampled.then(|| PerfRecorder::begin(self.server.dir())).transpose()?;
         let (before, begun) = (processor_time(group)?, Instant::now());
         let operations = work(self)?;
         let wall = begun.elapsed();
         // If the work restarted the server, all CPU time of the new processes belongs to the work.
-        let started = self.group()?;
+        let started = self.process_group()?;
         let before = if started == group { before } else { Duration::ZERO };
         let processor = processor_time(started)?.saturating_sub(before);
         let seen = watch.map(|watch| watch.end(started)).transpose()?;
         let profile = sampling.map(|sampling| sampling.end(started)).transpose()?.unwrap_or_default();
-        Ok(Turn { operations, wall, processor, held_kib: None, seen, profile })
+        Ok(RoundResult { operations, wall, processor, held_kib: None, seen, profile })
     }
 
     pub(crate) fn login(&self, number: usize) -> anyhow::Result<Imap> {
-        Ok(Imap::login(self.ports().imap, &user(number), &password(number), PATIENCE)?)
+        Ok(Imap::login(self.ports().imap, &user(number), &password(number), COMMAND_TIMEOUT)?)
     }
 
     /// A session with INBOX selected.
     pub(crate) fn session(&self, number: usize) -> anyhow::Result<Imap> {
         let mut imap = self.login(number)?;
-        ask(&mut imap, "SELECT INBOX")?;
+        run_command(&mut imap, "SELECT INBOX")?;
         Ok(imap)
     }
 
     /// Reserves `count` unused message numbers and returns the first.
-    pub(crate) fn unsent(&mut self, count: u64) -> u64 {
+    pub(crate) fn reserve_numbers(&mut self, count: u64) -> u64 {
         self.sent += count;
         self.sent - count
     }
@@ -202,18 +210,18 @@ impl Subject {
 
     /// Starts a new server on the same Maildir, with all server metadata removed. `prepare` may add files to
     /// the Maildir first.
-    pub(crate) fn begin_anew(
+    pub(crate) fn start_fresh(
         &mut self,
         prepare: impl FnOnce(&std::path::Path) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
         let setup = self.server.setup().clone();
         self.server.stop()?;
-        stores::strip(&self.server.mail_root(), 0)?;
+        stores::strip_metadata(&self.server.mail_root(), 0)?;
         prepare(&self.server.account_dir(0).join("Maildir"))?;
         self.server = Server::start(setup)?;
         self.warm.clear();
         if let Some(trace) = &mut self.trace {
-            *trace = Trace::below(self.server.dir());
+            *trace = Trace::in_dir(self.server.dir());
         }
         Ok(())
     }
@@ -221,12 +229,16 @@ impl Subject {
 
 /// Sends a command and discards the untagged responses without parsing them. Fails unless the command
 /// completes with OK.
-pub(crate) fn ask(imap: &mut Imap, command: &str) -> anyhow::Result<()> {
+pub(crate) fn run_command(imap: &mut Imap, command: &str) -> anyhow::Result<()> {
     let tag = imap.send(command.as_bytes())?;
     loop {
         let line = imap.wire().line()?;
         if let Some(end) = line.strip_prefix(tag.as_bytes()) {
-            anyhow::ensure!(end.starts_with(b" OK"), "{command}: {}", jepsen::client::shown(&line));
+            anyhow::ensure!(
+                end.starts_with(b" OK"),
+                "{command}: {}",
+                jepsen::client::printable_prefix(&line)
+            );
             return Ok(());
         }
     }

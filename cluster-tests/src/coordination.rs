@@ -6,9 +6,9 @@
 
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
 
-use account::tenure::{Heights, Witness, WitnessError, Witnessed};
-use locking::command::{Answer, Command, NodeId, Refusal, Request, RequestId, Wanted};
-use locking::state::{Holder, SessionState, State, Touched};
+use account::tenure::{HighWaterMarks, Witness, WitnessError, Witnessed};
+use locking::command::{Answer, Command, GrantScope, NodeId, Refusal, Request, RequestId};
+use locking::state::{DirtyState, Holder, SessionState, State};
 use locking::{Record, SessionId, Value};
 use model::{AccountId, Epoch};
 use rand::rngs::StdRng;
@@ -29,7 +29,11 @@ const PASSED_IN_FULL_US: u64 = 20_000_000;
 static FOUNDED: LazyLock<State> = LazyLock::new(|| {
     let mut state = State::default();
     let found = Command::Found { site: 1, incarnation: 1 };
-    state.apply(1, &Request { id: RequestId { client: 1, seq: 1 }, command: found }, &mut Touched::default());
+    state.apply(
+        1,
+        &Request { id: RequestId { client: 1, seq: 1 }, command: found },
+        &mut DirtyState::default(),
+    );
     state
 });
 
@@ -156,7 +160,7 @@ impl Service {
     /// The epoch under which the session owns the account, if nobody else does.
     pub fn grant(&self, process: u64, session: SessionId) -> Option<Epoch> {
         let mut inner = self.inner();
-        let wanted = Wanted::These(vec![inner.account.bucket()]);
+        let wanted = GrantScope::These(vec![inner.account.bucket()]);
         match inner.call(process, |inner| inner.ask(Command::Grant { session, wanted }))? {
             Answer::Granted(runs) => runs.first().map(|run| run.epoch),
             Answer::Done
@@ -255,7 +259,7 @@ impl Inner {
         let id = RequestId { client: 2, seq: self.index };
         let bucket = self.account.bucket();
         let before = self.state.bucket(bucket).epoch;
-        let answer = self.state.apply(self.index, &Request { id, command }, &mut Touched::default());
+        let answer = self.state.apply(self.index, &Request { id, command }, &mut DirtyState::default());
         let after = self.state.bucket(bucket);
         if let Some(session) = after.session().filter(|_| after.epoch != before) {
             self.decisions.push(Decision::Granted(after.epoch, session));
@@ -539,7 +543,7 @@ fn encode(witnessed: &Witnessed) -> Vec<u8> {
     bytes.extend(witnessed.lsn.to_le_bytes());
     bytes.extend(u64::from(witnessed.length).to_le_bytes());
     bytes.extend(u64::from(witnessed.segment).to_le_bytes());
-    let Heights { uid, uid_validity, modseq, incarnation } = witnessed.heights;
+    let HighWaterMarks { uid, uid_validity, modseq, incarnation } = witnessed.heights;
     for height in [uid.into(), uid_validity.into(), modseq, incarnation.into()] {
         bytes.extend(height.to_le_bytes());
     }
@@ -557,7 +561,7 @@ fn decode(bytes: &[u8]) -> Option<Witnessed> {
         lsn: number(2)?,
         length: u32::try_from(number(3)?).ok()?,
         segment: u16::try_from(number(4)?).ok()?,
-        heights: Heights {
+        heights: HighWaterMarks {
             uid: u32::try_from(number(5)?).ok()?,
             uid_validity: u32::try_from(number(6)?).ok()?,
             modseq: number(7)?,

@@ -8,14 +8,14 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use locking::SessionId;
-use locking::lease::{Lease, Length, Renewals};
+use locking::lease::{Lease, LeaseLength, Renewals};
 use rand::RngExt;
 use rand::rngs::StdRng;
 
 use crate::clock::{Clock, ERROR_PPM};
 use crate::network::Message;
 
-pub const LENGTH: Length = Length::DEFAULT;
+pub const LENGTH: LeaseLength = LeaseLength::DEFAULT;
 /// Between two looks of the leader at who is overdue.
 const CHECK_EVERY_US: u64 = 250_000;
 
@@ -179,7 +179,7 @@ impl Leases {
         }
         self.leader.next_check_us = now_us + CHECK_EVERY_US;
         let reading = self.leader.clock.read(now_us);
-        self.leader.renewals.keep(&live(), reading);
+        self.leader.renewals.sync_sessions(&live(), reading);
         self.leader.renewals.overdue(reading)
     }
 

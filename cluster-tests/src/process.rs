@@ -9,7 +9,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::SystemTime;
 
-use account::spilled::Unreadable;
+use account::spilled::PageUnreadable;
 use nfs_compat::{DirEntry, Error, File, Fs, Metadata, Result, SimFs, Space};
 
 use crate::Mutant;
@@ -82,7 +82,7 @@ impl Gate {
     pub fn work<T>(&self, work: impl FnOnce() -> T) -> Option<T> {
         match catch_unwind(AssertUnwindSafe(work)) {
             Ok(done) => Some(done),
-            Err(why) if why.is::<Unreadable>() => {
+            Err(why) if why.is::<PageUnreadable>() => {
                 self.kill();
                 None
             }
@@ -233,8 +233,8 @@ impl Fs for ProcessFs {
         self.pass(path)?.metadata(path)
     }
 
-    fn directory(&self, path: &Path) -> Result<Metadata> {
-        self.pass(path)?.directory(path)
+    fn fresh_dir_metadata(&self, path: &Path) -> Result<Metadata> {
+        self.pass(path)?.fresh_dir_metadata(path)
     }
 
     fn space(&self, path: &Path) -> Result<Space> {

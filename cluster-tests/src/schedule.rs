@@ -270,7 +270,7 @@ impl Sim {
         state.world.service.lose(0, 0);
         state.world.catch_up();
         let is_dead = process.gate.is_dead();
-        if is_dead || process.owner.as_ref().is_none_or(|owner| !owner.is_sound()) {
+        if is_dead || process.owner.as_ref().is_none_or(|owner| !owner.is_healthy()) {
             state.readers.remove(&process.number);
         }
         if is_dead && strike == Strike::PowerCut {
@@ -294,12 +294,12 @@ impl Sim {
             }
             (false, true) => {
                 // Its registry would drop an owner that is not sound.
-                process.owner = process.owner.take().filter(|owner| owner.is_sound());
+                process.owner = process.owner.take().filter(|owner| owner.is_healthy());
                 process.deposed_at = state.world.now;
                 state.deposed.push(process);
             }
             (false, false) => {
-                process.owner = process.owner.take().filter(|owner| owner.is_sound());
+                process.owner = process.owner.take().filter(|owner| owner.is_healthy());
                 state.current = Some(process);
             }
         }

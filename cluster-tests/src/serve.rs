@@ -5,8 +5,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use account::door::{Append, Done, Expunge, NewMessage};
-use account::patience::{Patience, Verdict};
+use account::door::{AccountResponse, Append, Expunge, NewMessage};
+use account::patience::{OpenRetry, RetryVerdict};
 use account::tenure::Volume;
 use account::{Now, Owner, Refused, Request, Shortfall};
 use nfs_compat::Fs;
@@ -92,7 +92,7 @@ impl Sim {
 
     /// Looks again, as a node does, while the host shows less than what counts; others go on meanwhile.
     fn open_with_patience(&self, process: &mut Process) -> Result<(), NotOpen> {
-        let mut patience = Patience::default();
+        let mut patience = OpenRetry::default();
         loop {
             let (opening, elapsed_us) = {
                 let mut state = self.state();
@@ -107,12 +107,12 @@ impl Sim {
             if let Err(error) = shortfall.revalidate(&*process.fs) {
                 return Err(NotOpen::Trouble(error.to_string()));
             }
-            match patience.fell_short(shortfall.witness, Duration::from_micros(elapsed_us)) {
-                Verdict::Again(wait) => {
+            match patience.record_shortfall(shortfall.witness, Duration::from_micros(elapsed_us)) {
+                RetryVerdict::Again(wait) => {
                     let wait_us = i64::try_from(wait.as_micros()).unwrap_or(i64::MAX);
                     self.state().world.step_clock(wait_us);
                 }
-                Verdict::Lost => return Err(NotOpen::Behind(shortfall)),
+                RetryVerdict::Lost => return Err(NotOpen::Behind(shortfall)),
             }
         }
     }
@@ -162,7 +162,7 @@ impl Sim {
     fn look(&self, process: &mut Process) {
         let healed = process.owner.as_mut().map_or_else(Vec::new, |owner| owner.take_healed());
         healed.iter().for_each(|healed| self.note(format_args!("  healed: {healed}")));
-        let Some(owner) = process.owner.as_ref().filter(|owner| owner.is_sound()) else { return };
+        let Some(owner) = process.owner.as_ref().filter(|owner| owner.is_healthy()) else { return };
         let snapshot = owner.snapshot();
         self.shows(process, snapshot.lsn);
         let verdict = self.state().oracle.look(&snapshot, false);
@@ -232,7 +232,7 @@ impl Sim {
     }
 
     /// The process was deposed between question and answer: what it says yes to counted before.
-    fn answered_late(&self, asked: &[Request], answers: &[Result<Done, Refused>]) {
+    fn answered_late(&self, asked: &[Request], answers: &[Result<AccountResponse, Refused>]) {
         let removes = |request: &Request| matches!(request, Request::Delete { .. } | Request::Expunge { .. });
         if asked.iter().any(removes) {
             return;
@@ -273,7 +273,7 @@ impl Sim {
                     self.judge(deposed_acknowledges_nothing::check(lsn, &answers));
                 }
             });
-            if owner.is_sound() && !process.gate.is_dead() {
+            if owner.is_healthy() && !process.gate.is_dead() {
                 self.state().deposed.insert(0, process);
             } else {
                 self.state().readers.remove(&process.number);
@@ -452,7 +452,7 @@ impl Sim {
         self.commit(process, now, vec![request], takeovers);
         let state = self.state();
         let told = state.history.text().get(before..).unwrap_or_default();
-        let is_sound = process.owner.as_ref().is_some_and(|owner| owner.is_sound());
+        let is_sound = process.owner.as_ref().is_some_and(|owner| owner.is_healthy());
         is_sound && (!told.contains(": Err(") || told.contains("NoMailbox"))
     }
 }

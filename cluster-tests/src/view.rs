@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use nfs_compat::sim::{Old, SimClient};
+use nfs_compat::sim::{SimClient, StaleFileView};
 use nfs_compat::{DirEntry, Fs, Result, SimFs};
 use rand::RngExt;
 use rand::rngs::StdRng;
@@ -54,12 +54,12 @@ impl HostView {
                 continue;
             }
             let old = match rng.random_range(0..3) {
-                0 => Old::Missing,
-                1 => Old::Shorter(rng.random_range(0..length)),
-                _ => Old::Blank(rng.random_range(0..length)),
+                0 => StaleFileView::Missing,
+                1 => StaleFileView::Shorter(rng.random_range(0..length)),
+                _ => StaleFileView::Blank(rng.random_range(0..length)),
             };
             let during = Duration::from_micros(rng.random_range(0..OLD_US));
-            self.client.believe(&path, old, during, rng.random());
+            self.client.inject_stale(&path, old, during, rng.random());
         }
     }
 
@@ -98,6 +98,6 @@ impl HostView {
 
     pub fn forget(&self) {
         self.listings().clear();
-        self.client.forget();
+        self.client.clear_stale();
     }
 }

@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
-use account::spilled::Spilling;
-use account::tenure::{Tenure, Volume, WatchedVolume, Witness};
+use account::spilled::PagingOptions;
+use account::tenure::{Fencing, Volume, WatchedVolume, Witness};
 use account::{Limits, Now, OpenError, Owner, Setup, Shortfall};
 use locking::SessionId;
 use model::{AccountId, Epoch, MailboxName, SiteId};
@@ -278,14 +278,14 @@ impl Opening {
             account: self.account,
             user: "ada@example.org".to_owned(),
             site: SiteId::new(1).ok_or_else(|| NotOpen::Wrong("site 1 exists".to_owned()))?,
-            sites: Arc::new(account::setup::Alone),
-            past: Arc::new(account::past::Past::known()),
+            sites: Arc::new(account::setup::NoPeerSites),
+            past: Arc::new(account::past::RollbackState::confirmed()),
             messages: Arc::default(),
             node: process.node,
             home,
             fs: Arc::clone(&process.fs),
             format,
-            tenure: Tenure { epoch, volume: self.kind, watched: Arc::new(Unwatched), witness },
+            tenure: Fencing { epoch, volume: self.kind, watched: Arc::new(Unwatched), witness },
             // As if it were large: with runs, and pages for the next owner.
             limits: Limits {
                 whole_checkpoint_bytes: if process.node % 2 == 1 { 0 } else { u64::MAX },
@@ -294,12 +294,15 @@ impl Opening {
             quota: Arc::default(),
             configured: MailboxName::new("Archive")
                 .into_iter()
-                .map(|name| account::configured::Configured { name, special_use: None, create: true })
+                .map(|name| account::configured::ConfiguredMailbox { name, special_use: None, create: true })
                 .collect(),
             cache: None,
             // As if it were large, at every other node.
             spilling: (process.node % 2 == 1).then(|| {
-                Spilling::of_all(Arc::new(self.own_disks.clone()), format!("/{}.pages", process.node).into())
+                PagingOptions::page_everything(
+                    Arc::new(self.own_disks.clone()),
+                    format!("/{}.pages", process.node).into(),
+                )
             }),
         };
         let opened = process.gate.work(|| Owner::open(setup, self.now).inspect(fetch_views));

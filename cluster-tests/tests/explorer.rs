@@ -16,9 +16,9 @@ use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash};
 use std::sync::Arc;
 
 use locking::command::{
-    Answer, Bucket, Command, NodeId, Record, Request, RequestId, SessionId, Subkey, Value, Wanted,
+    Answer, Bucket, Command, GrantScope, NodeId, Record, Request, RequestId, SessionId, Subkey, Value,
 };
-use locking::state::{Holder, State, Touched};
+use locking::state::{DirtyState, Holder, State};
 use model::Epoch;
 use over::Names;
 
@@ -186,7 +186,7 @@ impl World {
 
     fn apply(&mut self, request: Request) -> Answer {
         self.index += 1;
-        self.state.apply(self.index, &request, &mut Touched::default())
+        self.state.apply(self.index, &request, &mut DirtyState::default())
     }
 
     fn is_live(&self, node: usize) -> bool {
@@ -325,7 +325,7 @@ impl World {
         if is_new && self.grants.len() == self.bounds.epochs {
             return Ok(false);
         }
-        let answer = self.ask(Command::Grant { session, wanted: Wanted::These(vec![BUCKET]) });
+        let answer = self.ask(Command::Grant { session, wanted: GrantScope::These(vec![BUCKET]) });
         let Answer::Granted(runs) = answer else { return Ok(false) };
         let Some(epoch) = runs.first().map(|run| run.epoch.get()) else { return Ok(false) };
         if is_new {

@@ -15,7 +15,7 @@ use anyhow::{Context, Result, bail, ensure};
 use jepsen::client::imap::Imap;
 use jepsen::client::lmtp::Lmtp;
 use jepsen::hosts::tool;
-use jepsen::strangers::{Ran, run_with};
+use jepsen::strangers::{ProgramOutput, run_with};
 use jepsen::wait;
 use serde_json::Value;
 use tempfile::TempDir;
@@ -26,7 +26,7 @@ pub(crate) const GRACE: &str = "grace@example.org";
 /// The account that is large enough to be paged.
 pub(crate) const LARGE: &str = "large@example.org";
 pub(crate) const PASSWORD: &str = "secret";
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 const POLL: Duration = Duration::from_millis(50);
 
 #[derive(Clone, Copy)]
@@ -172,7 +172,7 @@ impl Node {
     }
 
     pub(crate) fn wait_until_ready(&mut self) -> Result<()> {
-        let outcome = wait::until_every(POLL, PATIENCE, || {
+        let outcome = wait::until_every(POLL, TIMEOUT, || {
             let ended = self.process.as_mut()?.try_wait().ok()?;
             (ended.is_some() || self.log().contains(" ready ")).then_some(ended)
         });
@@ -184,7 +184,7 @@ impl Node {
     pub(crate) fn stop(&mut self) -> Result<()> {
         let process = self.process.as_mut().context("the node is not running")?;
         drop(process.stdin.take());
-        let status = wait::until(PATIENCE, || process.try_wait().ok()?);
+        let status = wait::until(TIMEOUT, || process.try_wait().ok()?);
         ensure!(
             status.is_some_and(|status| status.success()),
             "the node did not stop cleanly:\n{}",
@@ -206,10 +206,10 @@ impl Node {
     }
 
     /// Runs `roost --json` against this node, in the deployment's directory. Spaces separate the words of `line`.
-    pub(crate) fn run(&self, line: &str, input: &str) -> Result<Ran> {
+    pub(crate) fn run(&self, line: &str, input: &str) -> Result<ProgramOutput> {
         let mut command = Command::new(&self.binary);
         command.current_dir(&self.directory).arg("--json").arg("--config").arg(self.file("toml"));
-        run_with(command.args(line.split(' ')), input.as_bytes(), PATIENCE)
+        run_with(command.args(line.split(' ')), input.as_bytes(), TIMEOUT)
     }
 
     /// Runs a command that must succeed, and returns its output.
@@ -219,18 +219,19 @@ impl Node {
 
     pub(crate) fn json_with(&self, line: &str, input: &str) -> Result<Value> {
         let ran = self.run(line, input)?;
-        ensure!(ran.status.success(), "`roost {line}` ended with {}: {}", ran.status, ran.said());
-        serde_json::from_slice(&ran.stdout).with_context(|| format!("`roost {line}` printed {}", ran.said()))
+        ensure!(ran.status.success(), "`roost {line}` ended with {}: {}", ran.status, ran.combined_output());
+        serde_json::from_slice(&ran.stdout)
+            .with_context(|| format!("`roost {line}` printed {}", ran.combined_output()))
     }
 
     pub(crate) fn login(&self, user: &str) -> Result<Imap> {
-        eventually(&format!("{user} logs in"), || Ok(Imap::login(self.imap, user, PASSWORD, PATIENCE)?))
+        eventually(&format!("{user} logs in"), || Ok(Imap::login(self.imap, user, PASSWORD, TIMEOUT)?))
     }
 
     /// Delivers by LMTP, and retries as an MTA does. The queue id in the message lets the server drop a duplicate.
     pub(crate) fn deliver(&self, user: &str, subject: &str) -> Result<()> {
         eventually(&format!("{subject} is delivered"), || {
-            let mut lmtp = Lmtp::connect(self.lmtp, PATIENCE)?;
+            let mut lmtp = Lmtp::connect(self.lmtp, TIMEOUT)?;
             let replies = lmtp.deliver("sender@example.net", &[user], message(subject).as_bytes())?;
             Ok(replies.into_iter().collect::<Result<(), _>>()?)
         })
@@ -262,9 +263,9 @@ pub(crate) fn message(subject: &str) -> String {
 /// Repeats `attempt` until it succeeds.
 pub(crate) fn eventually<T>(condition: &str, mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
     let mut last = String::new();
-    match wait::until_every(POLL, PATIENCE, || attempt().map_err(|error| last = format!("{error:#}")).ok()) {
+    match wait::until_every(POLL, TIMEOUT, || attempt().map_err(|error| last = format!("{error:#}")).ok()) {
         Some(value) => Ok(value),
-        None => bail!("waited {PATIENCE:?} until {condition}: {last}"),
+        None => bail!("waited {TIMEOUT:?} until {condition}: {last}"),
     }
 }
 

@@ -32,7 +32,7 @@ impl Facts {
     }
 
     /// Fails unless this set contains every fact of `released`.
-    pub(crate) fn ensure_keeps(&self, released: &Self) -> Result<()> {
+    pub(crate) fn ensure_includes(&self, released: &Self) -> Result<()> {
         let list = |facts: Vec<&String>| {
             facts.iter().take(SHOWN_MAX).flat_map(|fact| ["\n  ", fact]).collect::<String>()
         };
@@ -56,9 +56,9 @@ mod tests {
     fn an_addition_passes_and_a_removal_or_a_rename_fails() {
         let facts = |lines: &[&str]| Facts(lines.iter().map(|line| (*line).to_owned()).collect());
         let released = facts(&["--all", "--user"]);
-        facts(&["--all", "--new", "--user"]).ensure_keeps(&released).unwrap();
-        assert!(facts(&["--all"]).ensure_keeps(&released).is_err());
-        let renamed = facts(&["--all", "--login"]).ensure_keeps(&released).unwrap_err().to_string();
+        facts(&["--all", "--new", "--user"]).ensure_includes(&released).unwrap();
+        assert!(facts(&["--all"]).ensure_includes(&released).is_err());
+        let renamed = facts(&["--all", "--login"]).ensure_includes(&released).unwrap_err().to_string();
         assert!(renamed.contains("hold:\n  --user") && renamed.contains("new:\n  --login"), "{renamed}");
     }
 }

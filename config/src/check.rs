@@ -6,7 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use auth::Scheme;
-use auth::scheme::Stored;
+use auth::scheme::StoredPassword;
 use model::MailboxName;
 
 use crate::file::Reader;
@@ -51,7 +51,7 @@ fn node(config: &Config, reader: &mut Reader<'_>) {
     {
         reader.complain_at("node.run_as", "write \"user\" or \"user:group\"");
     }
-    if lies_in(&node.state_dir, &config.mail.root) || lies_in(&config.mail.root, &node.state_dir) {
+    if is_within(&node.state_dir, &config.mail.root) || is_within(&config.mail.root, &node.state_dir) {
         let advice = "state_dir and mail.root must not contain each other: state is private to this node and \
          belongs on a local disk; choose a separate directory, such as \"/var/lib/roost\"";
         reader.complain_at("node.state_dir", advice);
@@ -59,10 +59,12 @@ fn node(config: &Config, reader: &mut Reader<'_>) {
 }
 
 fn mail(mail: &Mail, reader: &mut Reader<'_>) {
-    if mail.alternative.as_ref().is_some_and(|other| lies_in(other, &mail.root) || lies_in(&mail.root, other))
+    if mail
+        .alternative
+        .as_ref()
+        .is_some_and(|other| is_within(other, &mail.root) || is_within(&mail.root, other))
     {
-        let advice =
-            "mail.alternative and mail.root must not contain each other; choose a directory on \
+        let advice = "mail.alternative and mail.root must not contain each other; choose a directory on \
              another volume";
         reader.complain_at("mail.alternative", advice);
     }
@@ -70,7 +72,13 @@ fn mail(mail: &Mail, reader: &mut Reader<'_>) {
         reader.complain_at("mail.account_dir", advice);
     }
     if !mail.observe.is_zero() {
-        between(reader, "mail.observe", mail.observe, Duration::from_millis(100), Duration::from_secs(3600));
+        check_duration(
+            reader,
+            "mail.observe",
+            mail.observe,
+            Duration::from_millis(100),
+            Duration::from_secs(3600),
+        );
     }
     let delimiter = &mail.recipient_delimiter;
     if delimiter
@@ -145,7 +153,9 @@ fn account_dir(template: &str) -> Result<(), String> {
     }
     literal.push_str(rest);
     if literal.contains('}') || literal.chars().any(char::is_control) {
-        return Err("braces may only enclose a variable name, and control characters are not allowed".to_owned());
+        return Err(
+            "braces may only enclose a variable name, and control characters are not allowed".to_owned()
+        );
     }
     let parts = literal.split('/');
     if parts.into_iter().any(|part| part.is_empty() || part.starts_with('.')) {
@@ -182,8 +192,7 @@ fn listen(config: &Config, reader: &mut Reader<'_>) {
         reader.complain_at("listen.sasl", advice);
     }
     if !admin_http.iter().all(loopback) && config.metrics.token.is_none() {
-        let advice =
-            "a non-loopback address needs a token; set token = \"...\" in [metrics], or listen on \
+        let advice = "a non-loopback address needs a token; set token = \"...\" in [metrics], or listen on \
              127.0.0.1";
         reader.complain_at("listen.admin_http", advice);
     }
@@ -250,17 +259,28 @@ fn auth(config: &Config, reader: &mut Reader<'_>) {
     if failure_delay > failure_delay_max {
         reader.complain_at("auth.failure_delay", "it is longer than failure_delay_max; write a shorter one");
     }
-    between(reader, "auth.failure_delay_max", *failure_delay_max, Duration::ZERO, Duration::from_secs(60));
+    check_duration(
+        reader,
+        "auth.failure_delay_max",
+        *failure_delay_max,
+        Duration::ZERO,
+        Duration::from_secs(60),
+    );
     let forgive = config.auth.failure_forgive;
-    between(reader, "auth.failure_forgive", forgive, Duration::from_secs(1), Duration::from_secs(86_400));
+    check_duration(
+        reader,
+        "auth.failure_forgive",
+        forgive,
+        Duration::from_secs(1),
+        Duration::from_secs(86_400),
+    );
     for (index, entry) in passdb.iter().enumerate() {
         passdb_entry(entry, &format!("auth.passdb[{index}]"), reader);
     }
     let Listen { imap, imaps, pop3, pop3s, lmtp, managesieve, .. } = &config.listen;
     if passdb.is_empty() && ![imap, imaps, pop3, pop3s, lmtp, managesieve].iter().all(|list| list.is_empty())
     {
-        let advice =
-            "there is no user database; add [[auth.passdb]] with driver = \"passwd-file\" and \
+        let advice = "there is no user database; add [[auth.passdb]] with driver = \"passwd-file\" and \
              path = \"users\"";
         reader.complain_at("auth.passdb", advice);
     }
@@ -282,20 +302,23 @@ fn passdb_entry(entry: &PassdbEntry, path: &str, reader: &mut Reader<'_>) {
     }
     if entry.driver == Driver::PasswdFile
         && entry.path.is_none()
-        && !reader.is_refused(&format!("{path}.driver"))
+        && !reader.has_error(&format!("{path}.driver"))
     {
         reader.complain_at(&format!("{path}.path"), "passwd-file needs path = \"...\"");
     }
     if entry.default_scheme.as_ref().is_some_and(|name| Scheme::from_name(name).is_none()) {
         let known = Scheme::all().map(Scheme::name).collect::<Vec<_>>().join(", ");
-        reader.complain_at(&format!("{path}.default_scheme"), format!("unknown scheme; expected one of {known}"));
+        reader.complain_at(
+            &format!("{path}.default_scheme"),
+            format!("unknown scheme; expected one of {known}"),
+        );
     }
     if entry.driver == Driver::Static {
         let password = format!("{path}.password");
         match entry.password.as_deref().unwrap_or_default() {
             "" => reader.complain_at(&password, "static needs password = \"...\""),
             text => {
-                if let Err(error) = Stored::parse(text, Scheme::Plain) {
+                if let Err(error) = StoredPassword::parse(text, Scheme::Plain) {
                     reader.complain_at(&password, error.to_string());
                 }
             }
@@ -314,7 +337,7 @@ fn cluster(config: &Config, reader: &mut Reader<'_>) {
     if !is_label(site) {
         reader.complain_at("cluster.site", "a name must consist of 1 to 63 letters, digits, - and _");
     }
-    between(reader, "cluster.lease", *lease, Duration::from_secs(1), Duration::from_secs(60));
+    check_duration(reader, "cluster.lease", *lease, Duration::from_secs(1), Duration::from_secs(60));
     if *frozen_read_max > FROZEN_READ_MAX {
         reader.complain_at("cluster.frozen_read_max", "write a duration of at most 10m");
     }
@@ -367,10 +390,7 @@ fn replication(config: &Config, reader: &mut Reader<'_>) {
         reader.complain_at("replication.slot", "write a number from 0 to 15");
     }
     if config.replication.standby_imap && !config.replication.standby {
-        reader.complain_at(
-            "replication.standby_imap",
-            "this key applies only to a standby site; remove it",
-        );
+        reader.complain_at("replication.standby_imap", "this key applies only to a standby site; remove it");
     }
     let sites = &config.replication.site.0;
     if sites.is_empty() {
@@ -383,7 +403,8 @@ fn replication(config: &Config, reader: &mut Reader<'_>) {
         return;
     }
     if config.listen.peer.is_none() {
-        reader.complain_at("listen.peer", "peer sites need to connect to this node; set its address and port");
+        reader
+            .complain_at("listen.peer", "peer sites need to connect to this node; set its address and port");
     }
     if config.cluster.tls.ca.is_none() {
         let advice = "sites check each other's certificates: make them with `roost cluster pki`, and name them in \
@@ -409,15 +430,15 @@ fn replication(config: &Config, reader: &mut Reader<'_>) {
         }
         let is_waited_for = matches!(site.mode, ReplicationMode::SemiPrefer | ReplicationMode::SemiRequire);
         if site.direction == Direction::Receive && is_waited_for {
-            let advice =
-                "a semi-synchronous mode cannot wait for a site that is sent nothing; set mode = \
+            let advice = "a semi-synchronous mode cannot wait for a site that is sent nothing; set mode = \
                  \"async\"";
             reader.complain_at(&key("direction"), advice);
         }
     }
     for (index, accounts) in config.replication.accounts.0.iter().enumerate() {
         if accounts.mode == ReplicationMode::Standby {
-            let advice = "standby applies to a whole site, not to accounts; use async, semi-prefer or semi-require";
+            let advice =
+                "standby applies to a whole site, not to accounts; use async, semi-prefer or semi-require";
             reader.complain_at(&format!("replication.accounts[{index}].mode"), advice);
         }
     }
@@ -461,7 +482,7 @@ fn limits(config: &Config, reader: &mut Reader<'_>) {
         ("limits.output_stall", limits.output_stall),
         ("limits.drain_timeout", limits.drain_timeout),
     ] {
-        between(reader, key, duration, Duration::from_millis(100), day);
+        check_duration(reader, key, duration, Duration::from_millis(100), day);
     }
 }
 
@@ -503,14 +524,14 @@ fn is_uidl_format(format: &str) -> bool {
     has_uid && length <= 70
 }
 
-fn between(reader: &mut Reader<'_>, key: &str, value: Duration, least: Duration, most: Duration) {
+fn check_duration(reader: &mut Reader<'_>, key: &str, value: Duration, least: Duration, most: Duration) {
     if value < least || value > most {
         reader.complain_at(key, format!("write a duration from {least:?} to {most:?}"));
     }
 }
 
 /// Whether `inner` is `outer` or a path below it. Symbolic links are not resolved.
-fn lies_in(inner: &Path, outer: &Path) -> bool {
+fn is_within(inner: &Path, outer: &Path) -> bool {
     inner.starts_with(outer)
 }
 

@@ -14,7 +14,7 @@ use crate::section::read_table;
 
 /// An error in a configuration file, with its position and advice on how to fix it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub struct Mistake {
+pub struct ConfigError {
     pub file: PathBuf,
     /// Line number, starting at 1.
     pub line: usize,
@@ -23,14 +23,14 @@ pub struct Mistake {
     pub message: String,
 }
 
-impl fmt::Display for Mistake {
+impl fmt::Display for ConfigError {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(formatter, "{}:{}:{}: {}", self.file.display(), self.line, self.column, self.message)
     }
 }
 
 /// Parses and validates `text`, the content of the file at `path`. Returns all errors at once, in file order.
-pub fn load(text: &str, path: &Path) -> Result<Config, Vec<Mistake>> {
+pub fn load(text: &str, path: &Path) -> Result<Config, Vec<ConfigError>> {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     let mut reader = Reader::new(text, path);
     let (table, errors) = DeTable::parse_recoverable(text);
@@ -52,7 +52,7 @@ pub(crate) struct Reader<'a> {
     base: &'a Path,
     /// The byte range of each key, by dotted name.
     places: HashMap<String, Range<usize>>,
-    mistakes: Vec<Mistake>,
+    mistakes: Vec<ConfigError>,
 }
 
 impl<'a> Reader<'a> {
@@ -66,7 +66,7 @@ impl<'a> Reader<'a> {
         self.base
     }
 
-    pub(crate) fn place(&mut self, path: &str, span: Range<usize>) {
+    pub(crate) fn record_span(&mut self, path: &str, span: Range<usize>) {
         self.places.insert(path.to_owned(), span);
     }
 
@@ -76,7 +76,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Whether an error has already been reported on this key's line.
-    pub(crate) fn is_refused(&self, path: &str) -> bool {
+    pub(crate) fn has_error(&self, path: &str) -> bool {
         let line =
             |span: &Range<usize>| self.text.get(..span.start).unwrap_or_default().matches('\n').count() + 1;
         self.places
@@ -87,7 +87,7 @@ impl<'a> Reader<'a> {
     pub(crate) fn complain(&mut self, span: Range<usize>, message: String) {
         let before = self.text.get(..span.start).unwrap_or(self.text);
         let line_start = before.rfind('\n').map_or(0, |newline| newline + 1);
-        self.mistakes.push(Mistake {
+        self.mistakes.push(ConfigError {
             file: self.file.to_owned(),
             line: before.matches('\n').count() + 1,
             column: before.get(line_start..).unwrap_or_default().chars().count() + 1,
@@ -109,7 +109,7 @@ impl<'a> Reader<'a> {
         self.complain(span, format!("{path}: {}", message.into()));
     }
 
-    pub(crate) fn unknown(&mut self, span: Range<usize>, name: &str, path: &str, known: &[&str]) {
+    pub(crate) fn unknown_key(&mut self, span: Range<usize>, name: &str, path: &str, known: &[&str]) {
         let (kind, place) = match path {
             "" => ("section", String::new()),
             path => ("key", format!(" in [{path}]")),
@@ -121,7 +121,7 @@ impl<'a> Reader<'a> {
         self.complain(span, format!("unknown {kind} {name}{place}; {advice}"));
     }
 
-    fn finish(mut self) -> Vec<Mistake> {
+    fn finish(mut self) -> Vec<ConfigError> {
         self.mistakes.sort_by_key(|mistake| (mistake.line, mistake.column));
         self.mistakes
     }

@@ -20,7 +20,7 @@ mod reference;
 mod section;
 mod value;
 
-pub use file::{Mistake, load};
+pub use file::{ConfigError, load};
 pub use keys::{
     Acl, Auth, Cluster, ClusterTls, Config, Limits, Listen, Lmtp, Log, Mail, Mailbox, Member, Metrics, Node,
     PassdbEntry, Quirks, Quota, Replication, ReplicationSite, ReplicationUsers, Search, Sieve, Sni, Tls,

@@ -14,7 +14,7 @@ use crate::value::{MailFormat, Value, quoted};
 const EXAMPLE: &str = "write it as Dovecot's mail_location, such as \"maildir:~/Maildir:LAYOUT=fs\"";
 /// Options that concern only Dovecot's caches, locks and internals. `UTF-8` is not needed because such names
 /// are detected automatically.
-const WITHOUT_MEANING: [&str; 7] =
+const IGNORED_OPTIONS: [&str; 7] =
     ["INDEXCACHE", "VOLATILEDIR", "ITERINDEX", "NO-NOSELECT", "NO-FS-VALIDATION", "ALTNOCHECK", "UTF-8"];
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -40,11 +40,11 @@ pub enum MailLayout {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UserPath {
     is_in_home: bool,
-    parts: Vec<Part>,
+    parts: Vec<PathSegment>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Part {
+enum PathSegment {
     Text(String),
     /// A `%` variable, truncated to `width` characters.
     Variable {
@@ -76,33 +76,34 @@ impl MailLocation {
 
     fn parse(text: &str, scope: Scope) -> Result<Self, String> {
         let mut fields = text.split(':');
-        let driver =
-            match fields.next().unwrap_or_default() {
-                "maildir" => MailFormat::Maildir,
-                "mdbox" => MailFormat::Mdbox,
-                "sdbox" | "dbox" => MailFormat::Sdbox,
-                "mbox" => return Err(
-                    "mbox cannot be served in place; remove this setting and import each mbox \
+        let driver = match fields.next().unwrap_or_default() {
+            "maildir" => MailFormat::Maildir,
+            "mdbox" => MailFormat::Mdbox,
+            "sdbox" | "dbox" => MailFormat::Sdbox,
+            "mbox" => {
+                return Err("mbox cannot be served in place; remove this setting and import each mbox \
                      with `roost adopt`"
-                        .to_owned(),
-                ),
-                other => return Err(format!("{other:?} is not maildir, mdbox or sdbox; {EXAMPLE}")),
-            };
+                    .to_owned());
+            }
+            other => return Err(format!("{other:?} is not maildir, mdbox or sdbox; {EXAMPLE}")),
+        };
         let path = fields.next().ok_or_else(|| format!("the location has no path; {EXAMPLE}"))?;
         if driver != MailFormat::Maildir && Path::new(path).ends_with("Maildir") {
-            return Err("a directory named Maildir is always treated as a Maildir; rename the stores and use \
+            return Err(
+                "a directory named Maildir is always treated as a Maildir; rename the stores and use \
              the new name here"
-                .to_owned());
+                    .to_owned(),
+            );
         }
         let root = UserPath::parse(path, scope)?;
         let mut location = Self { text: text.to_owned(), driver, root, layout: None, alternative: None };
         for option in fields {
-            location.take(option, scope)?;
+            location.apply_option(option, scope)?;
         }
         Ok(location)
     }
 
-    fn take(&mut self, option: &str, scope: Scope) -> Result<(), String> {
+    fn apply_option(&mut self, option: &str, scope: Scope) -> Result<(), String> {
         let is_maildir = self.driver == MailFormat::Maildir;
         match option.split_once('=').unwrap_or((option, "")) {
             ("LAYOUT", "maildir++") if is_maildir => self.layout = Some(MailLayout::MaildirPlusPlus),
@@ -119,7 +120,7 @@ impl MailLocation {
                      subscriptions; copy those files back beside the mail and remove the option"
                 ));
             }
-            (name, _) if WITHOUT_MEANING.contains(&name) => {}
+            (name, _) if IGNORED_OPTIONS.contains(&name) => {}
             _ => {
                 return Err(format!(
                     "{option} is not supported with {}; remove this key and migrate the accounts \
@@ -144,13 +145,13 @@ impl Value for MailLocation {
 
 impl UserPath {
     /// Expands the template for a user. Returns `None` if the user name would escape its directory.
-    pub fn of(&self, home: &Path, user: &str) -> Option<PathBuf> {
+    pub fn expand(&self, home: &Path, user: &str) -> Option<PathBuf> {
         let (local, domain) = user.rsplit_once('@').unwrap_or((user, ""));
         let mut path = String::new();
         for part in &self.parts {
             match part {
-                Part::Text(text) => path.push_str(text),
-                Part::Variable { of, width, is_lower } => {
+                PathSegment::Text(text) => path.push_str(text),
+                PathSegment::Variable { of, width, is_lower } => {
                     let value = match of {
                         Variable::User => user,
                         Variable::Local => local,
@@ -178,13 +179,13 @@ impl UserPath {
                     "{text} has a variable that is not known: write %u, %n or %d, or name each home in the user database and write ~"
                 )
             };
-            let (variable, behind) = Part::variable(after).ok_or_else(unknown)?;
-            parts.extend([Part::Text(before.to_owned()), variable]);
+            let (variable, behind) = PathSegment::variable(after).ok_or_else(unknown)?;
+            parts.extend([PathSegment::Text(before.to_owned()), variable]);
             rest = behind;
         }
-        parts.push(Part::Text(rest.to_owned()));
-        let is_own = |part: &Part| {
-            matches!(part, Part::Variable { of: Variable::User | Variable::Local, width: None, .. })
+        parts.push(PathSegment::Text(rest.to_owned()));
+        let is_own = |part: &PathSegment| {
+            matches!(part, PathSegment::Variable { of: Variable::User | Variable::Local, width: None, .. })
         };
         let is_apart = match in_home {
             Some(rest) => !rest.split('/').any(|level| level == ".."),
@@ -200,7 +201,7 @@ impl UserPath {
     }
 }
 
-impl Part {
+impl PathSegment {
     /// Parses the variable after a `%` and returns it with the remaining text.
     fn variable(text: &str) -> Option<(Self, &str)> {
         let digits = text.find(|letter: char| !letter.is_ascii_digit())?;
@@ -225,9 +226,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths_are_made_of_home_and_name_as_dovecot_makes_them() {
+    fn paths_expand_as_in_dovecot() {
         let of = |path: &str, user| {
-            UserPath::parse(path, Scope::AllUsers).unwrap().of(Path::new("/home/ada"), user)
+            UserPath::parse(path, Scope::AllUsers).unwrap().expand(Path::new("/home/ada"), user)
         };
         for (path, wanted) in [
             ("~", "/home/ada"),
@@ -241,14 +242,14 @@ mod tests {
     }
 
     #[test]
-    fn only_what_cannot_be_served_is_refused() {
+    fn only_unsupported_locations_are_refused() {
         let served = MailLocation::parse(
             "dbox:~/box:LAYOUT=index:ALT=/old/%u:INDEX=%h/box:VOLATILEDIR=/tmp/%2.256Nu",
             Scope::AllUsers,
         )
         .unwrap();
         assert_eq!((served.driver, served.layout), (MailFormat::Sdbox, Some(MailLayout::Index)));
-        assert_eq!(served.alternative.unwrap().of(Path::new(""), "ada"), Some("/old/ada".into()));
+        assert_eq!(served.alternative.unwrap().expand(Path::new(""), "ada"), Some("/old/ada".into()));
         for (text, advice) in [
             ("mbox:~/mail", "roost adopt"),
             ("~/Maildir", "such as"),

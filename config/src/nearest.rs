@@ -40,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn distances_are_the_number_of_slips() {
+    fn distance_counts_edits() {
         for (left, right, expected) in
             [("", "", 0), ("", "abc", 3), ("kitten", "sitting", 3), ("imap", "imaps", 1)]
         {
@@ -53,7 +53,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slip_is_recognised_and_another_word_is_not() {
+    fn a_typo_gets_a_suggestion_and_an_unrelated_word_does_not() {
         assert_eq!(nearest("certifcate", ["key", "certificate"]), Some("certificate"));
         assert_eq!(nearest("colour", ["key", "certificate"]), None);
         assert_eq!(nearest(&"x".repeat(100_000), ["key"]), None);

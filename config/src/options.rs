@@ -1,6 +1,6 @@
 //! Converts the `[auth]` section into the options of the `auth` crate.
 
-use auth::{FixedOptions, PassdbOptions, PasswdFileOptions, PenaltyOptions, Scheme};
+use auth::{PassdbOptions, PasswdFileOptions, PenaltyOptions, Scheme, StaticPassdbOptions};
 
 use crate::keys::{Auth, PassdbEntry};
 use crate::value::{Driver, Plaintext};
@@ -17,9 +17,9 @@ impl Auth {
                 .collect(),
             default_realm: self.default_realm.clone(),
             plaintext_without_tls: match self.plaintext_without_tls {
-                Plaintext::Never => auth::Plaintext::Never,
-                Plaintext::Loopback => auth::Plaintext::Loopback,
-                Plaintext::Always => auth::Plaintext::Always,
+                Plaintext::Never => auth::PlaintextPolicy::Never,
+                Plaintext::Loopback => auth::PlaintextPolicy::Loopback,
+                Plaintext::Always => auth::PlaintextPolicy::Always,
             },
             penalty: PenaltyOptions {
                 first: self.failure_delay,
@@ -46,7 +46,7 @@ fn passdb(entry: &PassdbEntry) -> Option<PassdbOptions> {
                 .and_then(Scheme::from_name)
                 .unwrap_or(Scheme::Crypt),
         })),
-        Driver::Static => Some(PassdbOptions::Static(FixedOptions {
+        Driver::Static => Some(PassdbOptions::Static(StaticPassdbOptions {
             password: entry.password.clone()?,
             users: entry.users.clone().unwrap_or_default(),
         })),
@@ -63,7 +63,7 @@ mod tests {
     use crate::value::Mechanism;
 
     #[test]
-    fn what_the_file_says_is_what_auth_is_handed() {
+    fn auth_options_reflect_the_file() {
         let text = r#"
             [auth]
             mechanisms = ["SCRAM-SHA-256", "PLAIN"]
@@ -82,11 +82,11 @@ mod tests {
         "#;
         let options = load(text, Path::new("/etc/roost.toml")).unwrap().auth.options([7; 32]);
         assert_eq!(options.mechanisms, [auth::Mechanism::ScramSha256, auth::Mechanism::Plain]);
-        assert_eq!(options.plaintext_without_tls, auth::Plaintext::Never);
+        assert_eq!(options.plaintext_without_tls, auth::PlaintextPolicy::Never);
         assert_eq!(options.penalty.first, Duration::from_millis(100));
         assert_eq!((options.verifications_max, options.decoy_secret), (3, [7; 32]));
         let file = PasswdFileOptions { path: "/etc/users".into(), default_scheme: Scheme::Ssha512 };
-        let fixed = FixedOptions { password: "{PLAIN}x".to_owned(), users: vec!["ada".to_owned()] };
+        let fixed = StaticPassdbOptions { password: "{PLAIN}x".to_owned(), users: vec!["ada".to_owned()] };
         assert_eq!(options.passdbs, [PassdbOptions::PasswdFile(file), PassdbOptions::Static(fixed)]);
     }
 

@@ -28,7 +28,7 @@ fn table(out: &mut String, fields: &[Field], path: &str, style: Style) {
     for field in fields {
         if let Shown::Value(value) = &field.shown {
             if style.sentences {
-                sentences(out, field, style);
+                write_docs(out, field, style);
             }
             match value {
                 Some(value) => out.push_str(&format!("{}{} = {value}\n", style.comment, field.name)),
@@ -67,12 +67,12 @@ fn heading(out: &mut String, field: &Field, heading: &str, style: Style) {
         out.push('\n');
     }
     if style.sentences {
-        sentences(out, field, style);
+        write_docs(out, field, style);
     }
     out.push_str(&format!("{}{heading}\n", style.comment));
 }
 
-fn sentences(out: &mut String, field: &Field, style: Style) {
+fn write_docs(out: &mut String, field: &Field, style: Style) {
     for line in field.doc {
         out.push_str(&format!("{}# {}\n", style.comment, line.trim()));
     }
@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn the_reference_names_every_key_with_a_sentence() {
+    fn the_reference_documents_every_key() {
         let reference = show(&Config::default(), true);
         for line in [
             "[node]",

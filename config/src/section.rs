@@ -92,10 +92,10 @@ pub(crate) fn read_table<S: Section>(
         let name: &str = key.get_ref();
         let inner = if path.is_empty() { name.to_owned() } else { format!("{path}.{name}") };
         if S::KEYS.contains(&name) {
-            reader.place(&inner, key.span());
+            reader.record_span(&inner, key.span());
             section.read_key(name, value, &inner, reader);
         } else {
-            reader.unknown(key.span(), name, path, S::KEYS);
+            reader.unknown_key(key.span(), name, path, S::KEYS);
         }
     }
     for key in S::REQUIRED.iter().filter(|key| !table.iter().any(|(name, _)| name.get_ref() == *key)) {
@@ -126,12 +126,13 @@ impl<S: Section> Item for Tables<S> {
     fn read(value: &Spanned<DeValue<'_>>, path: &str, reader: &mut Reader<'_>) -> Option<Self> {
         let Some(array) = value.get_ref().as_array() else {
             let kind = value.get_ref().type_str();
-            reader.complain(value.span(), format!("this is a TOML {kind}; write [[{path}]] before each entry"));
+            reader
+                .complain(value.span(), format!("this is a TOML {kind}; write [[{path}]] before each entry"));
             return None;
         };
         let mut tables = Vec::new();
         for (index, element) in array.iter().enumerate() {
-            reader.place(&format!("{path}[{index}]"), element.span());
+            reader.record_span(&format!("{path}[{index}]"), element.span());
             match element.get_ref().as_table() {
                 Some(table) => {
                     tables.push(read_table(table, element.span(), &format!("{path}[{index}]"), reader));

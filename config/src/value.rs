@@ -17,12 +17,12 @@ pub(crate) trait Value: Sized {
     fn toml(&self) -> Option<String>;
 }
 
-fn wanted<T>(what: &str, value: &DeValue<'_>) -> Result<T, String> {
+fn wrong_type<T>(what: &str, value: &DeValue<'_>) -> Result<T, String> {
     Err(format!("this is a TOML {}; write {what}", value.type_str()))
 }
 
 fn text<'a>(what: &str, value: &'a DeValue<'_>) -> Result<&'a str, String> {
-    value.as_str().map_or_else(|| wanted(what, value), Ok)
+    value.as_str().map_or_else(|| wrong_type(what, value), Ok)
 }
 
 /// Formats `text` as a TOML basic string.
@@ -50,7 +50,7 @@ impl Value for String {
 
 impl Value for bool {
     fn read(value: &DeValue<'_>, _: &Path) -> Result<Self, String> {
-        value.as_bool().map_or_else(|| wanted("true or false", value), Ok)
+        value.as_bool().map_or_else(|| wrong_type("true or false", value), Ok)
     }
 
     fn toml(&self) -> Option<String> {
@@ -63,7 +63,7 @@ macro_rules! integers {
         impl Value for $kind {
             fn read(value: &DeValue<'_>, _: &Path) -> Result<Self, String> {
                 let what = format!("a number from 0 to {}, without quotes", Self::MAX);
-                let Some(integer) = value.as_integer() else { return wanted(&what, value) };
+                let Some(integer) = value.as_integer() else { return wrong_type(&what, value) };
                 Self::from_str_radix(integer.as_str(), integer.radix())
                     .map_err(|_| format!("{integer} is out of range; write a number from 0 to {}", Self::MAX))
             }

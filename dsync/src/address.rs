@@ -10,13 +10,13 @@ const IMAP_PORT: u16 = 143;
 const IMAPS_PORT: u16 = 993;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Address {
-    Imap(Server),
+pub enum SourceAddress {
+    Imap(ServerAddress),
     Path(PathBuf),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Server {
+pub struct ServerAddress {
     pub host: String,
     pub port: u16,
     /// The user's login name on the source server.
@@ -27,8 +27,10 @@ pub struct Server {
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AddressError {
-    #[error("{0} is not a valid source: use imaps://USER@HOST, imap://USER@HOST, or the absolute path of \
-     a store")]
+    #[error(
+        "{0} is not a valid source: use imaps://USER@HOST, imap://USER@HOST, or the absolute path of \
+     a store"
+    )]
     Unreadable(String),
     #[error("{0} is a relative path, and the node has its own working directory: use an absolute path")]
     Relative(String),
@@ -37,7 +39,7 @@ pub enum AddressError {
     Site(String),
 }
 
-impl Address {
+impl SourceAddress {
     /// Parses the argument after expanding its placeholders for `user`.
     pub fn parse(typed: &str, user: &str) -> Result<Self, AddressError> {
         let (local, domain) = user.rsplit_once('@').unwrap_or((user, ""));
@@ -64,7 +66,7 @@ impl Address {
         if host.is_empty() || there.is_empty() || host.contains('/') {
             return Err(unreadable());
         }
-        Ok(Self::Imap(Server { host, port, user: there, implicit_tls }))
+        Ok(Self::Imap(ServerAddress { host, port, user: there, implicit_tls }))
     }
 
     /// The default key for this source's sync state. It does not depend on the scheme or port.
@@ -110,14 +112,16 @@ mod tests {
     use super::*;
 
     fn server(typed: &str) -> (String, u16, String, bool) {
-        match Address::parse(typed, "ada@example.org").unwrap() {
-            Address::Imap(Server { host, port, user, implicit_tls }) => (host, port, user, implicit_tls),
-            Address::Path(path) => panic!("{path:?}"),
+        match SourceAddress::parse(typed, "ada@example.org").unwrap() {
+            SourceAddress::Imap(ServerAddress { host, port, user, implicit_tls }) => {
+                (host, port, user, implicit_tls)
+            }
+            SourceAddress::Path(path) => panic!("{path:?}"),
         }
     }
 
     #[test]
-    fn servers_are_read_as_they_are_written_everywhere() {
+    fn server_urls_are_parsed_and_placeholders_expanded() {
         for (typed, host, port, user, tls) in [
             ("imaps://old.example.org", "old.example.org", 993, "ada@example.org", true),
             ("imap://ada@old", "old", 143, "ada", false),
@@ -130,9 +134,9 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_server_is_a_path_a_site_or_a_mistake() {
-        let parse = |typed| Address::parse(typed, "ada@example.org");
-        assert_eq!(parse("/srv/{domain}/{local}"), Ok(Address::Path("/srv/example.org/ada".into())));
+    fn a_non_server_address_is_a_path_a_site_or_an_error() {
+        let parse = |typed| SourceAddress::parse(typed, "ada@example.org");
+        assert_eq!(parse("/srv/{domain}/{local}"), Ok(SourceAddress::Path("/srv/example.org/ada".into())));
         assert!(matches!(parse("b"), Err(AddressError::Site(_))));
         assert!(matches!(parse("./Maildir"), Err(AddressError::Relative(_))));
         assert!(matches!(parse("Maildir/x"), Err(AddressError::Relative(_))));

@@ -9,27 +9,27 @@ use model::state::Mailbox;
 use model::view::{ShownMailbox, mailboxes};
 use model::{AccountState, EntryId, MailboxId};
 
-use crate::report::{MailboxReport, Report, State};
+use crate::report::{MailboxDisposition, MailboxReport, Report};
 
 /// Prefix of Roost's internal metadata, which clients cannot see.
-const OWN: &str = "/private/vendor/roost";
+const INTERNAL_PREFIX: &str = "/private/vendor/roost";
 
 /// Reports the visible changes from `before` to `after`, which is `before` merged with the peer's state
 /// `other`.
 pub fn difference(before: &AccountState, other: &AccountState, after: &AccountState) -> Report {
-    let (old, new) = (Shown::of(before), Shown::of(after));
+    let (old, new) = (VisibleAccount::of(before), VisibleAccount::of(after));
     let mailbox = |id, name: &str| mailbox((before, &old), (after, &new), other, id, name);
     let mut report = Report::default();
     for (id, name) in &new.names {
         let state = match old.names.get(id) {
-            None => State::New,
-            Some(old) if old != name => State::RenamedFrom(old.clone()),
-            Some(_) => State::Known,
+            None => MailboxDisposition::New,
+            Some(old) if old != name => MailboxDisposition::RenamedFrom(old.clone()),
+            Some(_) => MailboxDisposition::Known,
         };
         report.add(MailboxReport { state, ..mailbox(*id, name) });
     }
     for (id, name) in old.names.iter().filter(|(id, _)| !new.names.contains_key(id)) {
-        report.add(MailboxReport { state: State::Deleted, ..mailbox(*id, name) });
+        report.add(MailboxReport { state: MailboxDisposition::Deleted, ..mailbox(*id, name) });
     }
     report.mailboxes.sort_by(|a, b| a.name.cmp(&b.name));
     let only_in = |one: &AccountState, other: &AccountState| {
@@ -37,18 +37,18 @@ pub fn difference(before: &AccountState, other: &AccountState, after: &AccountSt
     };
     report.subscribed = only_in(after, before);
     report.unsubscribed = only_in(before, after);
-    report.settings = settings(before, after, &new);
+    report.settings = changed_settings(before, after, &new);
     report
 }
 
 /// An account as clients see it.
-struct Shown {
+struct VisibleAccount {
     names: BTreeMap<MailboxId, String>,
     /// The mailbox of each message.
     places: BTreeMap<EntryId, MailboxId>,
 }
 
-impl Shown {
+impl VisibleAccount {
     fn of(state: &AccountState) -> Self {
         let shown: Vec<ShownMailbox> = mailboxes(state);
         let names: BTreeMap<_, _> = shown
@@ -62,7 +62,7 @@ impl Shown {
     }
 }
 
-type Side<'a> = (&'a AccountState, &'a Shown);
+type Side<'a> = (&'a AccountState, &'a VisibleAccount);
 
 fn mailbox(
     (before, old): Side<'_>,
@@ -98,14 +98,14 @@ fn mailbox(
 }
 
 /// Describes the changes to Sieve scripts, metadata, ACLs and special-use attributes.
-fn settings(before: &AccountState, after: &AccountState, new: &Shown) -> Vec<String> {
+fn changed_settings(before: &AccountState, after: &AccountState, new: &VisibleAccount) -> Vec<String> {
     let mut changed = Vec::new();
     let scripts = |state: &AccountState| -> BTreeMap<_, _> {
         state.scripts().into_iter().map(|script| (script.name, (script.text, script.active))).collect()
     };
-    changed.extend(differing(&scripts(before), &scripts(after)).map(|name| format!("script {name}")));
-    let (old, now) = (notes(before.metadata()), notes(after.metadata()));
-    changed.extend(differing(&old, &now).map(|key| format!("metadata {key}")));
+    changed.extend(differing_keys(&scripts(before), &scripts(after)).map(|name| format!("script {name}")));
+    let (old, now) = (visible_metadata(before.metadata()), visible_metadata(after.metadata()));
+    changed.extend(differing_keys(&old, &now).map(|key| format!("metadata {key}")));
     for (id, name) in &new.names {
         let (Some(before), Some(after)) = (before.mailbox(*id), after.mailbox(*id)) else { continue };
         let acl = |mailbox: &Mailbox| {
@@ -117,20 +117,20 @@ fn settings(before: &AccountState, after: &AccountState, new: &Shown) -> Vec<Str
         if before.special_use() != after.special_use() {
             changed.push(format!("special use of {name}"));
         }
-        let (old, now) = (notes(before.metadata()), notes(after.metadata()));
-        changed.extend(differing(&old, &now).map(|key| format!("metadata {key} of {name}")));
+        let (old, now) = (visible_metadata(before.metadata()), visible_metadata(after.metadata()));
+        changed.extend(differing_keys(&old, &now).map(|key| format!("metadata {key} of {name}")));
     }
     changed
 }
 
 /// Filters out Roost's internal metadata.
-fn notes<'a>(all: impl Iterator<Item = (&'a str, &'a [u8])>) -> BTreeMap<String, Vec<u8>> {
-    let own = |(key, _): &(&str, &[u8])| !key.starts_with(OWN);
+fn visible_metadata<'a>(all: impl Iterator<Item = (&'a str, &'a [u8])>) -> BTreeMap<String, Vec<u8>> {
+    let own = |(key, _): &(&str, &[u8])| !key.starts_with(INTERNAL_PREFIX);
     all.filter(own).map(|(key, value)| (key.to_owned(), value.to_vec())).collect()
 }
 
 /// Keys that are in only one map or whose values differ.
-fn differing<'a, Value: PartialEq>(
+fn differing_keys<'a, Value: PartialEq>(
     one: &'a BTreeMap<String, Value>,
     other: &'a BTreeMap<String, Value>,
 ) -> impl Iterator<Item = &'a String> {

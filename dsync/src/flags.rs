@@ -46,7 +46,7 @@ impl Flags {
     }
 
     /// The flags that are in `self` but not in `other`.
-    pub fn beyond(&self, other: &Self) -> Vec<Flag> {
+    pub fn difference(&self, other: &Self) -> Vec<Flag> {
         self.iter().filter(|flag| !other.has(flag)).collect()
     }
 
@@ -76,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn of_a_flag_that_both_sides_changed_ours_stays() {
+    fn a_merge_prefers_local_flag_changes() {
         for (before, theirs, ours, merged) in [
             ("", "\\Seen", "", "\\Seen"),
             ("\\Seen", "", "\\Seen", ""),

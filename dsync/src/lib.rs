@@ -28,8 +28,8 @@ pub mod names;
 pub mod report;
 pub mod source;
 
-pub use address::{Address, AddressError};
-pub use brain::Mode;
+pub use address::{AddressError, SourceAddress};
+pub use brain::DsyncMode;
 pub use flags::Flags;
-pub use memory::{Memory, Remembered};
+pub use memory::{SourceState, SyncState};
 pub use report::Report;

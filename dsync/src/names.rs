@@ -10,26 +10,26 @@ use model::name::{NAME_BYTES_MAX, NAME_LEVELS_MAX, SEPARATOR};
 use model::utf7::{decode_utf7, encode_utf7};
 use model::{MailboxId, MailboxName, NameError};
 
-use crate::source::Mailbox;
+use crate::source::SourceMailbox;
 
 /// Maximum length of a mailbox's directory name in a Maildir++ tree.
 const ENTRY_BYTES_MAX: usize = 255;
 /// Replaces characters that a name cannot contain.
-const STAND_IN: char = '_';
+const REPLACEMENT: char = '_';
 
 /// How a server encodes mailbox names.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Naming {
+pub struct SourceNaming {
     /// The prefix of every name except INBOX. Some servers use `INBOX.`.
     pub prefix: String,
     /// True after `ENABLE UTF8=ACCEPT` (RFC 6855).
     pub utf8: bool,
 }
 
-impl Naming {
+impl SourceNaming {
     /// Decodes a name and splits it into hierarchy levels. Returns `None` if the name is only the prefix.
     pub fn levels(&self, wire: &[u8], separator: Option<char>) -> Option<Vec<String>> {
-        let text = self.text(wire);
+        let text = self.decode(wire);
         if text.eq_ignore_ascii_case("INBOX") {
             return Some(vec!["INBOX".to_owned()]);
         }
@@ -52,7 +52,7 @@ impl Naming {
 
     /// Decodes a name. Falls back to UTF-8, because some servers send names as stored instead of in modified
     /// UTF-7.
-    fn text(&self, wire: &[u8]) -> String {
+    fn decode(&self, wire: &[u8]) -> String {
         let plain = || String::from_utf8_lossy(wire).into_owned();
         if self.utf8 { plain() } else { decode_utf7(wire).unwrap_or_else(|_| plain()) }
     }
@@ -65,37 +65,41 @@ pub fn path(levels: &[String]) -> String {
 
 /// The local names that are already taken.
 #[derive(Debug, Default)]
-pub struct Given(BTreeSet<MailboxName>);
+pub struct AssignedNames(BTreeSet<MailboxName>);
 
-impl FromIterator<MailboxName> for Given {
+impl FromIterator<MailboxName> for AssignedNames {
     fn from_iter<T: IntoIterator<Item = MailboxName>>(names: T) -> Self {
         Self(names.into_iter().collect())
     }
 }
 
-impl Given {
+impl AssignedNames {
     /// Assigns a valid, unused name to a mailbox with these levels.
-    pub fn name(&mut self, levels: &[String]) -> MailboxName {
-        let wanted = fitting(levels);
+    pub fn assign(&mut self, levels: &[String]) -> MailboxName {
+        let wanted = sanitize(levels);
         let mut name = wanted.clone();
         for number in 2.. {
             match MailboxName::new(&name) {
-                Ok(name) if !self.0.contains(&name) && is_inbox_rightly(&name, levels) => {
+                Ok(name) if !self.0.contains(&name) && avoids_inbox_clash(&name, levels) => {
                     self.0.insert(name.clone());
                     return name;
                 }
-                Ok(_) | Err(_) => name = shortened(&wanted, &format!("{STAND_IN}{number}")),
+                Ok(_) | Err(_) => name = shortened(&wanted, &format!("{REPLACEMENT}{number}")),
             }
         }
         unreachable!("some numeric suffix is always unused")
     }
 }
 
-/// Adapts the names from [`Given`] to the destination account, whose mailboxes are `here`.
+/// Adapts the names from [`AssignedNames`] to the destination account, whose mailboxes are `here`.
 ///
 /// If `holds_every_name` is true, a name is not altered to fit a Maildir unless an earlier run altered it. If
 /// the account has the same name in a different Unicode form, that form is used.
-pub fn adapt(mailboxes: &mut [Mailbox], here: &BTreeMap<MailboxName, MailboxId>, holds_every_name: bool) {
+pub fn adapt(
+    mailboxes: &mut [SourceMailbox],
+    here: &BTreeMap<MailboxName, MailboxId>,
+    holds_every_name: bool,
+) {
     let mut taken: BTreeSet<_> = mailboxes.iter().map(|mailbox| mailbox.name.clone()).collect();
     for mailbox in mailboxes {
         let whole = MailboxName::new(&mailbox.path).ok().filter(|whole| {
@@ -111,26 +115,26 @@ pub fn adapt(mailboxes: &mut [Mailbox], here: &BTreeMap<MailboxName, MailboxId>,
 }
 
 /// Returns `false` if the spelling of `name` would turn another mailbox into INBOX.
-fn is_inbox_rightly(name: &MailboxName, levels: &[String]) -> bool {
+fn avoids_inbox_clash(name: &MailboxName, levels: &[String]) -> bool {
     !name.is_inbox() || levels == ["INBOX"]
 }
 
 /// Joins levels into a name, replacing forbidden characters and enforcing the depth and length limits.
-fn fitting(levels: &[String]) -> String {
+fn sanitize(levels: &[String]) -> String {
     let clean = |level: &String| {
         let allowed = |character: char| !character.is_control() && !matches!(character, '.' | SEPARATOR);
         level
             .chars()
-            .map(|character| if allowed(character) { character } else { STAND_IN })
+            .map(|character| if allowed(character) { character } else { REPLACEMENT })
             .collect::<String>()
     };
     let mut clean: Vec<String> = levels.iter().map(clean).filter(|level| !level.is_empty()).collect();
     if clean.len() > NAME_LEVELS_MAX {
-        let deep = clean.split_off(NAME_LEVELS_MAX - 1).join(&STAND_IN.to_string());
+        let deep = clean.split_off(NAME_LEVELS_MAX - 1).join(&REPLACEMENT.to_string());
         clean.push(deep);
     }
     if clean.is_empty() {
-        clean.push(STAND_IN.to_string());
+        clean.push(REPLACEMENT.to_string());
     }
     let joined = clean.join(&SEPARATOR.to_string());
     shortened(&joined, "")
@@ -158,36 +162,41 @@ fn shortened(text: &str, ending: &str) -> String {
 mod tests {
     use super::*;
 
-    fn given(naming: &Naming, separator: char, wires: &[&str]) -> Vec<String> {
-        let mut given = Given::default();
+    fn local_names(naming: &SourceNaming, separator: char, wires: &[&str]) -> Vec<String> {
+        let mut given = AssignedNames::default();
         let levels = wires.iter().filter_map(|wire| naming.levels(wire.as_bytes(), Some(separator)));
-        levels.map(|levels| given.name(&levels).as_str().to_owned()).collect()
+        levels.map(|levels| given.assign(&levels).as_str().to_owned()).collect()
     }
 
     #[test]
-    fn prefixes_go_and_separators_become_ours() {
-        let courier = Naming { prefix: "INBOX.".to_owned(), utf8: false };
+    fn prefixes_are_stripped_and_separators_converted() {
+        let courier = SourceNaming { prefix: "INBOX.".to_owned(), utf8: false };
         let wires = ["INBOX", "INBOX.Sent", "INBOX.Entw&APw-rfe.2026", "inbox.x", "INBOX."];
-        assert_eq!(given(&courier, '.', &wires), ["INBOX", "Sent", "Entw\u{fc}rfe/2026", "x"]);
-        let plain = Naming::default();
+        assert_eq!(local_names(&courier, '.', &wires), ["INBOX", "Sent", "Entw\u{fc}rfe/2026", "x"]);
+        let plain = SourceNaming::default();
         assert_eq!(
-            given(&plain, '/', &["INBOX", "inbox", "a/b", "R&D", "caf\u{e9}"])[2..],
+            local_names(&plain, '/', &["INBOX", "inbox", "a/b", "R&D", "caf\u{e9}"])[2..],
             ["a/b", "R&D", "caf\u{e9}"]
         );
-        let utf8 = Naming { utf8: true, ..Naming::default() };
-        assert_eq!(given(&utf8, '/', &["Entw\u{fc}rfe", "&AOQ-"]), ["Entw\u{fc}rfe", "&AOQ-"]);
+        let utf8 = SourceNaming { utf8: true, ..SourceNaming::default() };
+        assert_eq!(local_names(&utf8, '/', &["Entw\u{fc}rfe", "&AOQ-"]), ["Entw\u{fc}rfe", "&AOQ-"]);
     }
 
     #[test]
-    fn names_follow_what_the_account_can_hold_and_has() {
+    fn names_adapt_to_the_store_and_to_existing_mailboxes() {
         let adapted = |paths: &[&str], here: &[&str], holds_every_name| {
-            let mut given = Given::default();
-            let mailbox = |path: &&str| Mailbox {
+            let mut given = AssignedNames::default();
+            let mailbox = |path: &&str| SourceMailbox {
                 wire: Vec::new(),
                 path: (*path).to_owned(),
-                name: given.name(&[(*path).to_owned()]),
+                name: given.assign(&[(*path).to_owned()]),
                 special_use: None,
-                status: crate::source::Status { uid_validity: 1, uid_next: 1, messages: 0, modseq: None },
+                status: crate::source::SourceStatus {
+                    uid_validity: 1,
+                    uid_next: 1,
+                    messages: 0,
+                    modseq: None,
+                },
             };
             let mut mailboxes: Vec<_> = paths.iter().map(mailbox).collect();
             let here =
@@ -203,18 +212,21 @@ mod tests {
     }
 
     #[test]
-    fn names_that_cannot_be_held_get_others_and_no_two_the_same() {
-        let naming = Naming { prefix: "INBOX/".to_owned(), utf8: false };
+    fn invalid_names_get_unique_replacements() {
+        let naming = SourceNaming { prefix: "INBOX/".to_owned(), utf8: false };
         let wires = ["v1.2", "v1_2", "..", "INBOX/INBOX", "a\tb", "A", "a"];
-        assert_eq!(given(&naming, '/', &wires), ["v1_2", "v1_2_2", "__", "INBOX/INBOX", "a_b", "A", "a"]);
+        assert_eq!(
+            local_names(&naming, '/', &wires),
+            ["v1_2", "v1_2_2", "__", "INBOX/INBOX", "a_b", "A", "a"]
+        );
         let long = "\u{65e5}".repeat(150);
         let [one, two] = [&long, &long].map(|level| [level.clone()]);
-        let mut names = Given::default();
-        let (one, two) = (names.name(&one), names.name(&two));
+        let mut names = AssignedNames::default();
+        let (one, two) = (names.assign(&one), names.assign(&two));
         assert!(one != two && two.as_str().ends_with("_2"), "{one} {two}");
         let deep: Vec<_> = (0..70).map(|level| level.to_string()).collect();
-        assert_eq!(names.name(&deep).levels().count(), NAME_LEVELS_MAX);
+        assert_eq!(names.assign(&deep).levels().count(), NAME_LEVELS_MAX);
         let last = "x/".repeat(99) + "y";
-        names.name(&[last]);
+        names.assign(&[last]);
     }
 }

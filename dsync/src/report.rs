@@ -27,7 +27,7 @@ pub struct MailboxReport {
     /// The mailbox's path at the source, if it differs from the local name.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub there: Option<String>,
-    pub state: State,
+    pub state: MailboxDisposition,
     /// Number of new messages. `bytes` is their total size.
     pub messages: u32,
     pub bytes: u64,
@@ -54,7 +54,7 @@ pub struct MailboxReport {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub enum State {
+pub enum MailboxDisposition {
     #[default]
     Known,
     New,
@@ -71,9 +71,9 @@ fn is_none(count: &u32) -> bool {
 }
 
 impl MailboxReport {
-    fn is_quiet(&self) -> bool {
+    fn is_unchanged(&self) -> bool {
         let done = self.messages + self.flags + self.removals + self.moved + self.renumbered + self.kept;
-        done == 0 && self.state == State::Known && self.troubles.is_empty()
+        done == 0 && self.state == MailboxDisposition::Known && self.troubles.is_empty()
     }
 }
 
@@ -83,7 +83,7 @@ impl Report {
         self.bytes += mailbox.bytes;
         self.flags += u64::from(mailbox.flags);
         self.removals += u64::from(mailbox.removals);
-        if mailbox.is_quiet() {
+        if mailbox.is_unchanged() {
             self.unchanged += 1;
         } else {
             self.mailboxes.push(mailbox);
@@ -96,7 +96,7 @@ impl Report {
         mailboxes.is_empty() && [subscribed, unsubscribed, settings].into_iter().all(Vec::is_empty)
     }
 
-    pub fn has_troubles(&self) -> bool {
+    pub fn has_errors(&self) -> bool {
         self.mailboxes.iter().any(|mailbox| !mailbox.troubles.is_empty())
     }
 
@@ -132,13 +132,13 @@ fn line(mailbox: &MailboxReport) -> String {
         let _ = write!(line, " ({there} there)");
     }
     line.push_str(match &mailbox.state {
-        State::Known => ":",
-        State::New => ": new mailbox,",
-        State::RenamedFrom(_) => ": renamed,",
-        State::Deleted => ": no longer there,",
-        State::LeftOut => ": left out,",
+        MailboxDisposition::Known => ":",
+        MailboxDisposition::New => ": new mailbox,",
+        MailboxDisposition::RenamedFrom(_) => ": renamed,",
+        MailboxDisposition::Deleted => ": no longer there,",
+        MailboxDisposition::LeftOut => ": left out,",
     });
-    if let State::RenamedFrom(old) = &mailbox.state {
+    if let MailboxDisposition::RenamedFrom(old) = &mailbox.state {
         let _ = write!(line, " was {old},");
     }
     let mut parts = Vec::new();
@@ -182,7 +182,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_report_reads_as_a_list_of_what_happens() {
+    fn the_text_report_lists_changed_mailboxes_and_totals() {
         let mut report = Report::default();
         let inbox = MailboxReport {
             name: "INBOX".into(),
@@ -197,7 +197,7 @@ mod tests {
         report.add(MailboxReport {
             name: "v1_2".into(),
             there,
-            state: State::New,
+            state: MailboxDisposition::New,
             ..MailboxReport::default()
         });
         report.add(MailboxReport { name: "Quiet".into(), ..MailboxReport::default() });

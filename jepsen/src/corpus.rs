@@ -8,10 +8,10 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
-use crate::dice::Dice;
+use crate::dice::SeedRng;
 
-/// Minimum size of a plain-text [`letter`].
-const LETTER_BYTES: usize = 4096;
+/// Minimum size of a plain-text [`typical_message`].
+const TYPICAL_BYTES: usize = 4096;
 
 /// The feature or defect that a message exercises.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -92,13 +92,13 @@ pub fn messages(seed: u64, count: u64) -> Vec<Message> {
 }
 
 pub fn message(seed: u64, number: u64) -> Message {
-    let mut dice = Dice::part(seed, number);
+    let mut dice = SeedRng::substream(seed, number);
     let at = usize::try_from(number % KINDS.len() as u64).unwrap_or(0);
     let kind = KINDS.get(at).copied().unwrap_or(Kind::Plain);
     Message { number, kind, bytes: of_kind(kind, number, &mut dice) }
 }
 
-fn of_kind(kind: Kind, number: u64, dice: &mut Dice) -> Vec<u8> {
+fn of_kind(kind: Kind, number: u64, dice: &mut SeedRng) -> Vec<u8> {
     match kind {
         Kind::Plain => joined(&head(number, dice, ""), &text(dice)),
         Kind::Html => joined(
@@ -145,7 +145,7 @@ fn joined(head: &[u8], body: &[u8]) -> Vec<u8> {
     [head, b"\r\n", body].concat()
 }
 
-fn head(number: u64, dice: &mut Dice, more: &str) -> Vec<u8> {
+fn head(number: u64, dice: &mut SeedRng, more: &str) -> Vec<u8> {
     let names = ["Ada Lovelace", "\"Hopper, Grace\"", "=?utf-8?Q?J=C3=BCrgen?=", "", "a (comment (nested))"];
     let name = dice.pick(&names).copied().unwrap_or_default();
     let (day, hour, second) = (dice.between(1, 28), dice.below(24), dice.below(60));
@@ -153,12 +153,12 @@ fn head(number: u64, dice: &mut Dice, more: &str) -> Vec<u8> {
         "From: {name} <from{}@example.org>\r\nTo: you@example.org\r\nSubject: Sample {number}\r\n\
          Date: Mon, {day} Jan 2024 {hour:02}:30:{second:02} +0100\r\nMessage-ID: <{number}.{:x}@example.org>\r\n{more}",
         dice.below(9),
-        dice.throw(),
+        dice.next_u64(),
     )
     .into_bytes()
 }
 
-fn text(dice: &mut Dice) -> Vec<u8> {
+fn text(dice: &mut SeedRng) -> Vec<u8> {
     let words = ["mail", "store", "the", "a", "From", "quick", "\t", ">From", "--", "=20", "end."];
     let mut text = Vec::new();
     for _ in 0..dice.between(1, 40) {
@@ -171,7 +171,7 @@ fn text(dice: &mut Dice) -> Vec<u8> {
     text
 }
 
-fn encoded(dice: &mut Dice, count: usize) -> Vec<u8> {
+fn encoded(dice: &mut SeedRng, count: usize) -> Vec<u8> {
     let whole = STANDARD.encode(dice.bytes(count));
     let mut lines = Vec::new();
     for line in whole.as_bytes().chunks(76) {
@@ -181,7 +181,7 @@ fn encoded(dice: &mut Dice, count: usize) -> Vec<u8> {
     lines
 }
 
-fn attachment(number: u64, dice: &mut Dice) -> Vec<u8> {
+fn attachment(number: u64, dice: &mut SeedRng) -> Vec<u8> {
     let more = "MIME-Version: 1.0\r\nContent-Type: multipart/mixed; boundary=\"=_b 1\"\r\n";
     let size = if dice.once_in(20) { 200_000 } else { 100 + dice.index(8000) };
     let body = [
@@ -194,7 +194,7 @@ fn attachment(number: u64, dice: &mut Dice) -> Vec<u8> {
     joined(&head(number, dice, more), &body.concat())
 }
 
-fn nested(number: u64, dice: &mut Dice) -> Vec<u8> {
+fn nested(number: u64, dice: &mut SeedRng) -> Vec<u8> {
     let depth = dice.between(2, 12);
     let mut inner = [&b"Content-Type: text/plain; format=flowed\r\n\r\n"[..], &text(dice)].concat();
     for level in 0..depth {
@@ -212,13 +212,13 @@ fn nested(number: u64, dice: &mut Dice) -> Vec<u8> {
     [&head(number, dice, "MIME-Version: 1.0\r\n")[..], &inner].concat()
 }
 
-fn forwarded(number: u64, dice: &mut Dice) -> Vec<u8> {
+fn forwarded(number: u64, dice: &mut SeedRng) -> Vec<u8> {
     let inner = nested(number + 1_000_000, dice);
     let body = [&b"--f\r\nContent-Type: message/rfc822\r\n\r\n"[..], &inner, b"\r\n--f--\r\n"].concat();
     joined(&head(number, dice, "MIME-Version: 1.0\r\nContent-Type: multipart/mixed; boundary=f\r\n"), &body)
 }
 
-fn eight_bit(number: u64, dice: &mut Dice) -> Vec<u8> {
+fn eight_bit(number: u64, dice: &mut SeedRng) -> Vec<u8> {
     let more =
         "MIME-Version: 1.0\r\nContent-Type: text/plain; charset=utf-8\r\nContent-Transfer-Encoding: 8bit\r\n";
     let mut body = "Grüße aus München, 日本語, \u{1F4EC}\r\n".as_bytes().to_vec();
@@ -230,7 +230,7 @@ fn eight_bit(number: u64, dice: &mut Dice) -> Vec<u8> {
     joined(&head, &body)
 }
 
-fn broken_mime(number: u64, dice: &mut Dice) -> Vec<u8> {
+fn broken_mime(number: u64, dice: &mut SeedRng) -> Vec<u8> {
     let ways = [
         "Content-Type: multipart/mixed; boundary=never\r\n",
         "Content-Type: multipart/mixed\r\n",
@@ -244,7 +244,7 @@ fn broken_mime(number: u64, dice: &mut Dice) -> Vec<u8> {
     joined(&head(number, dice, more), &body)
 }
 
-fn long_header(number: u64, dice: &mut Dice) -> Vec<u8> {
+fn long_header(number: u64, dice: &mut SeedRng) -> Vec<u8> {
     let references: Vec<String> =
         (0..dice.between(50, 400)).map(|each| format!("<{each}@ref.example>")).collect();
     let folded = references.join("\r\n ");
@@ -252,7 +252,7 @@ fn long_header(number: u64, dice: &mut Dice) -> Vec<u8> {
     joined(&head(number, dice, &format!("References: {folded}\r\nX-Long: {unfolded}\r\n")), &text(dice))
 }
 
-fn odd_charset(number: u64, dice: &mut Dice) -> Vec<u8> {
+fn odd_charset(number: u64, dice: &mut SeedRng) -> Vec<u8> {
     let charsets = ["iso-2022-jp", "koi8-r", "x-unknown", "utf-7", "windows-1252", "gb18030"];
     let charset = dice.pick(&charsets).copied().unwrap_or_default();
     let more = format!(
@@ -265,7 +265,7 @@ fn odd_charset(number: u64, dice: &mut Dice) -> Vec<u8> {
 }
 
 /// Generates a message of typical size.
-pub(crate) fn letter(number: usize) -> Vec<u8> {
+pub(crate) fn typical_message(number: usize) -> Vec<u8> {
     let mut bytes = message(3, number as u64 % 16).with_final_newline();
     let mut text = format!(
         "From: Ada <ada@example.org>\r\nTo: Grace <grace@example.org>\r\nSubject: number {number}\r\nDate: Tue, 24 Nov \
@@ -273,13 +273,13 @@ pub(crate) fn letter(number: usize) -> Vec<u8> {
          charset=utf-8\r\n\r\n"
     )
     .into_bytes();
-    while text.len() < LETTER_BYTES {
+    while text.len() < TYPICAL_BYTES {
         text.extend_from_slice(
             b"All work and no play makes Jack a dull boy, said nobody here, ever, at all.\r\n",
         );
     }
     // Every third message comes from the corpus, unless it is large. The rest are plain text.
-    if number.is_multiple_of(3) && bytes.len() <= 4 * LETTER_BYTES {
+    if number.is_multiple_of(3) && bytes.len() <= 4 * TYPICAL_BYTES {
         std::mem::swap(&mut bytes, &mut text);
     }
     text

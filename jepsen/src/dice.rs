@@ -3,21 +3,21 @@
 
 /// SplitMix64 (Steele, Lea, Flood 2014).
 #[derive(Clone, Debug)]
-pub struct Dice(u64);
+pub struct SeedRng(u64);
 
-impl Dice {
+impl SeedRng {
     pub fn new(seed: u64) -> Self {
         Self(seed)
     }
 
     /// Derives an independent generator for part `number` of a run, so that parts do not affect each other's
     /// sequence.
-    pub fn part(seed: u64, number: u64) -> Self {
+    pub fn substream(seed: u64, number: u64) -> Self {
         let mut dice = Self(seed ^ number.wrapping_mul(0xD6E8_FEB8_6659_FD93));
-        Self(dice.throw())
+        Self(dice.next_u64())
     }
 
-    pub fn throw(&mut self) -> u64 {
+    pub fn next_u64(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
         let mut z = self.0;
         z = (z ^ (z >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
@@ -27,7 +27,7 @@ impl Dice {
 
     /// A number below `bound`; 0 when `bound` is 0.
     pub fn below(&mut self, bound: u64) -> u64 {
-        self.throw().checked_rem(bound).unwrap_or(0)
+        self.next_u64().checked_rem(bound).unwrap_or(0)
     }
 
     /// Returns a random index below `length`.
@@ -51,7 +51,7 @@ impl Dice {
     pub fn bytes(&mut self, count: usize) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(count + 8);
         while bytes.len() < count {
-            bytes.extend_from_slice(&self.throw().to_le_bytes());
+            bytes.extend_from_slice(&self.next_u64().to_le_bytes());
         }
         bytes.truncate(count);
         bytes
@@ -64,10 +64,10 @@ mod tests {
 
     #[test]
     fn one_seed_gives_one_sequence() {
-        let first: Vec<u64> = (0..100).scan(Dice::new(7), |dice, _| Some(dice.throw())).collect();
-        let again: Vec<u64> = (0..100).scan(Dice::new(7), |dice, _| Some(dice.throw())).collect();
+        let first: Vec<u64> = (0..100).scan(SeedRng::new(7), |dice, _| Some(dice.next_u64())).collect();
+        let again: Vec<u64> = (0..100).scan(SeedRng::new(7), |dice, _| Some(dice.next_u64())).collect();
         assert_eq!(first, again);
-        assert_ne!(Dice::new(8).throw(), Dice::new(7).throw());
-        assert_ne!(Dice::part(7, 1).throw(), Dice::part(7, 2).throw());
+        assert_ne!(SeedRng::new(8).next_u64(), SeedRng::new(7).next_u64());
+        assert_ne!(SeedRng::substream(7, 1).next_u64(), SeedRng::substream(7, 2).next_u64());
     }
 }

@@ -13,10 +13,7 @@
 //! The same clients and tests also run against Dovecot (`JEPSEN_SERVER=dovecot`), which validates their
 //! expectations against a mature server.
 
-#![expect(
-    clippy::disallowed_methods,
-    reason = "black-box tests use sockets, files and clocks directly"
-)]
+#![expect(clippy::disallowed_methods, reason = "black-box tests use sockets, files and clocks directly")]
 
 pub mod checker;
 pub mod client;

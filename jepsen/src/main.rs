@@ -7,7 +7,7 @@ use std::process::{Command, ExitCode};
 use clap::{Parser, Subcommand, ValueEnum};
 use jepsen::compare_nfs;
 use jepsen::compare_sites;
-use jepsen::hosts::{Missing, inside, is_inside, missing};
+use jepsen::hosts::{MissingPrerequisite, in_namespaces, missing, rerun_in_namespaces};
 use jepsen::lab;
 use jepsen::server::{Kind, Setup};
 use jepsen::shared;
@@ -24,13 +24,13 @@ const SKIPPED: u8 = 77;
 struct Arguments {
     /// Test this server
     #[arg(long, value_enum, default_value = "roost", global = true)]
-    server: Which,
+    server: ServerArg,
     #[command(subcommand)]
     command: Workload,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
-enum Which {
+enum ServerArg {
     Roost,
     Dovecot,
 }
@@ -141,12 +141,12 @@ enum Workload {
     /// Make the file server lose synced data, and check that each account is intact or raises an alarm
     Rollback {
         #[command(flatten)]
-        options: rollback::Lossy,
+        options: rollback::RollbackTestArgs,
     },
     /// Let procmail, a script and a mail program change a Maildir on NFS from another client while a site serves it
     Neighbours {
         #[command(flatten)]
-        options: neighbours::Beside,
+        options: neighbours::NeighboursArgs,
     },
     /// Count the errors when two Dovecot servers, or two Roost nodes, share a mail store on NFS
     Shared {
@@ -156,12 +156,12 @@ enum Workload {
     /// Deliver to new accounts through all nodes at once, and check that each gets one owner
     Newcomers {
         #[command(flatten)]
-        options: newcomers::First,
+        options: newcomers::NewcomersArgs,
     },
     /// Test a rolling upgrade from the previous release, and a rollback
     Versions {
         #[command(flatten)]
-        options: versions::Side,
+        options: versions::VersionsArgs,
     },
     /// Run the command agent inside an `nfs` guest
     #[command(hide = true)]
@@ -172,15 +172,15 @@ enum Workload {
     /// Measure how long an account rejects changes when its owner dies or it is moved
     Takeover {
         #[command(flatten)]
-        measured: takeover::Measured,
+        measured: takeover::TakeoverArgs,
     },
 }
 
 fn main() -> anyhow::Result<ExitCode> {
     let arguments = Arguments::parse();
     let kind = match arguments.server {
-        Which::Roost => Kind::Roost,
-        Which::Dovecot => Kind::Dovecot,
+        ServerArg::Roost => Kind::Roost,
+        ServerArg::Dovecot => Kind::Dovecot,
     };
     match arguments.command {
         Workload::Kill { rounds, seed, format, gentle } => {
@@ -192,13 +192,13 @@ fn main() -> anyhow::Result<ExitCode> {
             println!("{report:#?}");
         }
         Workload::CompareNfs { options } => {
-            if let On::Elsewhere(code) = on_hosts(true)? {
+            if let NamespaceEntry::Elsewhere(code) = enter_namespaces(true)? {
                 return Ok(code);
             }
             print!("{}", compare_nfs::run(&options)?);
         }
         Workload::CompareSites { options } => {
-            if let On::Elsewhere(code) = on_hosts(false)? {
+            if let NamespaceEntry::Elsewhere(code) = enter_namespaces(false)? {
                 return Ok(code);
             }
             print!("{}", compare_sites::run(&options)?);
@@ -208,7 +208,7 @@ fn main() -> anyhow::Result<ExitCode> {
             print!("{}", scale::table(&rates, &lone)?);
         }
         Workload::Lock { seed, seconds, buckets, hosts, bug, timeline } => {
-            if hosts && let On::Elsewhere(code) = on_hosts(false)? {
+            if hosts && let NamespaceEntry::Elsewhere(code) = enter_namespaces(false)? {
                 return Ok(code);
             }
             let options = lock::Options { seed, seconds, buckets, on_hosts: hosts, bug, keep: timeline };
@@ -225,32 +225,32 @@ fn main() -> anyhow::Result<ExitCode> {
             return site(&options, slices, list.as_deref());
         }
         Workload::Rollback { options } => {
-            if let On::Elsewhere(code) = on_hosts(true)? {
+            if let NamespaceEntry::Elsewhere(code) = enter_namespaces(true)? {
                 return Ok(code);
             }
             print!("{}", rollback::run(&options)?);
         }
         Workload::Neighbours { options } => {
-            if let On::Elsewhere(code) = on_hosts(true)? {
+            if let NamespaceEntry::Elsewhere(code) = enter_namespaces(true)? {
                 return Ok(code);
             }
             print!("{}", neighbours::run(&options)?);
         }
         Workload::Shared { options } if options.json => {
-            if let On::Elsewhere(code) = on_hosts(true)? {
+            if let NamespaceEntry::Elsewhere(code) = enter_namespaces(true)? {
                 return Ok(code);
             }
             println!("{}", shared::json(&options)?);
         }
         Workload::Shared { options } => print!("{}", shared::table(&options)?),
         Workload::Newcomers { options } => {
-            if let On::Elsewhere(code) = on_hosts(true)? {
+            if let NamespaceEntry::Elsewhere(code) = enter_namespaces(true)? {
                 return Ok(code);
             }
             println!("{}", newcomers::run(&options)?);
         }
         Workload::Versions { options } => {
-            if let On::Elsewhere(code) = on_hosts(false)? {
+            if let NamespaceEntry::Elsewhere(code) = enter_namespaces(false)? {
                 return Ok(code);
             }
             println!("{}", versions::run(&options)?);
@@ -258,7 +258,7 @@ fn main() -> anyhow::Result<ExitCode> {
         Workload::Agent { address } => lab::agent::serve(address)?,
         Workload::Rename { mail } => lab::renames::rename_for_ever(&mail),
         Workload::Takeover { measured } => {
-            if let On::Elsewhere(code) = on_hosts(false)? {
+            if let NamespaceEntry::Elsewhere(code) = enter_namespaces(false)? {
                 return Ok(code);
             }
             print!("{}", takeover::run(&measured)?);
@@ -272,7 +272,7 @@ fn site(options: &site::Options, slices: u64, list: Option<&Path>) -> anyhow::Re
     if slices > 1 {
         return series(options, slices);
     }
-    if let On::Elsewhere(code) = on_hosts(options.nfs.is_some())? {
+    if let NamespaceEntry::Elsewhere(code) = enter_namespaces(options.nfs.is_some())? {
         return Ok(code);
     }
     let report = site::run(options)?;
@@ -293,7 +293,7 @@ fn series(options: &site::Options, slices: u64) -> anyhow::Result<ExitCode> {
     Ok(if all_well { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-enum On {
+enum NamespaceEntry {
     /// This process is inside the namespaces and should run the test.
     Hosts,
     /// A child process ran the test, or it was skipped. Exit with this code.
@@ -301,22 +301,22 @@ enum On {
 }
 
 /// Checks the prerequisites and enters the private namespaces. With `guests`, also prepares the NFS lab.
-fn on_hosts(guests: bool) -> anyhow::Result<On> {
-    if !is_inside() {
+fn enter_namespaces(guests: bool) -> anyhow::Result<NamespaceEntry> {
+    if !in_namespaces() {
         match if guests { lab::missing() } else { missing() } {
             None if guests => lab::fetch()?,
             None => {}
-            Some(why @ Missing::Privilege(_)) => {
+            Some(why @ MissingPrerequisite::Privilege(_)) => {
                 eprintln!("SKIPPED: {why}");
-                return Ok(On::Elsewhere(ExitCode::from(SKIPPED)));
+                return Ok(NamespaceEntry::Elsewhere(ExitCode::from(SKIPPED)));
             }
-            Some(why @ Missing::Tool(..)) => return Err(why.into()),
+            Some(why @ MissingPrerequisite::Tool(..)) => return Err(why.into()),
         }
     }
-    Ok(match inside()? {
-        None => On::Hosts,
-        Some(status) if status.success() => On::Elsewhere(ExitCode::SUCCESS),
-        Some(_) => On::Elsewhere(ExitCode::FAILURE),
+    Ok(match rerun_in_namespaces()? {
+        None => NamespaceEntry::Hosts,
+        Some(status) if status.success() => NamespaceEntry::Elsewhere(ExitCode::SUCCESS),
+        Some(_) => NamespaceEntry::Elsewhere(ExitCode::FAILURE),
     })
 }
 

@@ -31,25 +31,29 @@ pub fn server_for(programs: &[&str], setup: Setup) -> anyhow::Result<Option<Serv
 }
 
 /// Whether the server is Roost. Tests skip Roost-specific guarantees on Dovecot.
-pub fn is_ours(server: &Server) -> bool {
+pub fn is_roost(server: &Server) -> bool {
     server.kind() == Kind::Roost
 }
 
 #[derive(Debug)]
-pub struct Ran {
+pub struct ProgramOutput {
     pub status: ExitStatus,
     pub stdout: Vec<u8>,
     pub stderr: Vec<u8>,
 }
 
-impl Ran {
-    pub fn said(&self) -> String {
+impl ProgramOutput {
+    pub fn combined_output(&self) -> String {
         format!("{}{}", String::from_utf8_lossy(&self.stdout), String::from_utf8_lossy(&self.stderr))
     }
 }
 
 /// Runs a program to completion. Fails if it takes longer than `patience`.
-pub fn run<S: AsRef<OsStr>>(program: &str, arguments: &[S], patience: Duration) -> anyhow::Result<Ran> {
+pub fn run<S: AsRef<OsStr>>(
+    program: &str,
+    arguments: &[S],
+    patience: Duration,
+) -> anyhow::Result<ProgramOutput> {
     run_with(
         Command::new(find(program).with_context(|| format!("{program} is not installed"))?).args(arguments),
         b"",
@@ -58,7 +62,7 @@ pub fn run<S: AsRef<OsStr>>(program: &str, arguments: &[S], patience: Duration) 
 }
 
 /// Runs a prepared command with `input` on standard input. Kills it and fails after `patience`.
-pub fn run_with(command: &mut Command, input: &[u8], patience: Duration) -> anyhow::Result<Ran> {
+pub fn run_with(command: &mut Command, input: &[u8], patience: Duration) -> anyhow::Result<ProgramOutput> {
     let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
     let mut stdin = child.stdin.take().context("no stdin")?;
     let mut stdout = child.stdout.take().context("no stdout")?;
@@ -87,7 +91,7 @@ pub fn run_with(command: &mut Command, input: &[u8], patience: Duration) -> anyh
     let Some(status) = ended else {
         bail!("{command:?} took longer than {patience:?}; stderr: {}", String::from_utf8_lossy(&stderr));
     };
-    Ok(Ran { status, stdout, stderr })
+    Ok(ProgramOutput { status, stdout, stderr })
 }
 
 /// Builds a command for a program that refuses to run as root. Under root, it runs as the server's user.
@@ -100,11 +104,15 @@ pub fn unprivileged_command(program: &str) -> anyhow::Result<Command> {
 }
 
 /// Runs a program to completion. A non-zero exit status is an error.
-pub fn run_ok<S: AsRef<OsStr>>(program: &str, arguments: &[S], patience: Duration) -> anyhow::Result<Ran> {
+pub fn run_ok<S: AsRef<OsStr>>(
+    program: &str,
+    arguments: &[S],
+    patience: Duration,
+) -> anyhow::Result<ProgramOutput> {
     let ran = run(program, arguments, patience)?;
     if !ran.status.success() {
         let words: Vec<_> = arguments.iter().map(|word| word.as_ref().to_string_lossy()).collect();
-        bail!("{program} {} ended with {}:\n{}", words.join(" "), ran.status, ran.said());
+        bail!("{program} {} ended with {}:\n{}", words.join(" "), ran.status, ran.combined_output());
     }
     Ok(ran)
 }
@@ -125,7 +133,7 @@ pub fn with_lf(bytes: &[u8]) -> Vec<u8> {
 }
 
 /// Whether `stored` equals `sent`, apart from trace header fields that delivery prepends.
-pub fn is_below_trace(stored: &[u8], sent: &[u8]) -> bool {
+pub fn equals_ignoring_trace(stored: &[u8], sent: &[u8]) -> bool {
     const TRACE: [&str; 4] = ["return-path:", "delivered-to:", "received:", "x-original-to:"];
     let Some(added) = stored.strip_suffix(sent) else { return false };
     let text = String::from_utf8_lossy(added).to_ascii_lowercase();
@@ -142,19 +150,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn trace_fields_are_told_from_changes() {
-        assert!(is_below_trace(
+    fn only_prepended_trace_fields_are_ignored() {
+        assert!(equals_ignoring_trace(
             b"Return-Path: <a>\r\nReceived: x\r\n\tid y\r\nS: t\r\n\r\nb",
             b"S: t\r\n\r\nb"
         ));
-        assert!(is_below_trace(b"S: t\r\n\r\nb", b"S: t\r\n\r\nb"));
-        assert!(!is_below_trace(b"Subject: x\r\nS: t\r\n\r\nb", b"S: t\r\n\r\nb"));
-        assert!(!is_below_trace(b"S: t\r\n\r\nb\r\n", b"S: t\r\n\r\nb"));
-        assert!(!is_below_trace(b"Received: xS: t", b"S: t"));
+        assert!(equals_ignoring_trace(b"S: t\r\n\r\nb", b"S: t\r\n\r\nb"));
+        assert!(!equals_ignoring_trace(b"Subject: x\r\nS: t\r\n\r\nb", b"S: t\r\n\r\nb"));
+        assert!(!equals_ignoring_trace(b"S: t\r\n\r\nb\r\n", b"S: t\r\n\r\nb"));
+        assert!(!equals_ignoring_trace(b"Received: xS: t", b"S: t"));
     }
 
     #[test]
-    fn a_program_that_hangs_is_stopped_and_named() {
+    fn a_hung_program_is_killed_and_named_in_the_error() {
         let slow = run("sleep", &["60"], Duration::from_millis(50)).unwrap_err();
         assert!(slow.to_string().contains("sleep"), "{slow}");
     }

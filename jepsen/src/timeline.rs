@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
 use crate::checker::Violation;
-use crate::history::{Did, Entry, Fault, NEVER, Outcome, Phase};
+use crate::history::{Entry, Fault, HistoryOp, NEVER, Outcome, Phase};
 
 /// Maximum number of violations drawn. The rest are only listed.
 const DRAWN_MAX: usize = 10;
@@ -35,7 +35,7 @@ div{overflow-x:auto;margin-bottom:1.5em}text{font:10px sans-serif}.ok{fill:#9fd3
 /// A fault with its start and end time.
 type Window = (u64, u64, Fault);
 
-pub fn page<O: Did>(title: &str, history: &[Entry<O>], violations: &[Violation]) -> String {
+pub fn page<O: HistoryOp>(title: &str, history: &[Entry<O>], violations: &[Violation]) -> String {
     let (faults, ops): (Vec<_>, Vec<_>) = history.iter().partition(|entry| entry.op.fault().is_some());
     let windows = windows(&faults);
     let mut page = format!(
@@ -54,7 +54,7 @@ pub fn page<O: Did>(title: &str, history: &[Entry<O>], violations: &[Violation])
     for (number, violation) in violations.iter().take(DRAWN_MAX).enumerate() {
         let _ =
             writeln!(page, "<h2 class=\"wrong\">{}: {}</h2>", number + 1, escaped(&violation.to_string()));
-        let chosen = around(&ops, violation);
+        let chosen = related_ops(&ops, violation);
         drawing(&mut page, &chosen, &windows, Some(violation));
     }
     for violation in violations.iter().skip(DRAWN_MAX) {
@@ -68,7 +68,7 @@ pub fn page<O: Did>(title: &str, history: &[Entry<O>], violations: &[Violation])
     page
 }
 
-fn windows<O: Did>(faults: &[&Entry<O>]) -> Vec<Window> {
+fn windows<O: HistoryOp>(faults: &[&Entry<O>]) -> Vec<Window> {
     let mut open: BTreeMap<(String, Vec<String>), u64> = BTreeMap::new();
     let mut windows = Vec::new();
     for entry in faults {
@@ -96,8 +96,8 @@ fn is_marked<O>(entry: &Entry<O>, violation: &Violation) -> bool {
 }
 
 /// Whether the entry involves a message that the violation mentions.
-fn is_named<O: Did>(entry: &Entry<O>, words: &BTreeSet<&str>) -> bool {
-    entry.op.names().iter().any(|name| words.contains(name))
+fn is_named<O: HistoryOp>(entry: &Entry<O>, words: &BTreeSet<&str>) -> bool {
+    entry.op.tokens().iter().any(|name| words.contains(name))
 }
 
 fn words(violation: &Violation) -> BTreeSet<&str> {
@@ -105,7 +105,7 @@ fn words(violation: &Violation) -> BTreeSet<&str> {
 }
 
 /// Selects the operations that demonstrate a violation, involve the same message, or ran close to it in time.
-fn around<'a, O: Did>(ops: &[&'a Entry<O>], violation: &Violation) -> Vec<&'a Entry<O>> {
+fn related_ops<'a, O: HistoryOp>(ops: &[&'a Entry<O>], violation: &Violation) -> Vec<&'a Entry<O>> {
     let words = words(violation);
     let ours: Vec<_> = ops.iter().copied().filter(|entry| entry.account == violation.account).collect();
     let marked: Vec<_> = ours.iter().copied().filter(|entry| is_marked(entry, violation)).collect();
@@ -127,7 +127,12 @@ fn around<'a, O: Did>(ops: &[&'a Entry<O>], violation: &Violation) -> Vec<&'a En
     chosen.into_values().collect()
 }
 
-fn overview<O: Did>(page: &mut String, ops: &[&Entry<O>], windows: &[Window], violations: &[Violation]) {
+fn overview<O: HistoryOp>(
+    page: &mut String,
+    ops: &[&Entry<O>],
+    windows: &[Window],
+    violations: &[Violation],
+) {
     let end = ops.iter().map(|entry| entry.begun_us).max().unwrap_or(0).max(1);
     let bin = |at: u64| {
         usize::try_from(u128::from(at.min(end)) * (BINS as u128 - 1) / u128::from(end)).unwrap_or(0)
@@ -189,7 +194,7 @@ impl Axis {
     }
 }
 
-fn drawing<O: Did>(
+fn drawing<O: HistoryOp>(
     page: &mut String,
     chosen: &[&Entry<O>],
     windows: &[Window],
@@ -232,7 +237,7 @@ fn drawing<O: Did>(
     page.push_str("</svg></div>\n");
 }
 
-fn bar<O: Did>(page: &mut String, axis: &Axis, y: usize, entry: &Entry<O>, edge: &str) {
+fn bar<O: HistoryOp>(page: &mut String, axis: &Axis, y: usize, entry: &Entry<O>, edge: &str) {
     let x = axis.x(entry.begun_us);
     let end = if entry.told_us == NEVER { axis.width() } else { axis.x(entry.told_us) };
     let width = end.saturating_sub(x).max(STEP - 2);
@@ -307,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn of_a_long_run_only_what_is_around_the_violation_is_drawn() {
+    fn only_operations_related_to_a_violation_are_drawn() {
         let mut history: Vec<Entry> = (0..20_000).map(|at| add(at, format!("t{at}"))).collect();
         history.push(fault(1_000_000, Phase::Begins));
         history.push(fault(1_100_000, Phase::Ends));
@@ -327,14 +332,14 @@ mod tests {
     }
 
     #[test]
-    fn a_run_without_violations_or_operations_is_a_page_too() {
+    fn a_run_without_violations_or_operations_renders() {
         let history: Vec<Entry> = (0..3).map(|at| add(at, format!("t{at}"))).collect();
         assert_eq!(page("x", &history, &[]).matches("<title>client").count(), 3);
         assert!(page::<Op>("x", &[], &[]).ends_with("</svg></div>\n"));
     }
 
     #[test]
-    fn what_never_ended_reaches_the_edge() {
+    fn an_unfinished_operation_extends_to_the_edge() {
         let mut entry = add(1, "a".to_owned());
         entry.told_us = NEVER;
         assert!(page("x", &[entry, fault(5, Phase::Begins)], &[]).contains("to never"));

@@ -2,11 +2,11 @@
 
 use std::time::{Duration, Instant};
 
-const LOOK_AGAIN: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Polls until `condition` returns a value. Returns `None` if `patience` elapses first.
 pub fn until<T>(patience: Duration, condition: impl FnMut() -> Option<T>) -> Option<T> {
-    until_every(LOOK_AGAIN, patience, condition)
+    until_every(POLL_INTERVAL, patience, condition)
 }
 
 /// Like `until`, but polls at the interval `every`.

@@ -13,12 +13,12 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-const PIECE: usize = 64 * 1024;
+const BUFFER_BYTES: usize = 64 * 1024;
 /// Interval between checks for shutdown.
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Passing {
+enum ProxyGateState {
     Open,
     Cut,
     /// The proxy is shutting down and closes its connections.
@@ -27,46 +27,46 @@ enum Passing {
 
 #[derive(Debug)]
 struct Gate {
-    passing: Mutex<Passing>,
+    passing: Mutex<ProxyGateState>,
     changed: Condvar,
     accepting: AtomicBool,
 }
 
 impl Gate {
-    fn passing(&self) -> MutexGuard<'_, Passing> {
+    fn state(&self) -> MutexGuard<'_, ProxyGateState> {
         self.passing.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn set(&self, to: Passing) {
-        *self.passing() = to;
+    fn set(&self, to: ProxyGateState) {
+        *self.state() = to;
         self.changed.notify_all();
     }
 
     /// Blocks while the proxy is cut. Returns false if it is shutting down.
     fn wait(&self) -> bool {
-        let mut passing = self.passing();
-        while *passing == Passing::Cut {
+        let mut passing = self.state();
+        while *passing == ProxyGateState::Cut {
             passing = self.changed.wait(passing).unwrap_or_else(PoisonError::into_inner);
         }
-        *passing == Passing::Open
+        *passing == ProxyGateState::Open
     }
 }
 
 /// A proxy to one address.
 #[derive(Debug)]
-pub struct Way {
+pub struct PartitionProxy {
     from: SocketAddr,
     gate: Arc<Gate>,
     accepting: Option<JoinHandle<()>>,
 }
 
-impl Way {
+impl PartitionProxy {
     /// Listens on `from` and forwards connections to `to`.
     pub fn open(from: SocketAddr, to: SocketAddr) -> std::io::Result<Self> {
         let listener = TcpListener::bind(from)?;
         let from = listener.local_addr()?;
         let gate = Arc::new(Gate {
-            passing: Mutex::new(Passing::Open),
+            passing: Mutex::new(ProxyGateState::Open),
             changed: Condvar::new(),
             accepting: AtomicBool::new(true),
         });
@@ -80,20 +80,20 @@ impl Way {
     }
 
     pub fn cut(&self) {
-        self.gate.set(Passing::Cut);
+        self.gate.set(ProxyGateState::Cut);
     }
 
     pub fn heal(&self) {
-        self.gate.set(Passing::Open);
+        self.gate.set(ProxyGateState::Open);
     }
 }
 
-impl Drop for Way {
+impl Drop for PartitionProxy {
     fn drop(&mut self) {
         self.gate.accepting.store(false, Ordering::Release);
-        self.gate.set(Passing::Over);
+        self.gate.set(ProxyGateState::Over);
         // Wake the thread that is blocked in `accept`.
-        drop(TcpStream::connect_timeout(&self.from, LOOK));
+        drop(TcpStream::connect_timeout(&self.from, POLL_INTERVAL));
         if let Some(accepting) = self.accepting.take() {
             let _ended = accepting.join();
         }
@@ -107,12 +107,12 @@ fn accept(listener: &TcpListener, to: SocketAddr, gate: &Arc<Gate>) {
         }
         let Ok(stream) = stream else { continue };
         let gate = Arc::clone(gate);
-        std::thread::spawn(move || carry(stream, to, &gate));
+        std::thread::spawn(move || forward(stream, to, &gate));
     }
 }
 
 /// Forwards one connection in both directions until either side closes it.
-fn carry(here: TcpStream, to: SocketAddr, gate: &Arc<Gate>) {
+fn forward(here: TcpStream, to: SocketAddr, gate: &Arc<Gate>) {
     if !gate.wait() {
         return;
     }
@@ -121,7 +121,7 @@ fn carry(here: TcpStream, to: SocketAddr, gate: &Arc<Gate>) {
     let copies = (here.try_clone(), there.try_clone());
     let (Ok(here_too), Ok(there_too)) = copies else { return };
     for stream in [&here, &there] {
-        let set = stream.set_nodelay(true).and_then(|()| stream.set_read_timeout(Some(LOOK)));
+        let set = stream.set_nodelay(true).and_then(|()| stream.set_read_timeout(Some(POLL_INTERVAL)));
         if set.is_err() {
             return;
         }
@@ -133,13 +133,13 @@ fn carry(here: TcpStream, to: SocketAddr, gate: &Arc<Gate>) {
 }
 
 fn pump(mut from: TcpStream, mut to: TcpStream, gate: &Gate) {
-    let mut piece = vec![0; PIECE];
+    let mut piece = vec![0; BUFFER_BYTES];
     loop {
         let count = match from.read(&mut piece) {
             Ok(0) => break,
             Ok(count) => count,
-            Err(error) if is_pause(&error) => {
-                if *gate.passing() == Passing::Over {
+            Err(error) if is_retryable(&error) => {
+                if *gate.state() == ProxyGateState::Over {
                     break;
                 }
                 continue;
@@ -157,7 +157,7 @@ fn pump(mut from: TcpStream, mut to: TcpStream, gate: &Gate) {
     }
 }
 
-fn is_pause(error: &std::io::Error) -> bool {
+fn is_retryable(error: &std::io::Error) -> bool {
     use std::io::ErrorKind::{Interrupted, TimedOut, WouldBlock};
     [Interrupted, TimedOut, WouldBlock].contains(&error.kind())
 }
@@ -171,9 +171,9 @@ mod tests {
     }
 
     #[test]
-    fn a_way_carries_holds_back_and_carries_on() {
+    fn a_cut_holds_data_back_until_it_is_healed() {
         let listener = TcpListener::bind(loopback()).unwrap();
-        let way = Way::open(loopback(), listener.local_addr().unwrap()).unwrap();
+        let way = PartitionProxy::open(loopback(), listener.local_addr().unwrap()).unwrap();
         let mut client = TcpStream::connect(way.address()).unwrap();
         let (mut server, _) = listener.accept().unwrap();
         let mut heard = [0; 3];
@@ -183,7 +183,7 @@ mod tests {
         way.cut();
         client.write_all(b"two").unwrap();
         server.set_read_timeout(Some(Duration::from_millis(300))).unwrap();
-        assert!(is_pause(&server.read(&mut heard).unwrap_err()), "nothing passes");
+        assert!(is_retryable(&server.read(&mut heard).unwrap_err()), "nothing passes");
         way.heal();
         server.set_read_timeout(None).unwrap();
         server.read_exact(&mut heard).unwrap();

@@ -26,7 +26,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use locking::peer::grpc::{GrpcPeers, service};
-use locking::{Door, GrantError, Length, Locking, Options, Record, Site, Subkey, Value, WitnessError};
+use locking::{
+    GrantError, LeaseLength, Locking, Options, PeerHandler, Record, SitePeers, Subkey, Value, WitnessError,
+};
 use model::Epoch;
 use nfs_compat::DiskFs;
 use rpc::PeerIdentity;
@@ -43,7 +45,7 @@ const CONNECT_MAX: Duration = Duration::from_secs(1);
 struct Arguments {
     node: u8,
     state_dir: PathBuf,
-    lease: Length,
+    lease: LeaseLength,
     listen: String,
     accept: BTreeMap<u8, String>,
     reach: BTreeMap<u8, String>,
@@ -64,7 +66,7 @@ impl Arguments {
         let node = next("NODE")?.parse()?;
         let state_dir = PathBuf::from(next("STATE_DIR")?);
         let lease = Duration::from_millis(next("LEASE_MS")?.parse()?);
-        let lease = Length::new(lease).ok_or("LEASE_MS is out of bounds")?;
+        let lease = LeaseLength::new(lease).ok_or("LEASE_MS is out of bounds")?;
         let listen = next("LISTEN")?;
         let (mut accept, mut reach, mut bug) = (BTreeMap::new(), BTreeMap::new(), None);
         for word in words {
@@ -91,7 +93,7 @@ async fn bind(address: &str) -> std::io::Result<TcpListener> {
 }
 
 /// Serves calls from one peer.
-async fn accept(from: u8, address: &str, to: u8, door: Arc<Door>) -> Result<(), Failure> {
+async fn accept(from: u8, address: &str, to: u8, door: Arc<PeerHandler>) -> Result<(), Failure> {
     let listener = bind(address).await?;
     let vouch = move |mut request: tonic::Request<()>| {
         request.extensions_mut().insert(PeerIdentity { site: SITE.to_owned(), node: from });
@@ -107,7 +109,7 @@ async fn accept(from: u8, address: &str, to: u8, door: Arc<Door>) -> Result<(), 
 
 async fn start(arguments: &Arguments) -> Result<Locking, Failure> {
     let node = arguments.node;
-    let door = Door::new();
+    let door = PeerHandler::new();
     for (from, address) in &arguments.accept {
         accept(*from, address, node, Arc::clone(&door)).await?;
     }
@@ -121,7 +123,7 @@ async fn start(arguments: &Arguments) -> Result<Locking, Failure> {
     members.insert(node, String::new());
     let mut options = Options::new(arguments.state_dir.clone(), Arc::new(DiskFs::new()), node, 1, 0);
     options.lease = arguments.lease;
-    options.peers = Some(Site { members, peers, door });
+    options.peers = Some(SitePeers { members, peers, door });
     Ok(Locking::start(options).await?)
 }
 

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use locking::peer::grpc::{GrpcPeers, service};
-use locking::{Door, Locking, Options, Record, Site, Value};
+use locking::{Locking, Options, PeerHandler, Record, SitePeers, Value};
 use nfs_compat::DiskFs;
 use rpc::PeerIdentity;
 use tokio::net::TcpListener;
@@ -23,14 +23,14 @@ use tonic::transport::{Endpoint, Server};
 
 const NODES: [u8; 3] = [1, 2, 3];
 /// Number of witnesses that each owner task keeps in flight.
-const UNDER_WAY: usize = 8192;
+const IN_FLIGHT: usize = 8192;
 /// Has the length of the witness value of a real mail account.
 const VALUE: [u8; 31] = [5; 31];
 
 type Failure = Box<dyn std::error::Error + Send + Sync>;
 
 /// Starts the listener for one pair of nodes. It attributes every call to node `from`.
-async fn listen(to: u8, from: u8, door: Arc<Door>) -> Result<SocketAddr, Failure> {
+async fn listen(to: u8, from: u8, door: Arc<PeerHandler>) -> Result<SocketAddr, Failure> {
     #[expect(clippy::disallowed_methods, reason = "the example opens sockets in place of `node`")]
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let address = listener.local_addr()?;
@@ -47,7 +47,7 @@ async fn listen(to: u8, from: u8, door: Arc<Door>) -> Result<SocketAddr, Failure
 }
 
 async fn start(directory: &Path, groups: u16) -> Result<Vec<Locking>, Failure> {
-    let doors: BTreeMap<u8, Arc<Door>> = NODES.map(|node| (node, Door::new())).into();
+    let doors: BTreeMap<u8, Arc<PeerHandler>> = NODES.map(|node| (node, PeerHandler::new())).into();
     let mut starting = Vec::new();
     for node in NODES {
         let mut addresses = BTreeMap::new();
@@ -65,7 +65,7 @@ async fn start(directory: &Path, groups: u16) -> Result<Vec<Locking>, Failure> {
         let state = directory.join(format!("node{node}"));
         let mut options = Options::new(state, Arc::new(DiskFs::new()), node, 1, 0);
         options.groups = groups;
-        options.peers = Some(Site { members: addresses, peers, door });
+        options.peers = Some(SitePeers { members: addresses, peers, door });
         starting.push(tokio::spawn(Locking::start(options)));
     }
     let mut nodes = Vec::new();
@@ -76,14 +76,14 @@ async fn start(directory: &Path, groups: u16) -> Result<Vec<Locking>, Failure> {
 }
 
 /// Keeps witnesses for one bucket in flight until the deadline. Returns how many were accepted.
-async fn own(locking: Locking, bucket: u16, until: Instant) -> Result<u64, Failure> {
+async fn run_owner(locking: Locking, bucket: u16, until: Instant) -> Result<u64, Failure> {
     let epoch = locking.grant(bucket).await?;
     let mut accepted = 0;
     let mut counter = 0;
     while Instant::now() < until {
         counter += 1;
-        let mut tickets = Vec::with_capacity(UNDER_WAY);
-        for account in 0..UNDER_WAY {
+        let mut tickets = Vec::with_capacity(IN_FLIGHT);
+        for account in 0..IN_FLIGHT {
             let mut subkey = [0; 16];
             subkey[..8].copy_from_slice(&(account as u64).to_le_bytes());
             let value = Value::new(&VALUE).ok_or("too long")?;
@@ -99,10 +99,15 @@ async fn own(locking: Locking, bucket: u16, until: Instant) -> Result<u64, Failu
 
 /// Submits witnesses at a fixed rate without waiting for replies. Returns the latency of each, measured from
 /// the time it was due.
-async fn own_at(locking: Locking, bucket: u16, rate: f64, until: Instant) -> Result<Vec<Duration>, Failure> {
+async fn run_owner_at_rate(
+    locking: Locking,
+    bucket: u16,
+    rate: f64,
+    until: Instant,
+) -> Result<Vec<Duration>, Failure> {
     let epoch = locking.grant(bucket).await?;
     let (handed_in, mut waiting) =
-        tokio::sync::mpsc::unbounded_channel::<(Instant, locking::client::Ticket)>();
+        tokio::sync::mpsc::unbounded_channel::<(Instant, locking::client::WitnessTicket)>();
     let answers = tokio::spawn(async move {
         let mut waits = Vec::new();
         while let Some((due, ticket)) = waiting.recv().await {
@@ -122,7 +127,7 @@ async fn own_at(locking: Locking, bucket: u16, rate: f64, until: Instant) -> Res
                 break;
             }
             let mut subkey = [0; 16];
-            subkey[..8].copy_from_slice(&(next % UNDER_WAY as u64).to_le_bytes());
+            subkey[..8].copy_from_slice(&(next % IN_FLIGHT as u64).to_le_bytes());
             let value = Value::new(&VALUE).ok_or("too long")?;
             let record = Record { bucket, epoch, subkey, value, counter: next };
             handed_in.send((due, locking.submit(record)))?;
@@ -139,7 +144,7 @@ async fn open_loop(nodes: &[Locking], rate: f64, until: Instant) -> Result<(), F
         .iter()
         .cycle()
         .zip(1..=6)
-        .map(|(locking, bucket)| tokio::spawn(own_at(locking.clone(), bucket, rate / 6.0, until)))
+        .map(|(locking, bucket)| tokio::spawn(run_owner_at_rate(locking.clone(), bucket, rate / 6.0, until)))
         .collect();
     let mut waits = Vec::new();
     for owner in owners {
@@ -209,7 +214,7 @@ async fn closed_loop(nodes: &[Locking], begun: Instant, until: Instant) -> Resul
         .iter()
         .cycle()
         .zip(1..=6)
-        .map(|(locking, bucket)| tokio::spawn(own(locking.clone(), bucket, until)))
+        .map(|(locking, bucket)| tokio::spawn(run_owner(locking.clone(), bucket, until)))
         .collect();
     let mut accepted = 0;
     for owner in owners {

@@ -22,7 +22,7 @@ pub const VALUE_BYTES_MAX: usize = 128;
 pub const RECORDS_MAX: usize = 4096;
 
 /// The weight of a node that has not published one. Buckets are distributed by weight.
-pub const WEIGHT: u16 = 100;
+pub const DEFAULT_WEIGHT: u16 = 100;
 
 /// A subset of the accounts, and the unit of ownership.
 pub type Bucket = u16;
@@ -129,7 +129,7 @@ pub struct Record {
 
 /// Which buckets a grant asks for.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Wanted {
+pub enum GrantScope {
     These(Vec<Bucket>),
     /// Every bucket that no live session holds.
     AllFree,
@@ -158,7 +158,7 @@ pub enum Command {
     },
     Grant {
         session: SessionId,
-        wanted: Wanted,
+        wanted: GrantScope,
     },
     /// Asks the owner to hand a bucket over. `to: None` cancels the request.
     Drain {
@@ -224,7 +224,7 @@ pub enum Command {
         marks: Marks,
     },
     /// Sent by the owner to transfer many idle buckets to another node's live session in one step. Requires
-    /// protocol level 1; see [`crate::peer::message::LEVEL`].
+    /// protocol level 1; see [`crate::peer::message::PROTOCOL_LEVEL`].
     GiveAway {
         buckets: Vec<(Bucket, Epoch)>,
         to: NodeId,
@@ -305,7 +305,7 @@ impl Command {
 
 /// A range of consecutive buckets that were granted under the same epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Run {
+pub struct GrantedRange {
     pub first: Bucket,
     pub last: Bucket,
     pub epoch: Epoch,
@@ -354,7 +354,7 @@ pub enum Answer {
     Opened(SessionId),
     /// The requested buckets that the receiving session now holds. The rest were not granted, usually because
     /// another session holds them.
-    Granted(Vec<Run>),
+    Granted(Vec<GrantedRange>),
     /// The refused records, by their index in the request. All others were accepted.
     Witnessed {
         refused: Vec<(u32, Refusal)>,

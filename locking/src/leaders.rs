@@ -18,27 +18,27 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// Default length of the initial cooldown.
-pub const REST: Duration = Duration::from_secs(5);
+pub const COOLDOWN: Duration = Duration::from_secs(5);
 /// Longest cooldown, as a multiple of the initial one.
-const REST_MAX: u32 = 120;
+const COOLDOWN_FACTOR_MAX: u32 = 120;
 /// The cooldown resets after this many initial cooldowns without a change.
-const FORGOTTEN_AFTER: u32 = 2 * REST_MAX;
+const COOLDOWN_RESET_AFTER: u32 = 2 * COOLDOWN_FACTOR_MAX;
 
 /// The time of the last change, and how long to wait after it before acting.
 #[derive(Clone, Copy, Debug)]
-struct Calm {
+struct LeaderCooldown {
     since: Duration,
     rest: Duration,
 }
 
-impl Calm {
+impl LeaderCooldown {
     fn new(now: Duration, first: Duration) -> Self {
         Self { since: now, rest: first }
     }
 
-    fn disturb(&mut self, now: Duration, first: Duration) {
-        let was_long = now.saturating_sub(self.since) >= first * FORGOTTEN_AFTER;
-        self.rest = if was_long { first } else { (self.rest * 2).min(first * REST_MAX) };
+    fn restart(&mut self, now: Duration, first: Duration) {
+        let was_long = now.saturating_sub(self.since) >= first * COOLDOWN_RESET_AFTER;
+        self.rest = if was_long { first } else { (self.rest * 2).min(first * COOLDOWN_FACTOR_MAX) };
         self.since = now;
     }
 
@@ -49,29 +49,29 @@ impl Calm {
 
 /// One node's history of group leaders and eligible nodes, from which it decides on transfers.
 #[derive(Debug)]
-pub struct Leaders {
+pub struct LeaderBalancer {
     me: u8,
     /// Length of the initial cooldown.
     first: Duration,
-    groups: Vec<(u8, Calm)>,
+    groups: Vec<(u8, LeaderCooldown)>,
     /// For each node, whether it is eligible to lead, and its cooldown.
-    nodes: BTreeMap<u8, (bool, Calm)>,
+    nodes: BTreeMap<u8, (bool, LeaderCooldown)>,
 }
 
-impl Leaders {
+impl LeaderBalancer {
     pub fn new(me: u8, first: Duration) -> Self {
         Self { me, first, groups: Vec::new(), nodes: BTreeMap::new() }
     }
 
     /// Takes the current leader of each group, starting with group 0, and the eligible nodes. Returns the
     /// group that this node should transfer now, if any, and the target node.
-    pub fn look(
+    pub fn next_transfer(
         &mut self,
         now: Duration,
         leaders: &[Option<u8>],
         may_lead: &BTreeSet<u8>,
     ) -> Option<(usize, u8)> {
-        self.learn(now, leaders, may_lead);
+        self.observe(now, leaders, may_lead);
         // The load of each node is unknown while any group has no leader.
         let leaders: Vec<u8> = leaders.iter().copied().collect::<Option<_>>()?;
         let leads = |node: u8| leaders.iter().filter(|leader| **leader == node).count();
@@ -90,41 +90,43 @@ impl Leaders {
     }
 
     /// Records that `group` was transferred to node `to`.
-    pub fn gave(&mut self, now: Duration, group: usize, to: u8) {
+    pub fn record_transfer(&mut self, now: Duration, group: usize, to: u8) {
         if let Some((leader, calm)) = self.groups.get_mut(group) {
             *leader = to;
-            calm.disturb(now, self.first);
+            calm.restart(now, self.first);
         }
     }
 
     /// Records that a transfer to `node` failed.
-    pub fn refused(&mut self, now: Duration, node: u8) {
+    pub fn record_refusal(&mut self, now: Duration, node: u8) {
         if let Some((_, calm)) = self.nodes.get_mut(&node) {
-            calm.disturb(now, self.first);
+            calm.restart(now, self.first);
         }
     }
 
-    fn learn(&mut self, now: Duration, leaders: &[Option<u8>], may_lead: &BTreeSet<u8>) {
+    fn observe(&mut self, now: Duration, leaders: &[Option<u8>], may_lead: &BTreeSet<u8>) {
         for (group, leader) in leaders.iter().enumerate() {
             // A leaderless group keeps its last known leader until a different one is elected.
             match (self.groups.get_mut(group), leader) {
                 (Some((known, calm)), Some(leader)) if known != leader => {
                     *known = *leader;
-                    calm.disturb(now, self.first);
+                    calm.restart(now, self.first);
                 }
                 (Some(_), _) => {}
-                (None, leader) => self.groups.push((leader.unwrap_or(0), Calm::new(now, self.first))),
+                (None, leader) => {
+                    self.groups.push((leader.unwrap_or(0), LeaderCooldown::new(now, self.first)))
+                }
             }
         }
         for (node, (may, calm)) in &mut self.nodes {
             let now_may = may_lead.contains(node);
             if now_may && !*may {
-                calm.disturb(now, self.first);
+                calm.restart(now, self.first);
             }
             *may = now_may;
         }
         for node in may_lead {
-            self.nodes.entry(*node).or_insert((true, Calm::new(now, self.first)));
+            self.nodes.entry(*node).or_insert((true, LeaderCooldown::new(now, self.first)));
         }
     }
 }
@@ -136,12 +138,12 @@ mod tests {
 
     use super::*;
 
-    const LOOK: Duration = Duration::from_secs(1);
+    const TICK: Duration = Duration::from_secs(1);
 
     /// A simulated site in which every node runs the balancer and sees the others' moves one tick late.
     struct Site {
         now: Duration,
-        nodes: BTreeMap<u8, Leaders>,
+        nodes: BTreeMap<u8, LeaderBalancer>,
         up: BTreeSet<u8>,
         draining: BTreeSet<u8>,
         /// Nodes that refuse to lead.
@@ -158,7 +160,7 @@ mod tests {
             let leaders = vec![Some(1); groups + 1];
             Self {
                 now: Duration::ZERO,
-                nodes: up.iter().map(|node| (*node, Leaders::new(*node, REST))).collect(),
+                nodes: up.iter().map(|node| (*node, LeaderBalancer::new(*node, COOLDOWN))).collect(),
                 up,
                 draining: BTreeSet::new(),
                 unwilling: BTreeSet::new(),
@@ -174,7 +176,7 @@ mod tests {
         }
 
         /// Runs each node's balancer once.
-        fn turn(&mut self) {
+        fn tick(&mut self) {
             let may_lead = self.may_lead();
             let seen = std::mem::replace(&mut self.seen, self.leaders.clone());
             for node in &self.up {
@@ -182,30 +184,30 @@ mod tests {
                 let view = |group| if is_own(group) { self.leaders[group] } else { seen[group] };
                 let view: Vec<Option<u8>> = (0..seen.len()).map(view).collect();
                 let rule = self.nodes.get_mut(node).unwrap();
-                let Some((group, to)) = rule.look(self.now, &view, &may_lead) else { continue };
+                let Some((group, to)) = rule.next_transfer(self.now, &view, &may_lead) else { continue };
                 assert!(may_lead.contains(&to) && group > 0, "group {group} goes to {to}");
                 self.asked += 1;
                 assert_eq!(self.leaders[group], Some(*node), "nobody gives what it has not");
                 if self.unwilling.contains(&to) {
-                    rule.refused(self.now, to);
+                    rule.record_refusal(self.now, to);
                 } else {
-                    rule.gave(self.now, group, to);
+                    rule.record_transfer(self.now, group, to);
                     self.leaders[group] = Some(to);
                     self.moves += 1;
                 }
             }
-            self.now += LOOK;
+            self.now += TICK;
         }
 
-        fn turns(&mut self, count: u32) {
-            (0..count).for_each(|_| self.turn());
+        fn ticks(&mut self, count: u32) {
+            (0..count).for_each(|_| self.tick());
         }
 
         /// Runs for longer than any cooldown, in large steps to save iterations.
         fn wait_long(&mut self) {
             for _ in 0..300 {
-                self.turn();
-                self.now += 9 * LOOK;
+                self.tick();
+                self.now += 9 * TICK;
             }
         }
 
@@ -220,7 +222,7 @@ mod tests {
 
         fn come_back(&mut self, node: u8) {
             self.up.insert(node);
-            self.nodes.insert(node, Leaders::new(node, REST));
+            self.nodes.insert(node, LeaderBalancer::new(node, COOLDOWN));
         }
 
         fn led(&self, node: u8) -> usize {
@@ -235,12 +237,12 @@ mod tests {
     }
 
     #[test]
-    fn leaders_that_were_elected_on_one_node_end_up_on_all_of_them_in_as_few_steps_as_there_can_be() {
+    fn leaders_on_one_node_are_spread_with_the_fewest_moves() {
         for (nodes, groups) in [(3, 2), (3, 8), (5, 8), (7, 64), (9, 4)] {
             let mut site = Site::new(nodes, groups);
-            site.turns(5);
+            site.ticks(5);
             assert_eq!(site.moves, 0, "first it waits whether that stays so");
-            site.turns(400);
+            site.ticks(400);
             site.check_even();
             let stays = (groups + 1).div_ceil(usize::from(nodes));
             assert!(site.moves <= groups + 1 - stays, "{} moves for {groups} groups", site.moves);
@@ -251,59 +253,59 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_fails_leaves_the_others_even_and_leads_its_part_again_when_it_is_back() {
+    fn leaders_are_rebalanced_when_a_node_fails_and_when_it_returns() {
         let mut random = StdRng::seed_from_u64(1);
         let mut site = Site::new(3, 8);
-        site.turns(400);
+        site.ticks(400);
         for node in [2, 1, 3] {
             site.fail(node, &mut random);
-            site.turns(400);
+            site.ticks(400);
             site.check_even();
             assert_eq!(site.led(node), 0);
             site.come_back(node);
-            site.turns(3);
+            site.ticks(3);
             assert_eq!(site.led(node), 0, "not before it has stayed for a while");
-            site.turns(400);
+            site.ticks(400);
             site.check_even();
         }
     }
 
     #[test]
-    fn a_node_that_is_emptied_leads_none_of_the_groups_that_keep_buckets() {
+    fn a_draining_node_leads_no_bucket_group() {
         let mut site = Site::new(3, 8);
-        site.turns(400);
+        site.ticks(400);
         site.draining.insert(1);
-        site.turns(400);
+        site.ticks(400);
         assert_eq!((site.led(1), site.leaders[0]), (1, Some(1)), "the first group stays");
         assert!(site.led(2).abs_diff(site.led(3)) <= 1);
         site.draining.extend([2, 3]);
         let moves = site.moves;
-        site.turns(400);
+        site.ticks(400);
         assert_eq!(site.moves, moves, "there is nobody to give them to");
     }
 
     #[test]
-    fn a_node_that_refuses_is_asked_less_and_less_and_keeps_nobody_from_the_others() {
+    fn a_refusing_node_is_retried_with_backoff_and_does_not_block_other_transfers() {
         let mut site = Site::new(3, 8);
         site.unwilling.insert(2);
-        site.turns(3600);
+        site.ticks(3600);
         assert_eq!((site.led(2), site.led(1), site.led(3)), (0, 5, 4));
         assert!(site.asked - site.moves < 15, "asked {} times in vain in an hour", site.asked - site.moves);
     }
 
     #[test]
-    fn a_group_that_does_not_stay_where_it_was_put_is_left_in_peace() {
+    fn a_group_that_keeps_moving_back_is_rarely_transferred() {
         // Node 2 is so busy that it loses every leadership it receives.
         let mut site = Site::new(2, 2);
         for _ in 0..3600 {
-            site.turn();
+            site.tick();
             site.leaders.iter_mut().for_each(|leader| *leader = Some(1));
         }
         assert!(site.moves < 30, "{} moves in an hour", site.moves);
     }
 
     #[test]
-    fn whatever_happens_it_comes_to_rest_and_is_even() {
+    fn leaders_converge_to_a_balance_after_random_faults() {
         for seed in testkit::seeds(20) {
             let mut random = StdRng::seed_from_u64(seed);
             let nodes = random.random_range(2..=7);
@@ -316,7 +318,7 @@ mod tests {
                     3 if !site.draining.remove(&node) => drop(site.draining.insert(node)),
                     _ => {}
                 }
-                site.turns(random.random_range(1..60));
+                site.ticks(random.random_range(1..60));
             }
             site.draining.clear();
             site.wait_long();

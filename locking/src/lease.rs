@@ -18,16 +18,17 @@ use crate::command::SessionId;
 /// These four constants are in thousandths of the lease length. With a 10 s lease they are 2.5 s, 8.5 s, 11 s
 /// and 2 s.
 const RENEW_EVERY: u32 = 250;
-const TRUST: u32 = 850;
-const OTHERS_AFTER: u32 = 1100;
+const VALID_FOR: u32 = 850;
+const EXPIRE_AFTER: u32 = 1100;
 const CHANGES_STOP_BEFORE: u32 = 200;
-const _: () = assert!(TRUST + RENEW_EVERY <= OTHERS_AFTER && CHANGES_STOP_BEFORE + RENEW_EVERY < TRUST);
+const _: () =
+    assert!(VALID_FOR + RENEW_EVERY <= EXPIRE_AFTER && CHANGES_STOP_BEFORE + RENEW_EVERY < VALID_FOR);
 
 /// The configured lease length, from which all margins are derived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Length(Duration);
+pub struct LeaseLength(Duration);
 
-impl Length {
+impl LeaseLength {
     pub const DEFAULT: Self = Self(Duration::from_secs(10));
 
     /// Returns `None` unless `length` is between half a second and ten minutes.
@@ -35,26 +36,26 @@ impl Length {
         (Duration::from_millis(500)..=Duration::from_secs(600)).contains(&length).then_some(Self(length))
     }
 
-    fn part(self, thousandths: u32) -> Duration {
+    fn fraction(self, thousandths: u32) -> Duration {
         self.0 * thousandths / 1000
     }
 
     pub fn renew_every(self) -> Duration {
-        self.part(RENEW_EVERY)
+        self.fraction(RENEW_EVERY)
     }
 }
 
 /// The period during which a node may rely on its own session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lease {
-    length: Length,
+    length: LeaseLength,
     valid_until: Duration,
 }
 
 impl Lease {
     /// Creates the lease of a new session. It runs from the time when the request was *sent*.
-    pub fn new(length: Length, sent: Duration) -> Self {
-        Self { length, valid_until: sent + length.part(TRUST) }
+    pub fn new(length: LeaseLength, sent: Duration) -> Self {
+        Self { length, valid_until: sent + length.fraction(VALID_FOR) }
     }
 
     /// Extends the lease for a renewal sent at `sent` and acknowledged at `now`. Returns false, without
@@ -62,7 +63,7 @@ impl Lease {
     pub fn renewed(&mut self, sent: Duration, now: Duration) -> bool {
         let held = self.may_read(now);
         if held {
-            self.valid_until = self.valid_until.max(sent + self.length.part(TRUST));
+            self.valid_until = self.valid_until.max(sent + self.length.fraction(VALID_FOR));
         }
         held
     }
@@ -82,20 +83,24 @@ impl Lease {
 
     /// Whether enough of the lease remains to start a change (L-LE1).
     pub fn may_change(&self, now: Duration) -> bool {
-        now + self.length.part(CHANGES_STOP_BEFORE) < self.valid_until
+        now + self.length.fraction(CHANGES_STOP_BEFORE) < self.valid_until
     }
 }
 
 /// The leader's record of the last renewal of each session. Kept only in memory.
 #[derive(Clone, Debug)]
 pub struct Renewals {
-    length: Length,
+    length: LeaseLength,
     last: BTreeMap<SessionId, Duration>,
 }
 
 impl Renewals {
     /// A new leader treats all sessions as renewed at its election, so that a change of leader shortens no lease.
-    pub fn elected(length: Length, sessions: impl IntoIterator<Item = SessionId>, now: Duration) -> Self {
+    pub fn elected(
+        length: LeaseLength,
+        sessions: impl IntoIterator<Item = SessionId>,
+        now: Duration,
+    ) -> Self {
         Self { length, last: sessions.into_iter().map(|session| (session, now)).collect() }
     }
 
@@ -108,7 +113,7 @@ impl Renewals {
     }
 
     /// Drops sessions that have ended, and treats new sessions as renewed at `now`.
-    pub fn keep(&mut self, live: &[SessionId], now: Duration) {
+    pub fn sync_sessions(&mut self, live: &[SessionId], now: Duration) {
         self.last.retain(|session, _| live.contains(session));
         for session in live {
             self.last.entry(*session).or_insert(now);
@@ -118,7 +123,7 @@ impl Renewals {
     /// The sessions that may be expired. Their nodes no longer rely on them, so their buckets can be
     /// reassigned.
     pub fn overdue(&self, now: Duration) -> Vec<SessionId> {
-        let patience = self.length.part(OTHERS_AFTER);
+        let patience = self.length.fraction(EXPIRE_AFTER);
         self.last.iter().filter(|(_, last)| now >= **last + patience).map(|(session, _)| *session).collect()
     }
 }
@@ -132,27 +137,27 @@ mod tests {
     }
 
     #[test]
-    fn with_ten_seconds_the_margins_are_those_of_the_design() {
-        let lease = Lease::new(Length::DEFAULT, ms(1000));
-        assert_eq!(Length::DEFAULT.renew_every(), ms(2500));
+    fn a_ten_second_lease_has_the_documented_margins() {
+        let lease = Lease::new(LeaseLength::DEFAULT, ms(1000));
+        assert_eq!(LeaseLength::DEFAULT.renew_every(), ms(2500));
         assert_eq!(lease.valid_until(), ms(9500));
         assert!(lease.may_read(ms(9499)) && !lease.may_read(ms(9500)));
         assert!(lease.may_change(ms(7499)) && !lease.may_change(ms(7500)));
     }
 
     #[test]
-    fn a_node_stops_believing_before_others_may_be_let_in() {
+    fn a_lease_ends_locally_before_the_leader_may_expire_it() {
         // The renewal is sent at 1 s and arrives instantly, which gives the smallest margin.
-        let lease = Lease::new(Length::DEFAULT, ms(1000));
-        let renewals = Renewals::elected(Length::DEFAULT, [SessionId(7)], ms(1000));
+        let lease = Lease::new(LeaseLength::DEFAULT, ms(1000));
+        let renewals = Renewals::elected(LeaseLength::DEFAULT, [SessionId(7)], ms(1000));
         let given_up = (0..20_000).map(ms).find(|now| !lease.may_read(*now)).expect("it ends");
         let expired = (0..20_000).map(ms).find(|now| !renewals.overdue(*now).is_empty()).expect("it ends");
         assert_eq!(expired - given_up, ms(2500));
     }
 
     #[test]
-    fn a_renewal_counts_from_when_it_was_sent_and_not_once_the_lease_has_ended() {
-        let mut lease = Lease::new(Length::DEFAULT, ms(0));
+    fn a_renewal_runs_from_its_send_time_and_cannot_revive_an_expired_lease() {
+        let mut lease = Lease::new(LeaseLength::DEFAULT, ms(0));
         assert!(lease.renewed(ms(2500), ms(8000)));
         assert_eq!(lease.valid_until(), ms(11_000));
         assert!(lease.renewed(ms(100), ms(8100)), "a late answer to an older renewal");
@@ -163,7 +168,7 @@ mod tests {
 
     #[test]
     fn a_new_leader_shortens_no_lease() {
-        let mut renewals = Renewals::elected(Length::DEFAULT, [SessionId(1), SessionId(2)], ms(50_000));
+        let mut renewals = Renewals::elected(LeaseLength::DEFAULT, [SessionId(1), SessionId(2)], ms(50_000));
         assert!(renewals.overdue(ms(60_999)).is_empty());
         renewals.received(SessionId(2), ms(55_000));
         assert_eq!(renewals.overdue(ms(61_000)), [SessionId(1)]);
@@ -172,9 +177,9 @@ mod tests {
     }
 
     #[test]
-    fn a_length_that_leaves_no_margin_is_no_length() {
-        assert_eq!(Length::new(ms(499)), None);
-        assert!(Length::new(ms(500)).is_some());
-        assert_eq!(Length::new(Duration::from_secs(601)), None);
+    fn a_length_out_of_range_is_rejected() {
+        assert_eq!(LeaseLength::new(ms(499)), None);
+        assert!(LeaseLength::new(ms(500)).is_some());
+        assert_eq!(LeaseLength::new(Duration::from_secs(601)), None);
     }
 }

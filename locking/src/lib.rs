@@ -4,7 +4,7 @@
 //! Buckets, subkeys and witness values are opaque to this crate. Rule tags such as L-CM1 and J1 mark the code
 //! that enforces each rule, and are defined in `docs/internals/`.
 //!
-//! - Logic without I/O: [`state`] (the replicated state machine), [`lease`], [`leaders`] and [`standing`].
+//! - Logic without I/O: [`state`] (the replicated state machine), [`lease`], [`leaders`] and [`lease_state`].
 //! - Drivers: [`server`] (a voter), [`client`] (the API that a node uses) and [`peer`] (the transport).
 //! - [`raft`] adapts OpenRaft to our storage and transport.
 //!
@@ -29,14 +29,14 @@ pub mod state;
 pub mod witnesses;
 
 pub use client::{
-    BucketStatus, GrantError, Load, Locking, NodeStatus, Options, Owner, Placed, Prospect, Role, Status,
-    Surplus, Ticket, WitnessCounters, WitnessError, share,
+    BucketLoad, BucketOwner, BucketPlacement, BucketStatus, GrantError, Locking, NodeStatus, Options,
+    QuorumStatus, Role, Status, Surplus, WitnessCounters, WitnessError, WitnessTicket, fair_share,
 };
 pub use command::{
-    BUCKETS, Bucket, NodeId, Record, SessionId, Subkey, VALUE_BYTES_MAX, Value, WEIGHT, Witness,
+    BUCKETS, Bucket, DEFAULT_WEIGHT, NodeId, Record, SessionId, Subkey, VALUE_BYTES_MAX, Value, Witness,
 };
-pub use lease::Length;
-pub use peer::message::Change;
-pub use peer::{Door, Peers};
-pub use server::{ChangeError, Follower, Founding, NoAnswer, Site, StartError};
-pub use standing::Standing;
+pub use lease::LeaseLength;
+pub use peer::message::MemberChange;
+pub use peer::{PeerHandler, Peers};
+pub use server::{ChangeError, Follower, NoAnswer, RebuiltState, SitePeers, StartError};
+pub use standing::LeaseState;

@@ -45,7 +45,7 @@ impl Marks {
     }
 
     /// Whether `seen` is in this history, or is older than all the marks that are kept.
-    pub fn may_have_drawn(&self, seen: Mark) -> bool {
+    pub fn may_have_generated(&self, seen: Mark) -> bool {
         match self.0.iter().find(|mark| mark.number == seen.number) {
             Some(mark) => *mark == seen,
             None => self.0.first().is_some_and(|first| seen.number < first.number),
@@ -53,11 +53,12 @@ impl Marks {
     }
 
     /// Whether this history is a valid continuation of `last`, the mark that the site has recorded.
-    pub fn follow(&self, last: Option<Mark>) -> bool {
+    pub fn continues(&self, last: Option<Mark>) -> bool {
         self.0.len() <= Self::MAX
             && self.last().is_some()
-            && last
-                .is_none_or(|last| self.last().is_some_and(|ours| ours >= last) && self.may_have_drawn(last))
+            && last.is_none_or(|last| {
+                self.last().is_some_and(|ours| ours >= last) && self.may_have_generated(last)
+            })
     }
 }
 
@@ -65,37 +66,37 @@ impl Marks {
 mod tests {
     use super::*;
 
-    fn drawn(nonces: impl IntoIterator<Item = u64>) -> Marks {
+    fn marks_from(nonces: impl IntoIterator<Item = u64>) -> Marks {
         nonces.into_iter().fold(Marks::default(), |marks, nonce| marks.with(nonce))
     }
 
     #[test]
-    fn a_store_goes_on_from_whatever_the_site_has_heard_of_it() {
-        let marks = drawn([5, 6, 7]);
+    fn a_history_continues_each_of_its_own_marks() {
+        let marks = marks_from([5, 6, 7]);
         let heard = [None, Some((1, 5)), Some((2, 6)), Some((3, 7))];
         for heard in heard.map(|heard| heard.map(|(number, nonce)| Mark { number, nonce })) {
-            assert!(marks.follow(heard), "{heard:?}: the crash came between drawing and telling");
+            assert!(marks.continues(heard), "{heard:?}: the crash came between drawing and telling");
         }
     }
 
     #[test]
-    fn an_older_copy_and_a_second_one_do_not_follow() {
-        let whole = drawn([5, 6, 7]);
-        let older = drawn([5, 6]);
-        assert!(!older.follow(whole.last()), "put back");
-        assert!(!older.with(8).follow(whole.last()), "put back, and started");
-        assert!(!older.with(8).with(9).follow(whole.last()), "put back, and started twice");
-        assert!(!Marks::default().follow(whole.last()), "the marks are lost");
-        assert!(older.may_have_drawn(Mark { number: 2, nonce: 6 }));
-        assert!(!older.may_have_drawn(Mark { number: 2, nonce: 66 }));
+    fn a_restored_or_cloned_history_is_rejected() {
+        let whole = marks_from([5, 6, 7]);
+        let older = marks_from([5, 6]);
+        assert!(!older.continues(whole.last()), "put back");
+        assert!(!older.with(8).continues(whole.last()), "put back, and started");
+        assert!(!older.with(8).with(9).continues(whole.last()), "put back, and started twice");
+        assert!(!Marks::default().continues(whole.last()), "the marks are lost");
+        assert!(older.may_have_generated(Mark { number: 2, nonce: 6 }));
+        assert!(!older.may_have_generated(Mark { number: 2, nonce: 66 }));
     }
 
     #[test]
     fn a_store_that_starts_often_without_a_majority_is_still_known() {
-        let marks = drawn(0..1000);
+        let marks = marks_from(0..1000);
         assert_eq!(marks.0.len(), Marks::MAX);
-        assert!(marks.follow(Some(Mark { number: 3, nonce: 2 })));
-        assert!(marks.follow(Some(Mark { number: 999, nonce: 998 })));
-        assert!(!marks.follow(Some(Mark { number: 999, nonce: 1 })));
+        assert!(marks.continues(Some(Mark { number: 3, nonce: 2 })));
+        assert!(marks.continues(Some(Mark { number: 999, nonce: 998 })));
+        assert!(!marks.continues(Some(Mark { number: 999, nonce: 1 })));
     }
 }

@@ -9,7 +9,7 @@
 //!
 //! Invariants:
 //! - Frozen reads require a probe round of all peers that started after the lease expired and found no
-//!   leader. A round is valid only for [`FRESH`], so a paused node must probe again.
+//!   leader. A round is valid only for [`ROUND_VALID_FOR`], so a paused node must probe again.
 //! - Frozen reads end when any node reports a leader or the time limit passes, and do not resume until there
 //!   has been another lease. Once a leader is known, sessions wait briefly for that lease and are served
 //!   nothing.
@@ -23,15 +23,15 @@ pub const ROUND_MAX: Duration = Duration::from_millis(750);
 pub const ROUND_EVERY: Duration = Duration::from_millis(250);
 /// How long a round is valid, from its start. A majority that returns in this time does not reassign our
 /// buckets yet, because a new leader first waits for our session to expire.
-pub const FRESH: Duration = Duration::from_millis(2500);
+pub const ROUND_VALID_FOR: Duration = Duration::from_millis(2500);
 /// How long client sessions wait for a new lease once a leader is known. One attempt to get it takes at most
 /// 2 s.
 pub const RETURN_MAX: Duration = Duration::from_secs(3);
-const _: () = assert!(2 * ROUND_MAX.as_millis() + ROUND_EVERY.as_millis() < FRESH.as_millis());
+const _: () = assert!(2 * ROUND_MAX.as_millis() + ROUND_EVERY.as_millis() < ROUND_VALID_FOR.as_millis());
 
 /// The state of a node's lease, which determines what the node may serve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Standing {
+pub enum LeaseState {
     /// The lease is valid, and the node serves the buckets that it holds.
     Held,
     /// The lease has expired, and the node is probing for a leader. It serves nothing.
@@ -46,7 +46,7 @@ pub enum Standing {
     Over,
 }
 
-impl Standing {
+impl LeaseState {
     /// Whether the lease has expired but existing client sessions stay connected.
     pub fn keeps_sessions(self) -> bool {
         match self {
@@ -71,23 +71,23 @@ enum State {
     Over,
 }
 
-/// State machine that derives the `Standing` from the clock and the probe results.
+/// State machine that derives the `LeaseState` from the clock and the probe results.
 #[derive(Clone, Copy, Debug)]
-pub struct Watch {
+pub struct LeaseTracker {
     longest: Duration,
     /// When the last lease ended.
     since: Duration,
     state: State,
 }
 
-impl Watch {
+impl LeaseTracker {
     /// `longest` limits frozen reads after a lease expires. Zero disables them.
     pub fn new(longest: Duration) -> Self {
         Self { longest, since: Duration::ZERO, state: State::Held }
     }
 
     /// Advances to `now` and returns the state. `valid_until` is the end of the current lease.
-    pub fn look(&mut self, now: Duration, valid_until: Duration) -> Standing {
+    pub fn poll(&mut self, now: Duration, valid_until: Duration) -> LeaseState {
         if now < valid_until {
             self.state = State::Held;
         } else if matches!(self.state, State::Held) {
@@ -97,21 +97,21 @@ impl Watch {
             State::Asking | State::Frozen { .. } if now >= self.since + self.longest => {
                 self.state = State::Over;
             }
-            State::Frozen { asked } if now >= asked + FRESH => self.state = State::Asking,
+            State::Frozen { asked } if now >= asked + ROUND_VALID_FOR => self.state = State::Asking,
             State::Returning { since } if now >= since + RETURN_MAX => self.state = State::Over,
             State::Held | State::Asking | State::Frozen { .. } | State::Returning { .. } | State::Over => {}
         }
         match self.state {
-            State::Held => Standing::Held,
-            State::Asking => Standing::Asking,
-            State::Frozen { .. } => Standing::Frozen,
-            State::Returning { .. } => Standing::Returning,
-            State::Over => Standing::Over,
+            State::Held => LeaseState::Held,
+            State::Asking => LeaseState::Asking,
+            State::Frozen { .. } => LeaseState::Frozen,
+            State::Returning { .. } => LeaseState::Returning,
+            State::Over => LeaseState::Over,
         }
     }
 
     /// Records a probe round that ran from `began` to `now`. `leader` is true if any node knew a leader.
-    pub fn heard(&mut self, began: Duration, now: Duration, leader: bool) {
+    pub fn record_probe(&mut self, began: Duration, now: Duration, leader: bool) {
         match self.state {
             State::Asking | State::Frozen { .. } if leader => self.state = State::Returning { since: now },
             State::Asking if began >= self.since => self.state = State::Frozen { asked: began },
@@ -139,94 +139,94 @@ mod tests {
         END + Duration::from_millis(ms)
     }
 
-    fn ended() -> Watch {
-        let mut watch = Watch::new(LONGEST);
-        assert_eq!(watch.look(END - Duration::from_millis(1), END), Standing::Held);
-        assert_eq!(watch.look(at(0), END), Standing::Asking);
+    fn ended() -> LeaseTracker {
+        let mut watch = LeaseTracker::new(LONGEST);
+        assert_eq!(watch.poll(END - Duration::from_millis(1), END), LeaseState::Held);
+        assert_eq!(watch.poll(at(0), END), LeaseState::Asking);
         watch
     }
 
     #[test]
-    fn after_the_lease_nothing_is_shown_before_all_were_asked() {
+    fn frozen_reads_start_only_after_a_probe_round() {
         let mut watch = ended();
-        assert_eq!(watch.look(at(30_000), END), Standing::Asking, "however long that takes");
-        watch.heard(at(29_900), at(29_900), false);
-        assert_eq!(watch.look(at(30_000), END), Standing::Frozen);
+        assert_eq!(watch.poll(at(30_000), END), LeaseState::Asking, "however long that takes");
+        watch.record_probe(at(29_900), at(29_900), false);
+        assert_eq!(watch.poll(at(30_000), END), LeaseState::Frozen);
     }
 
     #[test]
-    fn a_round_that_began_before_the_end_says_nothing_of_it() {
+    fn a_round_that_started_before_the_lease_expired_is_ignored() {
         let mut watch = ended();
-        watch.heard(END - Duration::from_millis(1), END - Duration::from_millis(1), false);
-        assert_eq!(watch.look(at(1), END), Standing::Asking);
+        watch.record_probe(END - Duration::from_millis(1), END - Duration::from_millis(1), false);
+        assert_eq!(watch.poll(at(1), END), LeaseState::Asking);
     }
 
     #[test]
-    fn it_ends_when_somebody_knows_a_leader_and_does_not_begin_again() {
+    fn frozen_reads_end_when_a_leader_is_reported_and_do_not_resume() {
         let mut watch = ended();
-        watch.heard(at(1), at(1), false);
-        watch.heard(at(500), at(700), true);
-        assert_eq!(watch.look(at(701), END), Standing::Returning);
-        watch.heard(at(1000), at(1000), false);
-        assert_eq!(watch.look(at(3699), END), Standing::Returning);
-        assert_eq!(watch.look(at(3700), END), Standing::Over, "another lease does not come");
-        watch.heard(at(3800), at(3800), false);
-        assert_eq!(watch.look(at(3801), END), Standing::Over);
+        watch.record_probe(at(1), at(1), false);
+        watch.record_probe(at(500), at(700), true);
+        assert_eq!(watch.poll(at(701), END), LeaseState::Returning);
+        watch.record_probe(at(1000), at(1000), false);
+        assert_eq!(watch.poll(at(3699), END), LeaseState::Returning);
+        assert_eq!(watch.poll(at(3700), END), LeaseState::Over, "another lease does not come");
+        watch.record_probe(at(3800), at(3800), false);
+        assert_eq!(watch.poll(at(3801), END), LeaseState::Over);
         let mut watch = ended();
-        watch.heard(at(1), at(1), true);
-        assert_eq!(watch.look(at(2), END), Standing::Returning, "nor does it begin then");
+        watch.record_probe(at(1), at(1), true);
+        assert_eq!(watch.poll(at(2), END), LeaseState::Returning, "nor does it begin then");
     }
 
     #[test]
-    fn it_lasts_no_longer_than_it_may_counted_from_the_end_of_the_lease() {
+    fn the_frozen_read_limit_runs_from_the_end_of_the_lease() {
         let mut watch = ended();
         for ms in (0..59_000).step_by(1000) {
-            watch.heard(at(ms), at(ms), false);
-            assert_eq!(watch.look(at(ms + 500), END), Standing::Frozen, "{ms}");
+            watch.record_probe(at(ms), at(ms), false);
+            assert_eq!(watch.poll(at(ms + 500), END), LeaseState::Frozen, "{ms}");
         }
-        watch.heard(at(59_900), at(59_900), false);
-        assert_eq!(watch.look(at(59_999), END), Standing::Frozen);
-        assert_eq!(watch.look(at(60_000), END), Standing::Over);
-        let mut none = Watch::new(Duration::ZERO);
-        assert_eq!(none.look(at(0), END), Standing::Over);
+        watch.record_probe(at(59_900), at(59_900), false);
+        assert_eq!(watch.poll(at(59_999), END), LeaseState::Frozen);
+        assert_eq!(watch.poll(at(60_000), END), LeaseState::Over);
+        let mut none = LeaseTracker::new(Duration::ZERO);
+        assert_eq!(none.poll(at(0), END), LeaseState::Over);
     }
 
     #[test]
-    fn a_node_that_stood_still_shows_nothing_before_it_has_asked_again() {
+    fn a_paused_node_probes_again_before_serving_reads() {
         // The node pauses twice: across the end of its lease, and again while it is frozen.
-        let mut watch = Watch::new(LONGEST);
-        watch.look(END - Duration::from_secs(3), END);
-        assert_eq!(watch.look(at(20_000), END), Standing::Asking);
-        watch.heard(at(20_100), at(20_100), false);
-        assert_eq!(watch.look(at(20_200), END), Standing::Frozen);
-        assert_eq!(watch.look(at(32_000), END), Standing::Asking);
+        let mut watch = LeaseTracker::new(LONGEST);
+        watch.poll(END - Duration::from_secs(3), END);
+        assert_eq!(watch.poll(at(20_000), END), LeaseState::Asking);
+        watch.record_probe(at(20_100), at(20_100), false);
+        assert_eq!(watch.poll(at(20_200), END), LeaseState::Frozen);
+        assert_eq!(watch.poll(at(32_000), END), LeaseState::Asking);
         // A round that was in progress during the pause is also stale.
-        watch.heard(at(20_900), at(20_900), false);
-        assert_eq!(watch.look(at(32_001), END), Standing::Asking);
-        watch.heard(at(32_100), at(32_100), false);
-        assert_eq!(watch.look(at(32_200), END), Standing::Frozen);
-        assert_eq!(watch.look(at(90_000), END), Standing::Over, "longer than it may");
+        watch.record_probe(at(20_900), at(20_900), false);
+        assert_eq!(watch.poll(at(32_001), END), LeaseState::Asking);
+        watch.record_probe(at(32_100), at(32_100), false);
+        assert_eq!(watch.poll(at(32_200), END), LeaseState::Frozen);
+        assert_eq!(watch.poll(at(90_000), END), LeaseState::Over, "longer than it may");
     }
 
     #[test]
-    fn another_lease_ends_it_and_its_end_is_another_one() {
+    fn a_new_lease_resets_the_state() {
         let mut watch = ended();
-        watch.heard(at(1), at(1), false);
-        assert_eq!(watch.look(at(10_000), at(14_000)), Standing::Held);
-        assert_eq!(watch.look(at(14_000), at(14_000)), Standing::Asking);
-        watch.heard(at(10), at(10), false);
-        assert_eq!(watch.look(at(14_001), at(14_000)), Standing::Asking, "an answer of the last time");
+        watch.record_probe(at(1), at(1), false);
+        assert_eq!(watch.poll(at(10_000), at(14_000)), LeaseState::Held);
+        assert_eq!(watch.poll(at(14_000), at(14_000)), LeaseState::Asking);
+        watch.record_probe(at(10), at(10), false);
+        assert_eq!(watch.poll(at(14_001), at(14_000)), LeaseState::Asking, "an answer of the last time");
         let mut returning = ended();
-        returning.heard(at(1), at(1), true);
-        assert_eq!(returning.look(at(3000), at(9000)), Standing::Held);
+        returning.record_probe(at(1), at(1), true);
+        assert_eq!(returning.poll(at(3000), at(9000)), LeaseState::Held);
         let mut over = ended();
-        over.heard(at(1), at(1), true);
-        assert_eq!(over.look(at(3001), END), Standing::Over);
-        assert_eq!(over.look(at(4000), at(9000)), Standing::Held);
+        over.record_probe(at(1), at(1), true);
+        assert_eq!(over.poll(at(3001), END), LeaseState::Over);
+        assert_eq!(over.poll(at(4000), at(9000)), LeaseState::Held);
     }
 
     #[test]
-    fn a_leader_is_known_if_anybody_says_so_but_who_is_none() {
+    fn a_reported_leader_is_believed_unless_it_denies_leading() {
         let known = |answers: &[(u8, Option<u8>)]| leader_is_known(&answers.iter().copied().collect());
         assert!(!known(&[]) && !known(&[(1, None), (2, None)]));
         assert!(known(&[(1, None), (2, Some(2))]), "it leads");

@@ -16,8 +16,8 @@ use model::Epoch;
 use serde::{Deserialize, Serialize};
 
 use crate::command::{
-    Answer, BUCKETS, Bucket, Command, Mirror, NodeId, RECORDS_MAX, Record, Refusal, Request, RequestId, Run,
-    SessionId, Subkey, WEIGHT, Wanted, Witness,
+    Answer, BUCKETS, Bucket, Command, DEFAULT_WEIGHT, GrantScope, GrantedRange, Mirror, NodeId, RECORDS_MAX,
+    Record, Refusal, Request, RequestId, SessionId, Subkey, Witness,
 };
 use crate::marks::{Mark, Marks};
 use crate::peer::message::{RaftId, instance_of, node_of};
@@ -107,7 +107,7 @@ pub struct Member {
 
 /// The part of the site's state that one group stores.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Share {
+pub struct GroupScope {
     /// The `cluster.groups` setting at founding. If it is 1, group 0 stores everything.
     pub groups: u16,
     /// This group's number. Group 0 stores sessions, members and configuration. Any other groups store the
@@ -117,7 +117,7 @@ pub struct Share {
     pub mirrored: u64,
 }
 
-impl Share {
+impl GroupScope {
     pub const WHOLE: Self = Self { groups: 1, group: 0, mirrored: 0 };
 
     pub fn holds(&self, bucket: Bucket) -> bool {
@@ -131,7 +131,7 @@ impl Share {
 
 /// The answers to a client's latest requests, for deduplicating retries.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Memory {
+pub struct AnswerCache {
     pub used_at: u64,
     pub answers: BTreeMap<u64, Answer>,
     /// Answers up to this sequence number have been evicted.
@@ -143,15 +143,15 @@ pub struct Memory {
 pub struct State {
     pub config: Option<Config>,
     pub sessions: BTreeMap<SessionId, Session>,
-    pub clients: BTreeMap<u64, Memory>,
+    pub clients: BTreeMap<u64, AnswerCache>,
     pub shards: Vec<Arc<Shard>>,
     pub members: BTreeMap<NodeId, Member>,
     /// Nodes that are being drained.
     pub draining: BTreeSet<NodeId>,
-    pub share: Share,
+    pub share: GroupScope,
     /// The last mark recorded for each member's store (L-RS2).
     pub marks: BTreeMap<NodeId, Mark>,
-    /// The weights that differ from [`WEIGHT`]. Serialized separately, because older snapshot formats lack
+    /// The weights that differ from [`DEFAULT_WEIGHT`]. Serialized separately, because older snapshot formats lack
     /// them.
     #[serde(skip)]
     pub weights: BTreeMap<NodeId, u16>,
@@ -159,7 +159,7 @@ pub struct State {
 
 /// The parts of the state that requests have changed, for updating the sled cache.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Touched {
+pub struct DirtyState {
     pub buckets: BTreeSet<Bucket>,
     pub witnesses: BTreeSet<(Bucket, Subkey)>,
     /// True if sessions, clients or configuration changed. These are small and are written together.
@@ -175,7 +175,7 @@ impl Default for State {
             shards: (0..SHARDS).map(|_| Arc::new(Shard::new())).collect(),
             members: BTreeMap::new(),
             draining: BTreeSet::new(),
-            share: Share::WHOLE,
+            share: GroupScope::WHOLE,
             marks: BTreeMap::new(),
             weights: BTreeMap::new(),
         }
@@ -184,7 +184,7 @@ impl Default for State {
 
 impl State {
     /// Checks the shard layout and the bucket count of each session. Called on every state read from disk.
-    pub fn is_sound(&self) -> bool {
+    pub fn is_consistent(&self) -> bool {
         let mut held: BTreeMap<SessionId, u32> = BTreeMap::new();
         let shapes = self.shards.len() == SHARDS
             && self.shards.iter().enumerate().all(|(index, shard)| {
@@ -221,14 +221,14 @@ impl State {
     }
 
     /// Whether a node may be granted buckets. A draining node qualifies only if no other node can take them.
-    pub fn may_be_given(&self, node: NodeId) -> bool {
+    pub fn accepts_buckets(&self, node: NodeId) -> bool {
         let takes = |other: NodeId| other != node && !self.draining.contains(&other);
         !self.draining.contains(&node) || !self.live_sessions().any(|(_, session)| takes(session.node))
     }
 
     /// A node's share of the buckets, relative to the weights of the other nodes.
     pub fn weight(&self, node: NodeId) -> u16 {
-        self.weights.get(&node).copied().unwrap_or(WEIGHT)
+        self.weights.get(&node).copied().unwrap_or(DEFAULT_WEIGHT)
     }
 
     pub fn live_sessions(&self) -> impl DoubleEndedIterator<Item = (SessionId, &Session)> {
@@ -252,24 +252,24 @@ impl State {
     }
 
     /// Applies the request at this log index, or returns the cached answer if it is a retry.
-    pub fn apply(&mut self, index: u64, request: &Request, touched: &mut Touched) -> Answer {
-        if let Some(answer) = self.recall(request.id) {
+    pub fn apply(&mut self, index: u64, request: &Request, touched: &mut DirtyState) -> Answer {
+        if let Some(answer) = self.cached_answer(request.id) {
             return answer;
         }
-        let answer = self.carry_out(index, &request.command, touched);
+        let answer = self.execute(index, &request.command, touched);
         // Grants are idempotent, because a bucket that the session already holds keeps its epoch. Their
         // answers can be large, so they are not cached.
         if !matches!(
             request.command,
             Command::Grant { .. } | Command::Assign { .. } | Command::GiveAway { .. }
         ) {
-            self.remember(index, request.id, answer.clone());
+            self.cache_answer(index, request.id, answer.clone());
             touched.heads = true;
         }
         answer
     }
 
-    fn recall(&self, id: RequestId) -> Option<Answer> {
+    fn cached_answer(&self, id: RequestId) -> Option<Answer> {
         let memory = self.clients.get(&id.client)?;
         match memory.answers.get(&id.seq) {
             Some(answer) => Some(answer.clone()),
@@ -278,7 +278,7 @@ impl State {
         }
     }
 
-    fn remember(&mut self, index: u64, id: RequestId, answer: Answer) {
+    fn cache_answer(&mut self, index: u64, id: RequestId, answer: Answer) {
         let memory = self.clients.entry(id.client).or_default();
         memory.used_at = index;
         memory.answers.insert(id.seq, answer);
@@ -296,7 +296,7 @@ impl State {
         }
     }
 
-    fn carry_out(&mut self, index: u64, command: &Command, touched: &mut Touched) -> Answer {
+    fn execute(&mut self, index: u64, command: &Command, touched: &mut DirtyState) -> Answer {
         let result = match command {
             Command::Found { site, incarnation } => self.found(*site, *incarnation, 1),
             Command::SessionOpen { node, replaces_older } => self.open_session(index, *node, *replaces_older),
@@ -317,7 +317,7 @@ impl State {
             Command::FoundGroups { site, incarnation, groups } => self.found(*site, *incarnation, *groups),
             Command::Mirror(mirror) => self.mirror(mirror),
             Command::GiveAway { buckets, to } => self.give_away(buckets, *to, touched),
-            Command::Weigh { node, weight } => Ok(self.weigh(*node, *weight)),
+            Command::Weigh { node, weight } => Ok(self.set_weight(*node, *weight)),
         };
         result.unwrap_or_else(Answer::Refused)
     }
@@ -325,7 +325,9 @@ impl State {
     fn found(&mut self, site: u8, incarnation: u32, groups: u16) -> Result<Answer, Refusal> {
         let wanted = Config { site, incarnation };
         match self.config {
-            Some(config) if config == wanted && self.share == (Share { groups, ..Share::WHOLE }) => {
+            Some(config)
+                if config == wanted && self.share == (GroupScope { groups, ..GroupScope::WHOLE }) =>
+            {
                 Ok(Answer::Done)
             }
             Some(_) => Err(Refusal::FoundedOtherwise),
@@ -354,7 +356,7 @@ impl State {
             Some(_) | None => {}
         }
         self.config = Some(config);
-        self.share = Share { groups: *groups, group: *group, mirrored: *at };
+        self.share = GroupScope { groups: *groups, group: *group, mirrored: *at };
         let over: Vec<SessionId> =
             self.sessions.keys().filter(|id| sessions.iter().all(|(live, _)| live != *id)).copied().collect();
         for id in over {
@@ -370,7 +372,7 @@ impl State {
 
     /// Builds the update for bucket group `other` from this state at index `at`. Returns `None` if that group
     /// is up to date.
-    pub(crate) fn news_for(&self, at: u64, group: u16, other: &Self) -> Option<Mirror> {
+    pub(crate) fn mirror_for(&self, at: u64, group: u16, other: &Self) -> Option<Mirror> {
         let config = self.config?;
         let live = |state: &Self| -> Vec<(SessionId, NodeId)> {
             state.live_sessions().map(|(id, session)| (id, session.node)).collect()
@@ -415,9 +417,9 @@ impl State {
         Answer::Done
     }
 
-    fn weigh(&mut self, node: NodeId, weight: u16) -> Answer {
+    fn set_weight(&mut self, node: NodeId, weight: u16) -> Answer {
         self.weights.insert(node, weight);
-        self.weights.retain(|_, weight| *weight != WEIGHT);
+        self.weights.retain(|_, weight| *weight != DEFAULT_WEIGHT);
         Answer::Done
     }
 
@@ -434,7 +436,7 @@ impl State {
     fn mark(&mut self, node: NodeId, store: u64, marks: &Marks) -> Result<Answer, Refusal> {
         let member = self.members.get(&node).filter(|member| member.store == store && !member.removed);
         let known = self.marks.get(&node).copied();
-        let mark = member.and(marks.last()).filter(|_| marks.follow(known)).ok_or(Refusal::OtherLife)?;
+        let mark = member.and(marks.last()).filter(|_| marks.continues(known)).ok_or(Refusal::OtherLife)?;
         self.marks.insert(node, mark);
         Ok(Answer::Done)
     }
@@ -475,41 +477,51 @@ impl State {
     fn grant(
         &mut self,
         session: SessionId,
-        wanted: &Wanted,
-        touched: &mut Touched,
+        wanted: &GrantScope,
+        touched: &mut DirtyState,
     ) -> Result<Answer, Refusal> {
         self.config.ok_or(Refusal::NotFounded)?;
         if !self.is_live(session) {
             return Err(Refusal::NoSession);
         }
         let buckets: Vec<Bucket> = match wanted {
-            Wanted::These(buckets) => buckets.clone(),
-            Wanted::AllFree => (0..=Bucket::MAX).collect(),
+            GrantScope::These(buckets) => buckets.clone(),
+            GrantScope::AllFree => (0..=Bucket::MAX).collect(),
         };
         Ok(Answer::Granted(self.grant_all(buckets, session, touched)))
     }
 
     /// Grants the listed buckets to node `to`, skipping any that another live session holds. Any node may
     /// request this.
-    fn assign(&mut self, buckets: &[Bucket], to: NodeId, touched: &mut Touched) -> Result<Answer, Refusal> {
+    fn assign(
+        &mut self,
+        buckets: &[Bucket],
+        to: NodeId,
+        touched: &mut DirtyState,
+    ) -> Result<Answer, Refusal> {
         let session = self.live_session_of(to).ok_or(Refusal::NoSession)?;
-        if !self.may_be_given(to) {
+        if !self.accepts_buckets(to) {
             return Err(Refusal::NodeDraining);
         }
         Ok(Answer::Granted(self.grant_all(buckets.to_vec(), session, touched)))
     }
 
-    fn grant_all(&mut self, mut buckets: Vec<Bucket>, session: SessionId, touched: &mut Touched) -> Vec<Run> {
+    fn grant_all(
+        &mut self,
+        mut buckets: Vec<Bucket>,
+        session: SessionId,
+        touched: &mut DirtyState,
+    ) -> Vec<GrantedRange> {
         buckets.sort_unstable();
         buckets.dedup();
-        let mut runs: Vec<Run> = Vec::new();
+        let mut runs: Vec<GrantedRange> = Vec::new();
         for bucket in buckets {
             let Some(epoch) = self.grant_one(bucket, session, touched) else { continue };
             match runs.last_mut() {
                 Some(run) if run.epoch == epoch && run.last.checked_add(1) == Some(bucket) => {
                     run.last = bucket
                 }
-                Some(_) | None => runs.push(Run { first: bucket, last: bucket, epoch }),
+                Some(_) | None => runs.push(GrantedRange { first: bucket, last: bucket, epoch }),
             }
         }
         runs
@@ -517,7 +529,7 @@ impl State {
 
     /// Grants a bucket that no live session holds. The epoch always increases, even for the same node
     /// (L-SM1).
-    fn grant_one(&mut self, bucket: Bucket, session: SessionId, touched: &mut Touched) -> Option<Epoch> {
+    fn grant_one(&mut self, bucket: Bucket, session: SessionId, touched: &mut DirtyState) -> Option<Epoch> {
         let incarnation = self.config?.incarnation;
         if !self.share.holds(bucket) {
             return None;
@@ -527,7 +539,7 @@ impl State {
         match old.session() {
             Some(owner) if owner == session => return Some(old.epoch),
             Some(owner) if self.is_live(owner) => return None,
-            Some(_) | None if !self.may_be_given(node) => return None,
+            Some(_) | None if !self.accepts_buckets(node) => return None,
             Some(owner) => self.lose_bucket(owner),
             None => {}
         }
@@ -559,7 +571,7 @@ impl State {
         bucket: Bucket,
         epoch: Epoch,
         to: Option<NodeId>,
-        touched: &mut Touched,
+        touched: &mut DirtyState,
     ) -> Result<Answer, Refusal> {
         let owner = self.live_owner(bucket, epoch)?;
         let holder = to.map_or(Holder::Owned(owner), |to| Holder::Draining(owner, to));
@@ -567,7 +579,7 @@ impl State {
         Ok(Answer::Done)
     }
 
-    fn release(&mut self, bucket: Bucket, epoch: Epoch, touched: &mut Touched) -> Result<Answer, Refusal> {
+    fn release(&mut self, bucket: Bucket, epoch: Epoch, touched: &mut DirtyState) -> Result<Answer, Refusal> {
         let state = self.bucket(bucket);
         if state.epoch != epoch {
             return Err(Refusal::StaleEpoch);
@@ -582,7 +594,12 @@ impl State {
 
     /// Transfers a draining bucket in one step, so that it always has an owner. If the target has died or is
     /// draining itself, the bucket becomes free instead.
-    fn hand_over(&mut self, bucket: Bucket, epoch: Epoch, touched: &mut Touched) -> Result<Answer, Refusal> {
+    fn hand_over(
+        &mut self,
+        bucket: Bucket,
+        epoch: Epoch,
+        touched: &mut DirtyState,
+    ) -> Result<Answer, Refusal> {
         self.live_owner(bucket, epoch)?;
         let Holder::Draining(_, to) = self.bucket(bucket).holder else { return Err(Refusal::NotDraining) };
         self.release(bucket, epoch, touched)?;
@@ -598,10 +615,10 @@ impl State {
         &mut self,
         buckets: &[(Bucket, Epoch)],
         to: NodeId,
-        touched: &mut Touched,
+        touched: &mut DirtyState,
     ) -> Result<Answer, Refusal> {
         let session = self.live_session_of(to).ok_or(Refusal::NoSession)?;
-        if !self.may_be_given(to) {
+        if !self.accepts_buckets(to) {
             return Err(Refusal::NodeDraining);
         }
         let mut theirs = Vec::new();
@@ -617,7 +634,7 @@ impl State {
         Ok(Answer::Granted(self.grant_all(theirs, session, touched)))
     }
 
-    fn accept_all(&mut self, records: &[Record], touched: &mut Touched) -> Result<Answer, Refusal> {
+    fn accept_all(&mut self, records: &[Record], touched: &mut DirtyState) -> Result<Answer, Refusal> {
         if records.len() > RECORDS_MAX {
             return Err(Refusal::TooMany);
         }
@@ -630,7 +647,7 @@ impl State {
 
     /// Stores a witness if its epoch and counter are valid (L-SM2). The same record is accepted again, so
     /// that it can be retried after a lost reply (L-CM3).
-    fn accept(&mut self, record: &Record, touched: &mut Touched) -> Result<(), Refusal> {
+    fn accept(&mut self, record: &Record, touched: &mut DirtyState) -> Result<(), Refusal> {
         self.live_owner(record.bucket, record.epoch)?;
         let old = self.shards[split(record.bucket).0].witnesses.counter(record.bucket, &record.subkey);
         if old.is_some_and(|old| old > record.counter) {
@@ -647,7 +664,7 @@ impl State {
         bucket: Bucket,
         epoch: Epoch,
         subkey: &Subkey,
-        touched: &mut Touched,
+        touched: &mut DirtyState,
     ) -> Result<Answer, Refusal> {
         self.live_owner(bucket, epoch)?;
         self.shard(bucket).witnesses.remove(bucket, subkey);
@@ -662,7 +679,7 @@ impl State {
         owner.ok_or(Refusal::StaleEpoch)
     }
 
-    fn set_bucket(&mut self, bucket: Bucket, state: BucketState, touched: &mut Touched) {
+    fn set_bucket(&mut self, bucket: Bucket, state: BucketState, touched: &mut DirtyState) {
         self.shard(bucket).buckets[split(bucket).1] = state;
         touched.buckets.insert(bucket);
     }

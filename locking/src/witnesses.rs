@@ -26,7 +26,7 @@ const LEAF_FILL: usize = 28;
 /// Maximum length of an inline value.
 const INLINE_BYTES: usize = 31;
 /// Length marker for a value in the overflow map.
-const BESIDE: u8 = u8::MAX;
+const OVERFLOW: u8 = u8::MAX;
 const KEY_BYTES: usize = 18;
 
 /// The big-endian bucket followed by the subkey, so that the bytes sort like the pair.
@@ -60,7 +60,7 @@ impl Entry {
     fn new(key: Key, witness: &Witness) -> Self {
         let bytes = witness.value.as_bytes();
         let mut value = [0; INLINE_BYTES];
-        let mut length = BESIDE;
+        let mut length = OVERFLOW;
         if let Some(place) = value.get_mut(..bytes.len()) {
             place.copy_from_slice(bytes);
             length = bytes.len() as u8;
@@ -98,7 +98,7 @@ pub struct Witnesses {
 }
 
 /// The leaf and entry index at which a key is stored, or would be inserted.
-enum Place {
+enum LeafPosition {
     Here(usize, usize),
     Before(usize, usize),
     /// There is no leaf yet.
@@ -114,19 +114,19 @@ impl Witnesses {
         self.count == 0
     }
 
-    fn place(&self, key: &Key) -> Place {
+    fn locate(&self, key: &Key) -> LeafPosition {
         let leaf = self.leaves.partition_point(|leaf| leaf.first <= *key).saturating_sub(1);
         match self.leaves.get(leaf).map(|leaf| leaf.entries.binary_search_by(|entry| entry.key.cmp(key))) {
-            Some(Ok(at)) => Place::Here(leaf, at),
-            Some(Err(at)) => Place::Before(leaf, at),
-            None => Place::Nowhere,
+            Some(Ok(at)) => LeafPosition::Here(leaf, at),
+            Some(Err(at)) => LeafPosition::Before(leaf, at),
+            None => LeafPosition::Nowhere,
         }
     }
 
     fn find(&self, bucket: Bucket, subkey: &Subkey) -> Option<&Entry> {
-        match self.place(&key_of(bucket, subkey)) {
-            Place::Here(leaf, at) => self.leaves.get(leaf)?.entries.get(at),
-            Place::Before(..) | Place::Nowhere => None,
+        match self.locate(&key_of(bucket, subkey)) {
+            LeafPosition::Here(leaf, at) => self.leaves.get(leaf)?.entries.get(at),
+            LeafPosition::Before(..) | LeafPosition::Nowhere => None,
         }
     }
 
@@ -153,18 +153,18 @@ impl Witnesses {
     pub fn insert(&mut self, bucket: Bucket, subkey: &Subkey, witness: Witness) {
         let key = key_of(bucket, subkey);
         let entry = Entry::new(key, &witness);
-        if entry.length == BESIDE {
+        if entry.length == OVERFLOW {
             self.beside.insert(key, witness.value);
         } else if !self.beside.is_empty() {
             self.beside.remove(&key);
         }
-        match self.place(&key) {
-            Place::Here(leaf, at) => replace(&mut self.leaves[leaf].entries, at, entry),
-            Place::Before(leaf, at) => {
+        match self.locate(&key) {
+            LeafPosition::Here(leaf, at) => replace(&mut self.leaves[leaf].entries, at, entry),
+            LeafPosition::Before(leaf, at) => {
                 self.count += 1;
                 self.insert_at(leaf, at, entry);
             }
-            Place::Nowhere => {
+            LeafPosition::Nowhere => {
                 self.count += 1;
                 self.leaves.push(Leaf::new([entry]));
             }
@@ -193,7 +193,7 @@ impl Witnesses {
 
     pub fn remove(&mut self, bucket: Bucket, subkey: &Subkey) {
         let key = key_of(bucket, subkey);
-        let Place::Here(leaf, at) = self.place(&key) else { return };
+        let LeafPosition::Here(leaf, at) = self.locate(&key) else { return };
         self.beside.remove(&key);
         self.count -= 1;
         let mut shorter = self.leaves[leaf].entries.to_vec();
@@ -304,7 +304,7 @@ impl Builder {
         }
         self.last = Some(key);
         let entry = Entry::new(key, &witness);
-        if entry.length == BESIDE {
+        if entry.length == OVERFLOW {
             self.made.beside.insert(key, witness.value);
         }
         self.made.count += 1;
@@ -379,7 +379,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(48))]
 
         #[test]
-        fn it_is_the_sorted_map_that_it_stands_for(steps in prop::collection::vec(any_step(), 1..600)) {
+        fn witnesses_behave_like_a_sorted_map(steps in prop::collection::vec(any_step(), 1..600)) {
             let (mut witnesses, mut map) = (Witnesses::default(), BTreeMap::new());
             let mut shared = Vec::new();
             for step in steps {
@@ -419,7 +419,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_in_order_is_not_decoded() {
+    fn unsorted_or_duplicate_keys_fail_to_decode() {
         let pairs = |numbers: [u8; 2]| numbers.map(|number| ((1u16, [number; 16]), witness(31, 1)));
         let good = coding::encode(&pairs([1, 2]).to_vec()).expect("encodes");
         assert_eq!(coding::decode::<Witnesses>(&good).expect("decodes").len(), 2);

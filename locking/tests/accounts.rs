@@ -3,12 +3,12 @@
 #[path = "../examples/accounts/filled.rs"]
 mod filled;
 
-use filled::{Filled, resident_bytes};
+use filled::{FilledState, resident_bytes};
 
 #[test]
 fn an_account_takes_less_than_100_bytes() {
     const ACCOUNTS: u64 = 200_000;
-    let mut filled = Filled::founded();
+    let mut filled = FilledState::founded();
     let before = resident_bytes();
     assert_eq!(filled.witness(0..ACCOUNTS, 1), ACCOUNTS);
     let taken = resident_bytes().saturating_sub(before);

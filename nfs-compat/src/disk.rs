@@ -24,9 +24,9 @@ use nix::sys::stat::{UtimensatFlags, utimensat};
 use nix::sys::statfs;
 use nix::sys::time::TimeSpec;
 
-use crate::known::{self, Identity, NfsVolumes};
-use crate::replay::{self, Numbered as _};
-use crate::together::{Patience, Together};
+use crate::known::{self, FileIdentity, NfsVolumes};
+use crate::replay::{self, HasErrno as _};
+use crate::together::{GroupCommit, RoundTimeouts};
 use crate::{DirEntry, EntryKind, Error, ErrorKind, File, Fs, Metadata, Result, Space};
 
 /// Number of retries by path after `ESTALE` (L-FS1).
@@ -39,14 +39,14 @@ const DIRECTORY_MODE: u32 = 0o700;
 #[derive(Clone, Default)]
 pub struct DiskFs {
     nfs: NfsVolumes,
-    grouped: Option<Arc<Grouped>>,
+    grouped: Option<Arc<GroupCommitScope>>,
 }
 
 /// The directory tree and device whose files take part in group commit.
-struct Grouped {
+struct GroupCommitScope {
     below: PathBuf,
     device: u64,
-    together: Together,
+    together: GroupCommit,
 }
 
 impl DiskFs {
@@ -64,7 +64,7 @@ impl DiskFs {
         let volume = fs::File::open(root).map_err(failed)?;
         let kind = statfs::fstatfs(&volume).map_err(|error| failed(error.into()))?.filesystem_type();
         let release = read_table(Path::new("/proc/sys/kernel/osrelease"), 256).unwrap_or_default();
-        if kind != statfs::EXT4_SUPER_MAGIC || !syncfs_tells_failures(&release) {
+        if kind != statfs::EXT4_SUPER_MAGIC || !syncfs_reports_errors(&release) {
             return Ok(None);
         }
         let device = volume.metadata().map_err(failed)?.dev();
@@ -78,8 +78,8 @@ impl DiskFs {
                 rustix::fs::fstatvfs(&volume)?.f_flag.contains(rustix::fs::StatVfsMountFlags::RDONLY);
             if is_read_only { Err(Errno::EROFS.into()) } else { Ok(()) }
         };
-        let together = Together::start(whole, Patience::default()).map_err(failed)?;
-        let grouped = Some(Arc::new(Grouped { below: root.to_owned(), device, together }));
+        let together = GroupCommit::start(whole, RoundTimeouts::default()).map_err(failed)?;
+        let grouped = Some(Arc::new(GroupCommitScope { below: root.to_owned(), device, together }));
         Ok(Some(Self { grouped, ..Self::default() }))
     }
 
@@ -89,7 +89,7 @@ impl DiskFs {
         path: &Path,
         options: &OpenOptions,
     ) -> Result<Box<dyn File>> {
-        let file = retried(|| options.open(path)).map_err(|error| Error::new(operation, path, error))?;
+        let file = with_retries(|| options.open(path)).map_err(|error| Error::new(operation, path, error))?;
         Ok(Box::new(DiskFile {
             path: path.to_owned(),
             file,
@@ -102,7 +102,7 @@ impl DiskFs {
 }
 
 /// `release` is the kernel version as `uname -r` prints it.
-fn syncfs_tells_failures(release: &str) -> bool {
+fn syncfs_reports_errors(release: &str) -> bool {
     let mut numbers =
         release.split(|letter: char| !letter.is_ascii_digit()).map(|number| number.parse::<u32>().ok());
     numbers.next().flatten().zip(numbers.next().flatten()) >= Some((5, 17))
@@ -113,7 +113,7 @@ fn syncfs_tells_failures(release: &str) -> bool {
 /// POSIX does not guarantee this, but ext4 and XFS do it by design, and `jepsen/tests/suite/power.rs` tests
 /// both with power cuts. The ext2 driver, deprecated in Linux 6.9, reports the same magic number as ext4 but
 /// lacks the guarantee.
-fn saves_names(directory: &Path) -> io::Result<bool> {
+fn fsync_persists_name(directory: &Path) -> io::Result<bool> {
     static HAS_EXT2: LazyLock<bool> = LazyLock::new(|| {
         read_table(Path::new("/proc/self/mounts"), 1 << 20).map_or(true, |mounts| mounts.contains(" ext2 "))
     });
@@ -141,44 +141,44 @@ impl Fs for DiskFs {
     }
 
     fn link(&self, from: &Path, to: &Path) -> Result<()> {
-        let linked = replay::linked(retried(|| fs::hard_link(from, to)), || same_file(from, to));
+        let linked = replay::linked(with_retries(|| fs::hard_link(from, to)), || same_file(from, to));
         linked.map_err(|error| Error::new("link", to, error))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> Result<()> {
         let before = identity(from);
-        let renamed = replay::renamed(retried(|| fs::rename(from, to)), before, || asked_again(to));
+        let renamed = replay::renamed(with_retries(|| fs::rename(from, to)), before, || fresh_identity(to));
         // Either path may be at fault. The source path identifies the file.
         renamed.map_err(|error| Error::new("rename", from, error))
     }
 
     fn unlink(&self, path: &Path) -> Result<()> {
         let before = identity(path);
-        replay::removed(retried(|| fs::remove_file(path)), before.is_some())
+        replay::removed(with_retries(|| fs::remove_file(path)), before.is_some())
             .map_err(|error| Error::new("remove", path, error))
     }
 
     fn create_dir(&self, path: &Path) -> Result<()> {
-        retried(|| DirBuilder::new().mode(DIRECTORY_MODE).create(path))
+        with_retries(|| DirBuilder::new().mode(DIRECTORY_MODE).create(path))
             .map_err(|error| Error::new("create directory", path, error))
     }
 
     fn remove_dir(&self, path: &Path) -> Result<()> {
         let before = identity(path);
-        replay::removed(retried(|| fs::remove_dir(path)), before.is_some())
+        replay::removed(with_retries(|| fs::remove_dir(path)), before.is_some())
             .map_err(|error| Error::new("remove directory", path, error))
     }
 
     fn read_dir(&self, path: &Path) -> Result<Vec<DirEntry>> {
-        retried(|| list(path)).map_err(|error| Error::new("list", path, error))
+        with_retries(|| list(path)).map_err(|error| Error::new("list", path, error))
     }
 
     fn sync_dir(&self, path: &Path) -> Result<()> {
-        let is_on_nfs = retried(|| self.nfs.have(path));
+        let is_on_nfs = with_retries(|| self.nfs.is_on_nfs(path));
         if is_on_nfs.map_err(|error| Error::new("look up directory", path, error))? {
             return Ok(());
         }
-        let directory = retried(|| OpenOptions::new().read(true).open(path))
+        let directory = with_retries(|| OpenOptions::new().read(true).open(path))
             .map_err(|error| Error::new("open directory", path, error))?;
         directory.sync_all().map_err(|error| Error::new("sync directory", path, error))
     }
@@ -186,8 +186,9 @@ impl Fs for DiskFs {
     fn sync_new(&self, file: &dyn File) -> Result<()> {
         file.sync()?;
         let Some(directory) = file.path().parent() else { return Ok(()) };
-        let is_synced =
-            retried(|| self.nfs.have(directory).and_then(|nfs| Ok(nfs || saves_names(directory)?)));
+        let is_synced = with_retries(|| {
+            self.nfs.is_on_nfs(directory).and_then(|nfs| Ok(nfs || fsync_persists_name(directory)?))
+        });
         if is_synced.map_err(|error| Error::new("look up directory", directory, error))? {
             return Ok(());
         }
@@ -196,29 +197,31 @@ impl Fs for DiskFs {
 
     fn sync_linked(&self, file: &dyn File, name: &Path) -> Result<()> {
         let directory = name.parent().unwrap_or(name);
-        let is_one_sync = retried(|| Ok(!self.nfs.have(directory)? && saves_names(directory)?));
+        let is_one_sync =
+            with_retries(|| Ok(!self.nfs.is_on_nfs(directory)? && fsync_persists_name(directory)?));
         if !is_one_sync.map_err(|error| Error::new("look up directory", directory, error))? {
             return file.sync().and_then(|()| self.sync_dir(directory));
         }
         // `fdatasync` would not persist the link, so use `fsync`. A new descriptor is safe, because the
         // kernel reports an earlier write failure to the first sync, regardless of when the file was opened.
-        let linked = retried(|| fs::File::open(name)).map_err(|error| Error::new("open", name, error))?;
+        let linked =
+            with_retries(|| fs::File::open(name)).map_err(|error| Error::new("open", name, error))?;
         linked.sync_all().map_err(|error| Error::new("sync", name, error))
     }
 
     fn metadata(&self, path: &Path) -> Result<Metadata> {
-        retried(|| fs::metadata(path).map(|found| metadata(&found)))
+        with_retries(|| fs::metadata(path).map(|found| metadata(&found)))
             .map_err(|error| Error::new("look up", path, error))
     }
 
-    fn directory(&self, path: &Path) -> Result<Metadata> {
+    fn fresh_dir_metadata(&self, path: &Path) -> Result<Metadata> {
         // An NFS client always revalidates a directory on `open`. `stat` may use cached attributes.
-        retried(|| OpenOptions::new().read(true).open(path)?.metadata().map(|found| metadata(&found)))
+        with_retries(|| OpenOptions::new().read(true).open(path)?.metadata().map(|found| metadata(&found)))
             .map_err(|error| Error::new("look up directory", path, error))
     }
 
     fn space(&self, path: &Path) -> Result<Space> {
-        let volume = retried(|| nix::sys::statvfs::statvfs(path).map_err(io::Error::from))
+        let volume = with_retries(|| nix::sys::statvfs::statvfs(path).map_err(io::Error::from))
             .map_err(|error| Error::new("measure the volume of", path, error))?;
         let unit = volume.fragment_size();
         Ok(Space {
@@ -231,7 +234,8 @@ impl Fs for DiskFs {
         // Use the path, because on NFS opening and closing the file would be extra requests.
         let (read, modified) = (TimeSpec::UTIME_OMIT, time_spec(to));
         let set = || utimensat(AT_FDCWD, path, &read, &modified, UtimensatFlags::FollowSymlink);
-        retried(|| set().map_err(io::Error::from)).map_err(|error| Error::new("set the time of", path, error))
+        with_retries(|| set().map_err(io::Error::from))
+            .map_err(|error| Error::new("set the time of", path, error))
     }
 
     fn revalidate(&self, path: &Path) -> Result<()> {
@@ -243,7 +247,7 @@ impl Fs for DiskFs {
 struct DiskFile {
     path: PathBuf,
     file: fs::File,
-    grouped: Option<Arc<Grouped>>,
+    grouped: Option<Arc<GroupCommitScope>>,
     /// True if the file takes part in group commit. Determined at its first sync.
     is_grouped: OnceLock<bool>,
     /// True if timestamps were set since the last sync. `fdatasync` does not cover them.
@@ -253,7 +257,7 @@ struct DiskFile {
 }
 
 impl DiskFile {
-    fn usable(&self, operation: &'static str) -> Result<()> {
+    fn check_poison(&self, operation: &'static str) -> Result<()> {
         if self.poisoned.load(Ordering::Acquire) {
             return Err(poisoned(operation, &self.path));
         }
@@ -262,8 +266,8 @@ impl DiskFile {
 
     /// The group commit that covers this file, if any. Checks the device too, because another filesystem can
     /// be mounted or symlinked under the root.
-    fn together(&self) -> Option<&Together> {
-        let Grouped { below, device, together } = self.grouped.as_deref()?;
+    fn group_commit(&self) -> Option<&GroupCommit> {
+        let GroupCommitScope { below, device, together } = self.grouped.as_deref()?;
         let is_there =
             || self.path.starts_with(below) && self.file.metadata().is_ok_and(|found| found.dev() == *device);
         self.is_grouped.get_or_init(is_there).then_some(together)
@@ -276,12 +280,12 @@ impl DiskFile {
 
 impl File for DiskFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> Result<usize> {
-        self.usable("read")?;
-        interrupted(|| self.file.read_at(buffer, offset)).map_err(self.error("read"))
+        self.check_poison("read")?;
+        retry_eintr(|| self.file.read_at(buffer, offset)).map_err(self.error("read"))
     }
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> Result<()> {
-        self.usable("write")?;
+        self.check_poison("write")?;
         self.file.write_all_at(bytes, offset).map_err(self.error("write"))
     }
 
@@ -292,10 +296,10 @@ impl File for DiskFile {
     }
 
     fn sync(&self) -> Result<()> {
-        self.usable("sync")?;
+        self.check_poison("sync")?;
         let times_set = self.times_set.swap(false, Ordering::AcqRel);
         let own = || if times_set { self.file.sync_all() } else { self.file.sync_data() };
-        let result = match self.together() {
+        let result = match self.group_commit() {
             Some(together) => together.sync(own),
             None => own(),
         };
@@ -306,7 +310,7 @@ impl File for DiskFile {
     }
 
     fn allocate(&self, length: u64) -> Result<()> {
-        self.usable("allocate")?;
+        self.check_poison("allocate")?;
         let Some(length) = i64::try_from(length).ok().filter(|length| *length > 0) else {
             return Ok(());
         };
@@ -320,13 +324,13 @@ impl File for DiskFile {
     }
 
     fn set_modified(&self, to: SystemTime) -> Result<()> {
-        self.usable("set the time of")?;
+        self.check_poison("set the time of")?;
         self.times_set.store(true, Ordering::Release);
         self.file.set_modified(to).map_err(self.error("set the time of"))
     }
 
     fn metadata(&self) -> Result<Metadata> {
-        self.usable("look up")?;
+        self.check_poison("look up")?;
         self.file.metadata().map(|found| metadata(&found)).map_err(self.error("look up"))
     }
 
@@ -428,12 +432,12 @@ fn time_spec(time: SystemTime) -> TimeSpec {
 }
 
 /// The identity of the file at `path`, or `None` if the lookup fails.
-fn identity(path: &Path) -> Option<Identity> {
-    retried(|| known::identity(path)).ok()
+fn identity(path: &Path) -> Option<FileIdentity> {
+    with_retries(|| known::identity(path)).ok()
 }
 
 /// Like `identity`, but revalidates first to bypass a cached negative lookup.
-fn asked_again(path: &Path) -> Option<Identity> {
+fn fresh_identity(path: &Path) -> Option<FileIdentity> {
     if let Err(error) = crate::fresh::revalidate(path) {
         tracing::debug!(%error, "cannot revalidate a path; using the cached lookup");
     }
@@ -441,10 +445,10 @@ fn asked_again(path: &Path) -> Option<Identity> {
 }
 
 fn same_file(one: &Path, other: &Path) -> bool {
-    identity(one).is_some_and(|found| asked_again(other) == Some(found))
+    identity(one).is_some_and(|found| fresh_identity(other) == Some(found))
 }
 
-fn interrupted<T>(mut call: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+fn retry_eintr<T>(mut call: impl FnMut() -> io::Result<T>) -> io::Result<T> {
     loop {
         match call() {
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
@@ -454,10 +458,10 @@ fn interrupted<T>(mut call: impl FnMut() -> io::Result<T>) -> io::Result<T> {
 }
 
 /// Retries `call` after `EINTR`, and up to `STALE_TRIES` times after `ESTALE`.
-fn retried<T>(mut call: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+fn with_retries<T>(mut call: impl FnMut() -> io::Result<T>) -> io::Result<T> {
     let mut tries = 0;
     loop {
-        match interrupted(&mut call) {
+        match retry_eintr(&mut call) {
             Err(error) if error.is(Errno::ESTALE) && tries < STALE_TRIES => tries += 1,
             result => return result,
         }
@@ -471,17 +475,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_stale_name_is_looked_up_three_times_more_and_then_believed() {
+    fn estale_is_retried_three_times_and_then_returned() {
         let mut calls = 0;
         let stale = || io::Error::from_raw_os_error(Errno::ESTALE as i32);
-        let result: io::Result<()> = retried(|| {
+        let result: io::Result<()> = with_retries(|| {
             calls += 1;
             Err(stale())
         });
         assert!(result.unwrap_err().is(Errno::ESTALE));
         assert_eq!(calls, 1 + STALE_TRIES);
         let mut calls = 0;
-        let result = retried(|| {
+        let result = with_retries(|| {
             calls += 1;
             if calls < 3 { Err(stale()) } else { Ok(calls) }
         });
@@ -489,7 +493,7 @@ mod tests {
     }
 
     #[test]
-    fn files_and_directories_are_ours_alone() {
+    fn new_files_and_directories_are_private_to_their_owner() {
         let directory = tempfile::tempdir().unwrap();
         let (made, file) = (directory.path().join("d"), directory.path().join("d/f"));
         DiskFs::new().create_dir(&made).unwrap();
@@ -509,7 +513,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_has_the_time_that_it_was_given_also_one_before_1970() {
+    fn set_modified_works_before_and_after_1970() {
         let directory = tempfile::tempdir().unwrap();
         let (path, fs) = (directory.path().join("f"), DiskFs::new());
         drop(fs.create(&path).unwrap());
@@ -521,9 +525,9 @@ mod tests {
     }
 
     #[test]
-    fn files_are_synced_together_only_where_failures_are_heard_of() {
-        assert!(["5.17.0", "6.1.0-18-amd64", "10.0"].into_iter().all(syncfs_tells_failures));
-        assert!(!["5.14.0-427.el9.x86_64", "4.19.0", "6", ""].into_iter().any(syncfs_tells_failures));
+    fn group_commit_requires_ext4_and_a_syncfs_that_reports_errors() {
+        assert!(["5.17.0", "6.1.0-18-amd64", "10.0"].into_iter().all(syncfs_reports_errors));
+        assert!(!["5.14.0-427.el9.x86_64", "4.19.0", "6", ""].into_iter().any(syncfs_reports_errors));
         assert!(DiskFs::with_group_commit(Path::new("/proc")).unwrap().is_none());
     }
 

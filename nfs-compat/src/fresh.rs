@@ -81,7 +81,9 @@ fn lock_and_unlock(file: &OwnedFd) {
     let taken = fcntl(file, FcntlArg::F_OFD_SETLK(&flock(libc::F_RDLCK)));
     match taken.and_then(|_| fcntl(file, FcntlArg::F_OFD_SETLK(&flock(libc::F_UNLCK)))) {
         Ok(_) => {}
-        Err(error) => tracing::debug!(%error, "cannot lock a file to revalidate it; continuing without the lock"),
+        Err(error) => {
+            tracing::debug!(%error, "cannot lock a file to revalidate it; continuing without the lock")
+        }
     }
 }
 
@@ -90,7 +92,7 @@ mod tests {
     use crate::{DiskFs, Fs};
 
     #[test]
-    fn looking_again_leaves_a_file_as_it_is_and_finds_nothing_wrong_with_one_that_is_missing() {
+    fn revalidate_keeps_contents_and_accepts_missing_paths() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("segment");
         let fs = DiskFs::new();

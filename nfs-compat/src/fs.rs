@@ -40,7 +40,7 @@ pub trait Fs: Send + Sync + 'static {
     fn metadata(&self, path: &Path) -> Result<Metadata>;
     /// Returns a directory's current metadata from the file server, so that its modification time reflects
     /// changes by other hosts. The result of [`Fs::metadata`] may be a minute old.
-    fn directory(&self, path: &Path) -> Result<Metadata>;
+    fn fresh_dir_metadata(&self, path: &Path) -> Result<Metadata>;
     /// Free space on the volume that holds `path`.
     fn space(&self, path: &Path) -> Result<Space>;
     /// Sets a file's modification time.
@@ -60,7 +60,7 @@ pub trait Fs: Send + Sync + 'static {
 
     /// Creates a file under a name that is unique to the caller. If an empty file exists there, the reply to
     /// this same request was lost, so that file is opened (L-FS1).
-    fn create_own(&self, path: &Path) -> Result<Box<dyn File>> {
+    fn create_unique(&self, path: &Path) -> Result<Box<dyn File>> {
         match self.create(path) {
             Err(error) if error.is_exists() && self.metadata(path)?.length == 0 => self.open_write(path),
             created => created,

@@ -16,10 +16,10 @@ use rustix::fs::{AtFlags, CWD, Mode, OFlags, Statx, StatxFlags, open, statx};
 type Device = (u32, u32);
 
 /// The device and inode numbers, which identify a file uniquely.
-pub(crate) type Identity = (Device, u64);
+pub(crate) type FileIdentity = (Device, u64);
 
 /// Identifies the file at `path`. Like `rename` and `unlink`, this does not follow symbolic links.
-pub(crate) fn identity(path: &Path) -> io::Result<Identity> {
+pub(crate) fn identity(path: &Path) -> io::Result<FileIdentity> {
     let flags = AtFlags::SYMLINK_NOFOLLOW | AtFlags::STATX_DONT_SYNC;
     let found = statx(CWD, path, flags, StatxFlags::INO)?;
     Ok((device(&found), found.stx_ino))
@@ -39,7 +39,7 @@ impl NfsVolumes {
     /// A directory change is durable once the server replies, and `fsync` on a directory does nothing ("All
     /// directory operations under NFS are synchronous", Linux `fs/nfs/dir.c`). Opening the directory to sync
     /// it would still cost a request.
-    pub(crate) fn have(&self, directory: &Path) -> io::Result<bool> {
+    pub(crate) fn is_on_nfs(&self, directory: &Path) -> io::Result<bool> {
         let at = device(&statx(CWD, directory, AtFlags::STATX_DONT_SYNC, StatxFlags::INO)?);
         let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if known.iter().any(|(volume, _)| *volume == at) {
@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn links_are_one_file_and_a_local_disk_is_no_nfs_volume() {
+    fn hard_links_share_an_identity_and_a_local_disk_is_not_nfs() {
         let directory = tempfile::tempdir().unwrap();
         let [one, two, three] = ["one", "two", "three"].map(|name| directory.path().join(name));
         std::os::unix::fs::symlink("one", &three).unwrap();
@@ -69,6 +69,6 @@ mod tests {
         rustix::fs::link(&one, &two).unwrap();
         assert_eq!(identity(&one).unwrap(), identity(&two).unwrap());
         assert_ne!(identity(&one).unwrap(), identity(&three).unwrap());
-        assert!(!NfsVolumes::default().have(directory.path()).unwrap());
+        assert!(!NfsVolumes::default().is_on_nfs(directory.path()).unwrap());
     }
 }

@@ -25,13 +25,13 @@ const HOLDER_BYTES_MAX: usize = 16;
 #[derive(Debug, thiserror::Error)]
 pub enum LockError {
     /// Another process is using the directory. The operator must stop it or choose another directory.
-    #[error("{} is in use{}", directory.display(), by(*holder))]
+    #[error("{} is in use{}", directory.display(), holder_suffix(*holder))]
     Held { directory: PathBuf, holder: Option<u32> },
     #[error(transparent)]
     Failed(#[from] Error),
 }
 
-fn by(holder: Option<u32>) -> String {
+fn holder_suffix(holder: Option<u32>) -> String {
     holder.map(|pid| format!(" by process {pid}")).unwrap_or_default()
 }
 
@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_second_process_is_told_who_holds_the_directory() {
+    fn a_second_acquire_fails_and_reports_the_holder() {
         let directory = tempfile::tempdir().unwrap();
         let lock = DirectoryLock::acquire(directory.path()).unwrap();
         let refused = DirectoryLock::acquire(directory.path()).unwrap_err();

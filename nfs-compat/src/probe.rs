@@ -3,7 +3,7 @@
 //! Invariants:
 //! - Each finding is one sentence, with a remedy if there is one.
 //! - A condition that can lose acknowledged mail is refused. Any other is a warning or a note.
-//! - The tests run in their own directory under [`Asked::inside`], which is removed afterwards.
+//! - The tests run in their own directory under [`ProbeOptions::inside`], which is removed afterwards.
 
 mod cases;
 mod delegation;
@@ -17,9 +17,9 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-pub use judge::{judge, unmounted};
+pub use judge::{check_mount, unmounted};
 pub use mount::Mount;
-pub use together::{Party, Step};
+pub use together::{ProbeStep, TwoNodeProbe};
 
 use crate::{Error, ErrorKind, Fs, Space, disk};
 
@@ -37,7 +37,7 @@ pub enum Severity {
 }
 
 impl Severity {
-    pub fn word(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
             Self::Refuse => "refuse",
             Self::Warn => "warn",
@@ -70,7 +70,7 @@ impl Finding {
     }
 
     /// The finding for a write failure that prevented a test from running.
-    fn unwritten(error: &Error) -> Self {
+    fn write_failed(error: &Error) -> Self {
         let change = if error.is_full() {
             "make the volume larger, or remove what is not needed"
         } else {
@@ -89,7 +89,7 @@ impl fmt::Display for Finding {
 
 /// The directory to probe, and how to probe it.
 #[derive(Clone, Copy)]
-pub struct Asked<'a> {
+pub struct ProbeOptions<'a> {
     pub root: &'a Path,
     /// The parent of the scratch directory, relative to `root`.
     pub inside: &'a Path,
@@ -106,7 +106,7 @@ pub struct Report {
     pub mount: Option<Mount>,
     /// Sorted with the most severe first.
     pub findings: Vec<Finding>,
-    pub measured: Measured,
+    pub measured: VolumeMeasurements,
 }
 
 impl Report {
@@ -123,7 +123,7 @@ impl Report {
 
 /// Measurements taken during the probe.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Measured {
+pub struct VolumeMeasurements {
     /// How far the file server's clock is ahead of this host's. Negative if it is behind.
     pub clock_ahead_ms: Option<i64>,
     /// The fastest observed write and sync of a small file.
@@ -132,7 +132,7 @@ pub struct Measured {
 }
 
 /// Examines a directory on the operating system's filesystem.
-pub fn examine(fs: &dyn Fs, asked: &Asked<'_>) -> Report {
+pub fn examine(fs: &dyn Fs, asked: &ProbeOptions<'_>) -> Report {
     let mut report = Report::default();
     // Access the path before reading the mount table, because the access may trigger an automounter.
     let root = match fs.metadata(asked.root).and_then(|_| disk::real_path(asked.root)) {
@@ -143,9 +143,9 @@ pub fn examine(fs: &dyn Fs, asked: &Asked<'_>) -> Report {
             return report;
         }
     };
-    report.mount = table("/proc/self/mountinfo").and_then(|table| Mount::of(&table, &root));
+    report.mount = table("/proc/self/mountinfo").and_then(|table| Mount::containing(&table, &root));
     if let Some(mount) = &report.mount {
-        let mut findings = judge(mount);
+        let mut findings = check_mount(mount);
         findings.extend(table("/etc/fstab").and_then(|fstab| unmounted(&fstab, mount, &root)));
         findings.extend(without_journal(mount));
         findings.into_iter().for_each(|finding| report.add(finding));
@@ -154,8 +154,8 @@ pub fn examine(fs: &dyn Fs, asked: &Asked<'_>) -> Report {
     if report.refused().any(|finding| matches!(finding.code, "unmounted" | "ro")) {
         return report;
     }
-    let asked = Asked { root: &root, ..*asked };
-    try_out(fs, &asked, &mut report);
+    let asked = ProbeOptions { root: &root, ..*asked };
+    check_operations(fs, &asked, &mut report);
     report
 }
 
@@ -171,10 +171,10 @@ fn without_journal(mount: &Mount) -> Option<Finding> {
 }
 
 /// Tests the filesystem operations that mail storage depends on. Works with any `Fs`.
-pub fn try_out(fs: &dyn Fs, asked: &Asked<'_>, report: &mut Report) {
+pub fn check_operations(fs: &dyn Fs, asked: &ProbeOptions<'_>, report: &mut Report) {
     let scratch = match Scratch::make(fs, asked.root, &asked.root.join(asked.inside), asked.name) {
         Ok(scratch) => scratch,
-        Err(error) => return report.add(Finding::unwritten(&error)),
+        Err(error) => return report.add(Finding::write_failed(&error)),
     };
     trying::run(fs, &scratch.directory, asked.now, report);
     if asked.thorough && !report.findings.iter().any(|finding| finding.passes) {
@@ -204,7 +204,7 @@ pub(crate) struct Scratch<'a> {
 
 /// Runs `make`, and retries on `NotFound`. Another host that has finished its probe may be removing the
 /// shared parent directories.
-pub(crate) fn while_others_clear_up(mut make: impl FnMut() -> crate::Result<()>) -> crate::Result<()> {
+pub(crate) fn retry_not_found(mut make: impl FnMut() -> crate::Result<()>) -> crate::Result<()> {
     /// Each failure needs another host to finish at that exact moment, so this is ample.
     const TRIES: u32 = 16;
     for _ in 1..TRIES {
@@ -219,7 +219,7 @@ pub(crate) fn while_others_clear_up(mut make: impl FnMut() -> crate::Result<()>)
 impl<'a> Scratch<'a> {
     pub(crate) fn make(fs: &'a dyn Fs, root: &Path, inside: &Path, name: &str) -> crate::Result<Self> {
         let directory = inside.join(name);
-        while_others_clear_up(|| fs.create_dir_all(inside).and_then(|()| fs.create_dir(&directory)))?;
+        retry_not_found(|| fs.create_dir_all(inside).and_then(|()| fs.create_dir(&directory)))?;
         Ok(Self { fs, root: root.to_owned(), directory })
     }
 

@@ -10,30 +10,30 @@ use std::io;
 use nix::errno::Errno;
 
 /// An error that may carry an errno.
-pub(crate) trait Numbered {
+pub(crate) trait HasErrno {
     fn is(&self, errno: Errno) -> bool;
 }
 
-impl Numbered for Errno {
+impl HasErrno for Errno {
     fn is(&self, errno: Errno) -> bool {
         *self == errno
     }
 }
 
-impl Numbered for io::Error {
+impl HasErrno for io::Error {
     fn is(&self, errno: Errno) -> bool {
         self.raw_os_error() == Some(errno as i32)
     }
 }
 
-impl Numbered for crate::Error {
+impl HasErrno for crate::Error {
     fn is(&self, errno: Errno) -> bool {
         self.source.is(errno)
     }
 }
 
 /// Treats `EEXIST` as success if both names refer to the same file.
-pub(crate) fn linked<E: Numbered>(answer: Result<(), E>, is_one: impl FnOnce() -> bool) -> Result<(), E> {
+pub(crate) fn linked<E: HasErrno>(answer: Result<(), E>, is_one: impl FnOnce() -> bool) -> Result<(), E> {
     match answer {
         Err(error) if error.is(Errno::EEXIST) && is_one() => Ok(()),
         answer => answer,
@@ -41,7 +41,7 @@ pub(crate) fn linked<E: Numbered>(answer: Result<(), E>, is_one: impl FnOnce() -
 }
 
 /// Treats `ENOENT` as success if the new name now refers to the source file.
-pub(crate) fn renamed<E: Numbered, I: PartialEq>(
+pub(crate) fn renamed<E: HasErrno, I: PartialEq>(
     answer: Result<(), E>,
     before: Option<I>,
     new_name: impl FnOnce() -> Option<I>,
@@ -54,7 +54,7 @@ pub(crate) fn renamed<E: Numbered, I: PartialEq>(
 
 /// Treats `ENOENT` as success if the name existed before. If another process removed it, the outcome is the
 /// same.
-pub(crate) fn removed<E: Numbered>(answer: Result<(), E>, was_there: bool) -> Result<(), E> {
+pub(crate) fn removed<E: HasErrno>(answer: Result<(), E>, was_there: bool) -> Result<(), E> {
     match answer {
         Err(error) if error.is(Errno::ENOENT) && was_there => Ok(()),
         answer => answer,
@@ -66,14 +66,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_link_that_is_there_counts_if_it_is_to_our_file() {
+    fn an_existing_link_to_the_same_file_is_a_success() {
         assert_eq!(linked(Err(Errno::EEXIST), || true), Ok(()));
         assert_eq!(linked(Err(Errno::EEXIST), || false), Err(Errno::EEXIST));
         assert_eq!(linked(Err(Errno::ENOSPC), || true), Err(Errno::ENOSPC));
     }
 
     #[test]
-    fn a_rename_counts_if_the_file_has_the_new_name() {
+    fn a_rename_succeeded_if_the_file_has_the_new_name() {
         assert_eq!(renamed(Err(Errno::ENOENT), Some(7), || Some(7)), Ok(()));
         assert_eq!(renamed(Err(Errno::ENOENT), Some(7), || Some(8)), Err(Errno::ENOENT));
         assert_eq!(renamed(Err(Errno::ENOENT), Some(7), || None), Err(Errno::ENOENT));
@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn a_removal_counts_if_there_was_something() {
+    fn a_removal_succeeded_if_the_name_existed() {
         assert_eq!(removed(Err(Errno::ENOENT), true), Ok(()));
         assert_eq!(removed(Err(Errno::ENOENT), false), Err(Errno::ENOENT));
         assert_eq!(removed(Err(Errno::EIO), true), Err(Errno::EIO));

@@ -26,17 +26,18 @@ use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 use rand::{RngExt, SeedableRng};
 
-pub use client::{Old, SimClient};
-pub use fault::{Call, Habit, Operation};
+pub use client::{SimClient, StaleFileView};
+pub use fault::{Call, Operation, ServerQuirk};
 pub use nfs::{
-    Attributes, Change, Lock, LookupCache, Name, NfsClient, NfsOptions, NfsVersion, OpenFile, ROOT_HANDLE,
+    Attributes, Lock, LookupCache, NameInDir, NfsClient, NfsOptions, NfsVersion, OpenFile, ROOT_HANDLE,
+    SetAttributes,
 };
-pub use steps::{Step, at_every_step};
+pub use steps::{FaultStep, at_every_step};
 
 use crate::replay;
 use crate::{DirEntry, EntryKind, Error, ErrorKind, File, Fs, Metadata, Result, Space};
 use fault::Verdict;
-pub use world::Rights;
+pub use world::FilePermissions;
 use world::{FileBytes, Inode, InodeNumber, NameChange, Names, Node, World};
 
 /// The initial clock of a new volume, in UNIX seconds.
@@ -48,7 +49,7 @@ pub struct SimFs {
     world: Arc<Mutex<World>>,
 }
 
-/// A point-in-time copy of a volume, for [`SimFs::put_back`].
+/// A point-in-time copy of a volume, for [`SimFs::restore`].
 #[derive(Clone)]
 pub struct Snapshot {
     inodes: BTreeMap<InodeNumber, Inode>,
@@ -87,7 +88,7 @@ impl SimFs {
     }
 
     /// Rolls the volume back to `snapshot`, discarding even synced changes, and invalidates open files.
-    pub fn put_back(&self, snapshot: &Snapshot) {
+    pub fn restore(&self, snapshot: &Snapshot) {
         let mut world = self.world();
         world.inodes = snapshot.inodes.clone();
         world.unsynced_names = snapshot.unsynced_names.clone();
@@ -110,7 +111,7 @@ impl SimFs {
 
     /// Whether an error comes from [`stop_after`](Self::stop_after), or from a file opened before a crash.
     pub fn was_killed(error: &Error) -> bool {
-        error.source.get_ref().is_some_and(|inner| inner.is::<Gone>())
+        error.source.get_ref().is_some_and(|inner| inner.is::<ProcessGone>())
     }
 
     /// Fails the `number`-th call of this operation from now on, counted from 1.
@@ -140,22 +141,22 @@ impl SimFs {
     }
 
     /// Turns on a server misbehaviour.
-    pub fn take_up(&self, habit: Habit) {
+    pub fn enable_quirk(&self, habit: ServerQuirk) {
         self.world().habits.insert(habit);
     }
 
     /// Turns off a server misbehaviour.
-    pub fn give_up(&self, habit: Habit) {
+    pub fn disable_quirk(&self, habit: ServerQuirk) {
         self.world().habits.remove(&habit);
     }
 
     /// Turns off all server misbehaviour.
-    pub fn behave(&self) {
+    pub fn clear_quirks(&self) {
         self.world().habits.clear();
     }
 
     /// Sets how far each file sync advances the clock.
-    pub fn syncs_take(&self, time: Duration) {
+    pub fn set_sync_latency(&self, time: Duration) {
         self.world().sync_takes = time;
     }
 
@@ -174,16 +175,16 @@ impl SimFs {
         act: impl FnOnce(&mut World) -> Result<T, Errno>,
     ) -> Result<T> {
         let mut world = self.world();
-        world.step();
-        let refused = match world.faults.judge(operation, path) {
+        world.advance_rename();
+        let refused = match world.faults.decide(operation, path) {
             Verdict::Proceed => match act(&mut world) {
                 Ok(value) => return Ok(value),
-                Err(errno) => Refused::Errno(errno),
+                Err(errno) => CallFailure::Errno(errno),
             },
-            Verdict::Fail(kind) => Refused::Injected(kind),
-            Verdict::Killed => Refused::Gone(Gone::Killed),
+            Verdict::Fail(kind) => CallFailure::Injected(kind),
+            Verdict::Killed => CallFailure::Gone(ProcessGone::Killed),
         };
-        Err(refused.at(operation, path))
+        Err(refused.into_error(operation, path))
     }
 
     fn opened(&self, world: &World, path: &Path, inode: InodeNumber, writable: bool) -> Box<dyn File> {
@@ -217,7 +218,7 @@ impl Fs for SimFs {
 
     fn create(&self, path: &Path) -> Result<Box<dyn File>> {
         self.call(Operation::Create, path, |world| {
-            if world.has(Habit::LosesAnswers) {
+            if world.has(ServerQuirk::LosesAnswers) {
                 world.add(path, Node::File(FileBytes::default()))?;
             }
             let inode = world.add(path, Node::File(FileBytes::default()))?;
@@ -286,7 +287,7 @@ impl Fs for SimFs {
         })
     }
 
-    fn directory(&self, path: &Path) -> Result<Metadata> {
+    fn fresh_dir_metadata(&self, path: &Path) -> Result<Metadata> {
         self.metadata(path)
     }
 
@@ -330,22 +331,24 @@ impl SimFile {
         spoil: impl FnOnce(&mut World),
     ) -> Result<T> {
         let mut world = self.fs.world();
-        let refused = match world.faults.judge(operation, &self.path) {
-            Verdict::Killed => Refused::Gone(Gone::Killed),
-            Verdict::Proceed | Verdict::Fail(_) if self.boot != world.boot => Refused::Gone(Gone::Crashed),
+        let refused = match world.faults.decide(operation, &self.path) {
+            Verdict::Killed => CallFailure::Gone(ProcessGone::Killed),
+            Verdict::Proceed | Verdict::Fail(_) if self.boot != world.boot => {
+                CallFailure::Gone(ProcessGone::Crashed)
+            }
             Verdict::Proceed | Verdict::Fail(_) if self.poisoned.load(Ordering::Acquire) => {
                 return Err(crate::disk::poisoned(operation.verb(), &self.path));
             }
             Verdict::Proceed => match act(&mut world) {
                 Ok(value) => return Ok(value),
-                Err(errno) => Refused::Errno(errno),
+                Err(errno) => CallFailure::Errno(errno),
             },
             Verdict::Fail(kind) => {
                 spoil(&mut world);
-                Refused::Injected(kind)
+                CallFailure::Injected(kind)
             }
         };
-        Err(refused.at(operation, &self.path))
+        Err(refused.into_error(operation, &self.path))
     }
 
     fn may_write(&self) -> Result<(), Errno> {
@@ -382,7 +385,7 @@ impl File for SimFile {
 
     fn sync(&self) -> Result<()> {
         let spoil = |world: &mut World| {
-            world.give_up(self.inode);
+            world.fail_sync(self.inode);
             self.poisoned.store(true, Ordering::Release);
         };
         self.call(Operation::Sync, |world| world.sync(self.inode), spoil)
@@ -433,7 +436,7 @@ fn metadata(number: InodeNumber, inode: &Inode) -> Metadata {
 
 /// The simulated process that made the call no longer exists.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
-enum Gone {
+enum ProcessGone {
     #[error("the simulated process was killed")]
     Killed,
     #[error("the file was opened before the simulated crash")]
@@ -441,14 +444,14 @@ enum Gone {
 }
 
 /// Why a call failed.
-enum Refused {
+enum CallFailure {
     Errno(Errno),
     Injected(ErrorKind),
-    Gone(Gone),
+    Gone(ProcessGone),
 }
 
-impl Refused {
-    fn at(self, operation: Operation, path: &Path) -> Error {
+impl CallFailure {
+    fn into_error(self, operation: Operation, path: &Path) -> Error {
         match self {
             Self::Errno(errno) => Error::new(operation.verb(), path, errno.into()),
             Self::Gone(gone) => Error::new(operation.verb(), path, io::Error::other(gone)),

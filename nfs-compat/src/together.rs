@@ -14,35 +14,35 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 /// The number of concurrent syncs that turns group commit on. Each round also waits for this many members.
-const CROWD: usize = 16;
-/// Group commit turns off after this many consecutive rounds below `CROWD`. A busy machine has occasional
+const GROUP_SIZE: usize = 16;
+/// Group commit turns off after this many consecutive rounds below `GROUP_SIZE`. A busy machine has occasional
 /// small rounds, and reaching the threshold again without group commit takes a long time.
-const THIN_ROUNDS: usize = 8;
+const SMALL_ROUNDS_MAX: usize = 8;
 /// A round of this size or less saves no syncs, and turns group commit off at once.
-const FEW: usize = 2;
+const BREAK_EVEN: usize = 2;
 /// The longest time that a round waits for members.
 const GATHER: Duration = Duration::from_millis(8);
 
 #[derive(Clone, Copy)]
-pub(crate) struct Patience {
+pub(crate) struct RoundTimeouts {
     /// How long a caller waits for a round before syncing its own file.
     slow: Duration,
     /// How long group commit stays off after a slow round.
     pause: Duration,
 }
 
-impl Default for Patience {
+impl Default for RoundTimeouts {
     fn default() -> Self {
         Self { slow: Duration::from_millis(250), pause: Duration::from_secs(30) }
     }
 }
 
 /// Coordinates group commit for one filesystem. Dropping it stops its thread.
-pub(crate) struct Together(Arc<Shared>);
+pub(crate) struct GroupCommit(Arc<Shared>);
 
 #[derive(Default)]
 struct Shared {
-    patience: Patience,
+    patience: RoundTimeouts,
     state: Mutex<State>,
     /// Wakes the group commit thread.
     wanted: Condvar,
@@ -58,7 +58,7 @@ struct State {
     /// The zero-based index of the round that is accepting members.
     open: usize,
     members: usize,
-    /// The number of consecutive rounds with fewer than `CROWD` members.
+    /// The number of consecutive rounds with fewer than `GROUP_SIZE` members.
     thin: usize,
     /// How many rounds have ended.
     ended: usize,
@@ -67,11 +67,11 @@ struct State {
     is_closed: bool,
 }
 
-impl Together {
+impl GroupCommit {
     /// Starts the thread. `whole` must make all writes to the filesystem durable.
     pub(crate) fn start(
         whole: impl Fn() -> io::Result<()> + Send + 'static,
-        patience: Patience,
+        patience: RoundTimeouts,
     ) -> io::Result<Self> {
         let shared = Arc::new(Shared { patience, ..Shared::default() });
         let together = Self(Arc::clone(&shared));
@@ -86,7 +86,7 @@ impl Together {
             return if self.0.join(state) { Ok(()) } else { own() };
         }
         state.alone += 1;
-        state.is_crowded = state.alone >= CROWD && !state.has_failed && !state.is_paused;
+        state.is_crowded = state.alone >= GROUP_SIZE && !state.has_failed && !state.is_paused;
         drop(state);
         let synced = own();
         self.0.lock().alone -= 1;
@@ -94,7 +94,7 @@ impl Together {
     }
 }
 
-impl Drop for Together {
+impl Drop for GroupCommit {
     fn drop(&mut self) {
         self.0.lock().is_closed = true;
         self.0.wanted.notify_one();
@@ -105,8 +105,8 @@ impl State {
     /// Closes the round to new members, and decides whether group commit stays on.
     fn close_round(&mut self) {
         let members = std::mem::take(&mut self.members);
-        self.thin = if members >= CROWD { 0 } else { self.thin + 1 };
-        if members <= FEW || self.thin == THIN_ROUNDS {
+        self.thin = if members >= GROUP_SIZE { 0 } else { self.thin + 1 };
+        if members <= BREAK_EVEN || self.thin == SMALL_ROUNDS_MAX {
             (self.is_crowded, self.thin) = (false, 0);
         }
     }
@@ -117,7 +117,7 @@ impl Shared {
     fn join(&self, mut state: MutexGuard<'_, State>) -> bool {
         let round = state.open;
         state.members += 1;
-        if [1, CROWD].contains(&state.members) {
+        if [1, GROUP_SIZE].contains(&state.members) {
             self.wanted.notify_one();
         }
         let mut state = wait(&self.ended[round % 2], state, self.patience.slow, |state| state.ended > round);
@@ -146,7 +146,7 @@ impl Shared {
         state: MutexGuard<'a, State>,
         whole: &dyn Fn() -> io::Result<()>,
     ) -> MutexGuard<'a, State> {
-        let mut state = wait(&self.wanted, state, GATHER, |state| state.members >= CROWD);
+        let mut state = wait(&self.wanted, state, GATHER, |state| state.members >= GROUP_SIZE);
         let round = state.open;
         state.open += 1;
         state.close_round();
@@ -184,10 +184,10 @@ mod tests {
     use super::*;
 
     const LONG: Duration = Duration::from_secs(600);
-    const PATIENT: Patience = Patience { slow: LONG, pause: LONG };
+    const PATIENT: RoundTimeouts = RoundTimeouts { slow: LONG, pause: LONG };
 
     /// Runs `files` individual syncs concurrently. Returns true if that turns group commit on.
-    fn crowd(together: &Together, files: usize) -> bool {
+    fn sync_many(together: &GroupCommit, files: usize) -> bool {
         let all = Barrier::new(files);
         let own = || {
             all.wait();
@@ -200,20 +200,20 @@ mod tests {
     }
 
     /// True if the next sync is served by a round. Its individual sync is rigged to fail.
-    fn is_in_a_round(together: &Together) -> bool {
+    fn is_in_a_round(together: &GroupCommit) -> bool {
         together.sync(|| Err(io::Error::other("by itself"))).is_ok()
     }
 
     #[test]
-    fn few_files_are_synced_by_themselves_and_many_together_until_they_are_few_again() {
-        let together = Together::start(|| Ok(()), PATIENT).unwrap();
-        assert!(!crowd(&together, CROWD - 1) && !is_in_a_round(&together));
-        assert!(crowd(&together, CROWD) && is_in_a_round(&together));
+    fn group_commit_turns_on_and_off_with_concurrency() {
+        let together = GroupCommit::start(|| Ok(()), PATIENT).unwrap();
+        assert!(!sync_many(&together, GROUP_SIZE - 1) && !is_in_a_round(&together));
+        assert!(sync_many(&together, GROUP_SIZE) && is_in_a_round(&together));
         assert!(!is_in_a_round(&together));
     }
 
     #[test]
-    fn a_crowd_that_is_late_now_and_then_keeps_its_rounds_and_one_that_has_thinned_does_not() {
+    fn group_commit_survives_brief_drops_in_load_but_not_long_ones() {
         let mut state = State { is_crowded: true, ..State::default() };
         let mut goes_on = |members: usize, rounds: usize| {
             (0..rounds).all(|_| {
@@ -223,31 +223,34 @@ mod tests {
             })
         };
         assert!(
-            goes_on(CROWD - 1, THIN_ROUNDS - 1) && goes_on(CROWD, 1) && goes_on(FEW + 1, THIN_ROUNDS - 1)
+            goes_on(GROUP_SIZE - 1, SMALL_ROUNDS_MAX - 1)
+                && goes_on(GROUP_SIZE, 1)
+                && goes_on(BREAK_EVEN + 1, SMALL_ROUNDS_MAX - 1)
         );
-        assert!(!goes_on(CROWD - 1, 1));
+        assert!(!goes_on(GROUP_SIZE - 1, 1));
     }
 
     #[test]
-    fn after_a_failure_each_file_hears_of_its_own_and_there_is_no_round_again() {
-        let together = Together::start(|| Err(io::Error::other("planted")), PATIENT).unwrap();
-        assert!(crowd(&together, CROWD) && !is_in_a_round(&together));
-        assert!(!crowd(&together, CROWD));
+    fn a_failed_round_turns_group_commit_off_permanently() {
+        let together = GroupCommit::start(|| Err(io::Error::other("planted")), PATIENT).unwrap();
+        assert!(sync_many(&together, GROUP_SIZE) && !is_in_a_round(&together));
+        assert!(!sync_many(&together, GROUP_SIZE));
     }
 
     #[test]
-    fn a_slow_round_is_not_waited_for_and_there_is_none_until_a_while_after_it() {
+    fn a_slow_round_times_out_and_pauses_group_commit() {
         let (end, ended) = mpsc::channel::<()>();
         let slow = move || ended.recv().map_err(io::Error::other);
-        let together = Together::start(slow, Patience { slow: Duration::ZERO, pause: GATHER }).unwrap();
-        assert!(crowd(&together, CROWD) && !is_in_a_round(&together));
-        assert!(!crowd(&together, CROWD));
+        let together =
+            GroupCommit::start(slow, RoundTimeouts { slow: Duration::ZERO, pause: GATHER }).unwrap();
+        assert!(sync_many(&together, GROUP_SIZE) && !is_in_a_round(&together));
+        assert!(!sync_many(&together, GROUP_SIZE));
         end.send(()).unwrap();
-        assert!((0..100_000).any(|_| crowd(&together, CROWD)));
+        assert!((0..100_000).any(|_| sync_many(&together, GROUP_SIZE)));
     }
 
     #[test]
-    fn nobody_is_answered_by_a_round_that_began_before_he_had_written() {
+    fn a_sync_is_never_satisfied_by_a_round_that_began_before_its_write() {
         const FILES: usize = 40;
         static WRITTEN: [AtomicUsize; FILES] = [const { AtomicUsize::new(0) }; FILES];
         static DURABLE: [AtomicUsize; FILES] = [const { AtomicUsize::new(0) }; FILES];
@@ -257,7 +260,7 @@ mod tests {
             DURABLE.iter().zip(found).for_each(|(file, octets)| file.store(octets, SeqCst));
             Ok(())
         };
-        let together = Together::start(whole, PATIENT).unwrap();
+        let together = GroupCommit::start(whole, PATIENT).unwrap();
         let write = |file: usize| {
             for octets in 1..200 {
                 WRITTEN[file].store(octets, SeqCst);

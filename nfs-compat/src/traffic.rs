@@ -16,9 +16,9 @@ const COUNTS_BYTES_MAX: usize = 16 << 20;
 /// An open `/proc/self/mountstats`. After dropping privileges, a process can still read the file but can no
 /// longer open it.
 #[derive(Debug)]
-pub struct Counts(File);
+pub struct MountStats(File);
 
-impl Counts {
+impl MountStats {
     #[expect(clippy::disallowed_methods, reason = "reads a kernel table")]
     pub fn open() -> Option<Self> {
         File::open("/proc/self/mountstats").ok().map(Self)
@@ -39,9 +39,9 @@ impl Counts {
 
 /// Reads the traffic counters of one NFS mount.
 #[derive(Clone, Debug)]
-pub struct Wire {
+pub struct NfsMount {
     point: PathBuf,
-    counts: Arc<Counts>,
+    counts: Arc<MountStats>,
 }
 
 /// Totals over all of a mount's connections since it was mounted.
@@ -53,11 +53,11 @@ pub struct Traffic {
     pub answered: u64,
 }
 
-impl Wire {
+impl NfsMount {
     /// The mount that contains `directory`, if it is NFS. Resolving the path contacts the server.
-    pub fn of(directory: &Path, counts: &Arc<Counts>) -> Option<Self> {
+    pub fn containing(directory: &Path, counts: &Arc<MountStats>) -> Option<Self> {
         let directory = disk::real_path(directory).ok()?;
-        let mount = Mount::of(&table("/proc/self/mountinfo")?, &directory)?;
+        let mount = Mount::containing(&table("/proc/self/mountinfo")?, &directory)?;
         mount.is_nfs().then(|| Self { point: mount.point, counts: Arc::clone(counts) })
     }
 
@@ -95,13 +95,13 @@ impl Traffic {
 
 /// The lines of `mountstats` for one mount.
 pub(crate) fn section<'a>(mountstats: &'a str, point: &Path) -> impl Iterator<Item = &'a str> {
-    let lines = mountstats.lines().skip_while(move |line| !is_of(line, point)).skip(1);
+    let lines = mountstats.lines().skip_while(move |line| !is_header_for(line, point)).skip(1);
     lines.take_while(|line| !line.starts_with("device "))
 }
 
 /// True if `line` is the header for `point`, such as `device nas:/mail mounted on /srv/mail with fstype nfs4
 /// statvers=1.1`.
-fn is_of(line: &str, point: &Path) -> bool {
+fn is_header_for(line: &str, point: &Path) -> bool {
     let on = line.strip_prefix("device ").and_then(|rest| rest.split_once(" mounted on "));
     let found = on.and_then(|(_, rest)| rest.rsplit_once(" with fstype "));
     found.is_some_and(|(found, _)| unescaped(found) == point)
@@ -131,19 +131,19 @@ device nas:/mail mounted on /srv/short with fstype nfs statvers=1.1
     }
 
     #[test]
-    fn where_the_kernel_does_not_tell_nothing_is_guessed() {
+    fn missing_counters_yield_none() {
         for point in ["/srv/udp", "/srv/short", "/srv", "/proc"] {
             assert_eq!(Traffic::read(STATS, Path::new(point)), None, "{point}");
         }
     }
 
     #[test]
-    fn a_directory_on_this_hosts_disk_has_no_wire() {
-        let counts = Arc::new(Counts::open().unwrap());
+    fn a_local_directory_has_no_nfs_mount() {
+        let counts = Arc::new(MountStats::open().unwrap());
         assert!(
             [(); 2].iter().all(|()| counts.read().unwrap().contains(" mounted on /proc ")),
             "it is read anew"
         );
-        assert!(Wire::of(Path::new("/proc"), &counts).is_none());
+        assert!(NfsMount::containing(Path::new("/proc"), &counts).is_none());
     }
 }

@@ -8,12 +8,12 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use rpc::PeerIdentity;
-use rpc::admin::{AdminSocket, Call, Carrier, Declined, Events, Handler, Input, Run};
+use rpc::admin::{AdminSocket, AdmittedCommand, Call, Declined, Events, ForwardHandler, Handler, Input};
 use tokio::sync::watch;
 
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::{self, Cli, Context, Output};
-use crate::serve::Running;
+use crate::serve::NodeContext;
 use crate::startup::Startup;
 
 /// How long a command waits for a node that is starting.
@@ -24,7 +24,7 @@ const SOCKET_MODE: u32 = 0o600;
 
 /// Serves admin commands until the node stops.
 pub async fn serve(listener: UnixListener, startup: Startup, mut ended: watch::Receiver<bool>) {
-    let socket = match AdminSocket::bound(listener, SOCKET_MODE) {
+    let socket = match AdminSocket::from_listener(listener, SOCKET_MODE) {
         Ok(socket) => socket,
         Err(error) => {
             tracing::error!(%error, "cannot set up the admin socket; this node will not accept commands on it");
@@ -35,16 +35,16 @@ pub async fn serve(listener: UnixListener, startup: Startup, mut ended: watch::R
         // The sender is dropped only when the node stops, so an error also means shutdown.
         let _ = ended.wait_for(|ended| *ended).await;
     };
-    if let Err(error) = rpc::admin::serve(socket, Arc::new(Commands { startup }), shutdown).await {
+    if let Err(error) = rpc::admin::serve(socket, Arc::new(AdminHandler { startup }), shutdown).await {
         tracing::error!(%error, "the admin socket failed and no longer accepts commands");
     }
 }
 
-struct Commands {
+struct AdminHandler {
     startup: Startup,
 }
 
-impl Handler for Commands {
+impl Handler for AdminHandler {
     async fn run(&self, call: Call, input: Input, events: Events) -> u8 {
         match self.startup.running(START_WAIT).await {
             Ok(running) => run(running, call, input, events).await,
@@ -53,9 +53,9 @@ impl Handler for Commands {
     }
 }
 
-async fn run(running: Arc<Running>, call: Call, input: Input, events: Events) -> u8 {
+async fn run(running: Arc<NodeContext>, call: Call, input: Input, events: Events) -> u8 {
     let Call { arguments, carried } = call;
-    let outcome = match Cli::of_words(&arguments) {
+    let outcome = match Cli::from_arguments(&arguments) {
         Ok(cli) => {
             let out = Output::new(events.clone());
             let (json, input) = (cli.globals.json, Some(input));
@@ -81,21 +81,21 @@ async fn finish(events: &Events, outcome: Result<Exit, Failure>) -> u8 {
 /// Handles commands forwarded by other nodes. It exists before the node is ready, and declines commands until
 /// then.
 #[derive(Default)]
-pub struct Door(OnceLock<Arc<Running>>);
+pub struct ForwardedCommandHandler(OnceLock<Arc<NodeContext>>);
 
-impl Door {
+impl ForwardedCommandHandler {
     /// Starts accepting commands.
-    pub fn open(&self, running: Arc<Running>) {
+    pub fn open(&self, running: Arc<NodeContext>) {
         // A second call has no effect.
         let _ = self.0.set(running);
     }
 }
 
-impl Carrier for Door {
-    async fn admit(&self, from: PeerIdentity, call: Call) -> Result<Run, Declined> {
+impl ForwardHandler for ForwardedCommandHandler {
+    async fn admit(&self, from: PeerIdentity, call: Call) -> Result<AdmittedCommand, Declined> {
         let running = self.0.get().cloned();
         let running = running.ok_or_else(|| Declined::Unavailable("this node is starting".into()))?;
-        let cli = Cli::of_words(&call.arguments);
+        let cli = Cli::from_arguments(&call.arguments);
         let cli = cli.map_err(|failure| Declined::Unavailable(failure.message))?;
         let carried = call.carried.clone().unwrap_or_default();
         cli::elsewhere::admit(&running, &cli.command, &carried).await?;

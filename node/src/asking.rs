@@ -10,39 +10,39 @@ mod spool;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use account::door::{Done, Reply};
+use account::door::{AccountResponse, Reply};
 use account::reader::Reader;
 use account::{Refused, Request, Snapshot};
-use auth::{Authenticator, Checked, Exchange, Facts, Outcome, Progress, UserRecord};
+use auth::{Authenticator, LoginContext, LoginOutcome, LoginVerdict, SaslExchange, SaslProgress, UserRecord};
 use bytes::Bytes;
-use codec::imap::Names;
+use codec::imap::MailboxNaming;
 use futures::future::BoxFuture;
-use locking::Standing;
-use model::rights::Who;
+use locking::LeaseState;
+use model::rights::AclPrincipal;
 use model::{AccountId, EntryId, MailboxId, MailboxName};
-use rpc::relay::{Login, Open, Pipe};
+use rpc::relay::{Login, Pipe, RelayOpen};
 use session::{
-    Answer, Elsewhere, Envelope, HandOver, LockRefused, LoggedIn, LoginFailed, PendingLogin, Question,
-    ReadFailed, RecipientId, RecipientRefused, Ticket,
+    BackendReply, BackendRequest, Envelope, HandOver, LockRefused, LoggedIn, LoginFailed, PendingLogin,
+    ReadFailed, RecipientId, RecipientRefused, RemoteLogin, Ticket,
 };
 use store::body::Body;
 use store::spool::{Incoming, Spool};
 
-use crate::accounts::directory::Directory;
+use crate::accounts::directory::AccountDirectory;
 use crate::filter::Filter;
-use crate::forward::{Delivery, Gathering};
+use crate::forward::{RecipientBatch, RecipientDelivery};
 use crate::handover::Departures;
-use crate::live::Live;
+use crate::live::SessionTable;
 use crate::metrics::{ByResult, Metrics};
 use crate::quota::Quotas;
-use crate::registry::maildrop::{MaildropGuard, Taker};
+use crate::registry::maildrop::{MaildropClaimant, MaildropGuard};
 use crate::registry::{Account, Registry};
-use crate::router::{Carried, NotCarried, OWNER_WAIT, Owner, Place, Router};
+use crate::router::{AccountRoute, OWNER_WAIT, OwnerNode, Proxied, Router, RoutingError};
 use crate::sites::standby::Standby;
 use crate::time;
 use crate::users::{Homes, account_id};
-use crate::visits::{Acting, NearDoor, Visits};
-use crate::volume_threads::VolumeThreads;
+use crate::visits::{ActingUser, LocalSharedQueue, SharedSessionLinks};
+use crate::volume_threads::IoPool;
 use crate::watched::SessionGuard;
 
 /// Handles shared by all sessions.
@@ -50,10 +50,10 @@ pub struct Services {
     pub auth: Arc<Authenticator>,
     pub registry: Arc<Registry>,
     pub spool: Arc<Spool>,
-    pub threads: Arc<VolumeThreads>,
+    pub threads: Arc<IoPool>,
     pub homes: Homes,
-    pub directory: Arc<Directory>,
-    pub live: Arc<Live>,
+    pub directory: Arc<AccountDirectory>,
+    pub live: Arc<SessionTable>,
     pub sessions_per_user_max: usize,
     /// Separates user and detail in a recipient address. Empty disables subaddressing.
     pub recipient_delimiter: String,
@@ -65,36 +65,36 @@ pub struct Services {
     pub departures: Departures,
     pub standby: Arc<Standby>,
     /// Entry point for shared-mailbox sessions whose target account is on this node.
-    pub near: NearDoor,
+    pub near: LocalSharedQueue,
     /// The namespace prefix of other users' mailboxes. `None` if sharing is disabled.
     pub sharing: Option<MailboxName>,
     /// How mailbox names are represented in IMAP.
-    pub names: Names,
+    pub names: MailboxNaming,
 }
 
 /// The account of an authenticated session.
-pub struct Joined {
+pub struct SessionAccount {
     pub account: Arc<Account>,
     pub user: String,
     /// The last known state, which outlives the open account. It serves reads while the site has no quorum.
-    known: Known,
+    known: LastKnownState,
     counted: SessionGuard,
 }
 
 /// An account's last snapshot and reader. Both reflect only committed changes (L-CM1).
-struct Known {
+struct LastKnownState {
     snapshot: Option<Arc<Snapshot>>,
     reader: Option<Reader>,
 }
 
-impl Joined {
+impl SessionAccount {
     fn new(account: Arc<Account>, user: String) -> Self {
-        let known = Known { snapshot: account.snapshot(), reader: account.reader() };
+        let known = LastKnownState { snapshot: account.snapshot(), reader: account.reader() };
         Self { known, counted: account.watched.join(), account, user }
     }
 
     /// Records which mailbox the session has selected.
-    pub fn selects(&mut self, mailbox: Option<&str>) {
+    pub fn set_selected(&mut self, mailbox: Option<&str>) {
         self.counted.select(mailbox.and_then(|name| MailboxName::new(name).ok()));
     }
 
@@ -104,7 +104,7 @@ impl Joined {
     }
 
     /// Stores `snapshot` and the current reader as the last known state.
-    pub fn knows(&mut self, snapshot: &Arc<Snapshot>) {
+    pub fn update_snapshot(&mut self, snapshot: &Arc<Snapshot>) {
         self.known.snapshot = Some(Arc::clone(snapshot));
         if let Some(reader) = self.account.reader() {
             self.known.reader = Some(reader);
@@ -114,7 +114,7 @@ impl Joined {
 
 /// Whether the lease allows a session's output to be sent to the client (L-LE1).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Showing {
+pub enum OutputPermission {
     Yes,
     /// Only after the client has been warned that the data may be stale.
     Marked,
@@ -124,29 +124,29 @@ pub enum Showing {
 }
 
 /// Executes the backend requests of one session.
-pub struct Asking {
+pub struct Backend {
     pub(crate) services: Arc<Services>,
-    facts: Facts,
-    pub joined: Option<Joined>,
-    exchange: Option<Exchange>,
+    facts: LoginContext,
+    pub joined: Option<SessionAccount>,
+    exchange: Option<SaslExchange>,
     incoming: Option<Incoming>,
     recipients: Vec<UserRecord>,
     maildrop: Option<MaildropGuard>,
     open_body: Option<OpenBody>,
     /// Recipients of the current message whose accounts are on other nodes.
-    gathering: Option<Arc<Gathering>>,
+    gathering: Option<Arc<RecipientBatch>>,
     /// The session id.
     session: String,
     /// True if a lease has ended since the session attached to its account. Its view must not be served under
     /// a later lease.
     pub cut: bool,
-    pub(crate) visits: Visits,
+    pub(crate) visits: SharedSessionLinks,
     /// The authenticated user, if the session accesses another user's account.
-    pub guest: Option<Who>,
+    pub guest: Option<AclPrincipal>,
 }
 
 /// A connection to the owning node that now runs a session.
-pub struct HandedOver {
+pub struct ProxyUpstream {
     pub account: AccountId,
     pub user: String,
     pub node: u8,
@@ -154,28 +154,28 @@ pub struct HandedOver {
 }
 
 /// The final result of a backend request.
-pub enum Told {
-    Answer(Answer),
+pub enum BackendOutcome {
+    Answer(BackendReply),
     /// The session continues on another node, so no local reply is needed.
-    Carried(Box<HandedOver>),
+    Carried(Box<ProxyUpstream>),
 }
 
 /// Where an authenticated user's account is. Both variants carry the user name.
-pub enum Found {
+pub enum LocatedAccount {
     Here(Arc<Account>, String),
     Elsewhere(String),
 }
 
 /// The result of one asynchronous step of a backend request.
-pub enum Settled {
+pub enum BackendStep {
     /// The POP3 session that held the maildrop has ended.
     MaildropReleased,
-    Answer(Answer),
+    Answer(BackendReply),
     /// The next state of a SASL exchange. `None` if the mechanism is unavailable.
-    Sasl(Option<Box<(Exchange, Progress)>>),
-    Login(Checked),
-    Opened(Result<Found, LoginFailed>),
-    Carried(Box<HandedOver>),
+    Sasl(Option<Box<(SaslExchange, SaslProgress)>>),
+    Login(LoginVerdict),
+    Opened(Result<LocatedAccount, LoginFailed>),
+    Carried(Box<ProxyUpstream>),
     Octets(Result<Bytes, ReadFailed>, Option<OpenBody>),
     Recipient(Result<UserRecord, RecipientRefused>),
 }
@@ -183,9 +183,9 @@ pub enum Settled {
 /// The message that a session is reading. The body keeps the read position.
 pub type OpenBody = (MailboxId, EntryId, Body);
 
-pub type Working = BoxFuture<'static, (Ticket, Settled)>;
+pub type BackendFuture = BoxFuture<'static, (Ticket, BackendStep)>;
 
-impl Asking {
+impl Backend {
     /// Creates the backend of a session that another node has authenticated.
     pub fn admitted(
         services: Arc<Services>,
@@ -197,7 +197,7 @@ impl Asking {
         session: String,
     ) -> Self {
         let mut asking = Self::new(services, service, remote, tls, session);
-        asking.joined = Some(Joined::new(account, user));
+        asking.joined = Some(SessionAccount::new(account, user));
         asking
     }
 
@@ -210,7 +210,7 @@ impl Asking {
     ) -> Self {
         Self {
             services,
-            facts: Facts { service, remote, tls },
+            facts: LoginContext { service, remote, tls },
             joined: None,
             exchange: None,
             incoming: None,
@@ -220,49 +220,49 @@ impl Asking {
             gathering: None,
             session,
             cut: false,
-            visits: Visits::default(),
+            visits: SharedSessionLinks::default(),
             guest: None,
         }
     }
 
     /// Releases the local account because the session is moving to the new owner.
-    pub fn leave(&mut self) {
-        self.maildrop.take().into_iter().for_each(MaildropGuard::take_along);
+    pub fn detach(&mut self) {
+        self.maildrop.take().into_iter().for_each(MaildropGuard::release_for_move);
         (self.joined, self.open_body) = (None, None);
-        self.visits = Visits::default();
+        self.visits = SharedSessionLinks::default();
     }
 
     /// Locks the maildrop for an authenticated session. Returns false if another session holds the lock or
     /// held it in the meantime.
-    pub fn take_maildrop(&mut self, taker: Taker) -> bool {
-        self.maildrop = self.joined.as_ref().and_then(|joined| joined.account.maildrop.take(taker));
+    pub fn take_maildrop(&mut self, taker: MaildropClaimant) -> bool {
+        self.maildrop = self.joined.as_ref().and_then(|joined| joined.account.maildrop.try_lock(taker));
         self.maildrop.is_some()
     }
 
     /// Builds the request that opens this session on another node.
-    pub fn open(&self, user: String, login: Login, unread: Bytes) -> Open {
-        let Facts { remote, tls, .. } = self.facts;
-        Open { user, remote, tls, session: self.session.clone(), login, unread, moves: true, known: 0 }
+    pub fn open_request(&self, user: String, login: Login, unread: Bytes) -> RelayOpen {
+        let LoginContext { remote, tls, .. } = self.facts;
+        RelayOpen { user, remote, tls, session: self.session.clone(), login, unread, moves: true, known: 0 }
     }
 
     /// Checks the lease. Call this before sending any output to the client (L-LE1).
-    pub fn showing(&self) -> Showing {
-        let Some(joined) = &self.joined else { return Showing::Yes };
-        if !self.cut && joined.account.may_be_shown() {
-            return Showing::Yes;
+    pub fn output_permission(&self) -> OutputPermission {
+        let Some(joined) = &self.joined else { return OutputPermission::Yes };
+        if !self.cut && joined.account.may_serve() {
+            return OutputPermission::Yes;
         }
-        match self.services.router.standing() {
-            Standing::Frozen => Showing::Marked,
-            Standing::Asking | Standing::Returning => Showing::Later,
-            Standing::Held | Standing::Over => Showing::No,
+        match self.services.router.lease_state() {
+            LeaseState::Frozen => OutputPermission::Marked,
+            LeaseState::Asking | LeaseState::Returning => OutputPermission::Later,
+            LeaseState::Held | LeaseState::Over => OutputPermission::No,
         }
     }
 
     /// The user on whose behalf this session acts.
-    pub(crate) fn acting(&self) -> Acting {
+    pub(crate) fn acting(&self) -> ActingUser {
         let owner =
-            || Acting::Owner(self.joined.as_ref().map(|joined| joined.user.clone()).unwrap_or_default());
-        self.guest.clone().map_or_else(owner, Acting::Guest)
+            || ActingUser::Owner(self.joined.as_ref().map(|joined| joined.user.clone()).unwrap_or_default());
+        self.guest.clone().map_or_else(owner, ActingUser::Guest)
     }
 
     pub fn is_tls(&self) -> bool {
@@ -274,50 +274,52 @@ impl Asking {
     }
 
     /// Starts a backend request. If it needs a reply, returns a future whose result must be passed to
-    /// [`settle`](Self::settle).
-    pub async fn ask(&mut self, ticket: Ticket, question: Question) -> Option<Working> {
+    /// [`complete`](Self::complete).
+    pub async fn submit(&mut self, ticket: Ticket, question: BackendRequest) -> Option<BackendFuture> {
         match question {
-            Question::SaslStart { mechanism, initial } => Some(self.sasl_start(ticket, mechanism, initial)),
-            Question::SaslResponse(response) => self.sasl_response(ticket, response),
-            Question::SaslCancel => {
-                self.exchange = None;
-                Some(ready(ticket, Answer::LoginFailed(LoginFailed::Credentials)))
+            BackendRequest::SaslStart { mechanism, initial } => {
+                Some(self.sasl_start(ticket, mechanism, initial))
             }
-            Question::Login { user, password } => Some(self.login(ticket, user, password.0)),
-            Question::HandOver(hand_over) => Some(self.hand_over(ticket, hand_over)),
-            Question::Account(request) => Some(self.request(ticket, request)),
-            Question::Read(read) => Some(self.read(ticket, read)),
-            Question::CheckScript(text) => Some(Box::pin(async move {
+            BackendRequest::SaslResponse(response) => self.sasl_response(ticket, response),
+            BackendRequest::SaslCancel => {
+                self.exchange = None;
+                Some(ready(ticket, BackendReply::LoginFailed(LoginFailed::Credentials)))
+            }
+            BackendRequest::Login { user, password } => Some(self.login(ticket, user, password.0)),
+            BackendRequest::HandOver(hand_over) => Some(self.hand_over(ticket, hand_over)),
+            BackendRequest::Account(request) => Some(self.request(ticket, request)),
+            BackendRequest::Read(read) => Some(self.read(ticket, read)),
+            BackendRequest::CheckScript(text) => Some(Box::pin(async move {
                 // CPU-bound, with no volume I/O.
                 let checked = tokio::task::spawn_blocking(move || session::managesieve::check(&text)).await;
                 let checked = checked.unwrap_or_else(|error| Err(error.to_string()));
-                (ticket, Settled::Answer(Answer::Checked(checked)))
+                (ticket, BackendStep::Answer(BackendReply::Checked(checked)))
             })),
-            Question::Visit(visit) => self.visit(ticket, visit).await,
-            Question::Announce { mailbox, to, on } => {
+            BackendRequest::Visit(visit) => self.handle_shared(ticket, visit).await,
+            BackendRequest::Announce { mailbox, to, on } => {
                 // A guest may administer a mailbox, but cannot announce it on the owner's behalf.
                 if let (Some(joined), None) = (&self.joined, &self.guest) {
-                    self.services.announce(joined.user.clone(), mailbox, to, on);
+                    self.services.announce_share(joined.user.clone(), mailbox, to, on);
                 }
                 None
             }
-            Question::LockMaildrop => Some(self.lock_maildrop(ticket)),
-            Question::BeginTransaction => {
+            BackendRequest::LockMaildrop => Some(self.lock_maildrop(ticket)),
+            BackendRequest::BeginTransaction => {
                 self.recipients.clear();
                 None
             }
-            Question::FindRecipient { address } => Some(self.find_recipient(ticket, address)),
-            Question::Deliver { recipient, append, envelope } => {
+            BackendRequest::FindRecipient { address } => Some(self.find_recipient(ticket, address)),
+            BackendRequest::Deliver { recipient, append, envelope } => {
                 Some(self.deliver(ticket, recipient, append, envelope))
             }
-            Question::SpoolBegin => {
+            BackendRequest::SpoolBegin => {
                 self.incoming = Some(self.services.spool.begin());
                 None
             }
-            Question::SpoolPrefix(fields) => self.spool_prefix(&fields),
-            Question::SpoolWrite(octets) => self.spool_write(ticket, octets).await,
-            Question::SpoolFinish { earlier } => Some(self.spool_finish(ticket, earlier)),
-            Question::SpoolAbandon => {
+            BackendRequest::SpoolPrefix(fields) => self.spool_prefix(&fields),
+            BackendRequest::SpoolWrite(octets) => self.spool_write(ticket, octets).await,
+            BackendRequest::SpoolFinish { earlier } => Some(self.spool_finish(ticket, earlier)),
+            BackendRequest::SpoolAbandon => {
                 self.incoming = None;
                 None
             }
@@ -325,100 +327,106 @@ impl Asking {
     }
 
     /// Processes a completed step. Returns the outcome, or `Err` with the next step to await.
-    pub fn settle(&mut self, ticket: Ticket, settled: Settled) -> Result<Told, Working> {
-        if let Settled::Carried(handed_over) = settled {
-            return Ok(Told::Carried(handed_over));
+    pub fn complete(
+        &mut self,
+        ticket: Ticket,
+        settled: BackendStep,
+    ) -> Result<BackendOutcome, BackendFuture> {
+        if let BackendStep::Carried(handed_over) = settled {
+            return Ok(BackendOutcome::Carried(handed_over));
         }
-        self.answer(ticket, settled).map(Told::Answer)
+        self.answer(ticket, settled).map(BackendOutcome::Answer)
     }
 
-    fn answer(&mut self, ticket: Ticket, settled: Settled) -> Result<Answer, Working> {
+    fn answer(&mut self, ticket: Ticket, settled: BackendStep) -> Result<BackendReply, BackendFuture> {
         match settled {
-            Settled::Answer(answer) => Ok(answer),
-            Settled::MaildropReleased => {
-                Ok(Answer::Locked(self.take_maildrop(Taker::New).then_some(()).ok_or(LockRefused::InUse)))
-            }
-            Settled::Sasl(None) => Ok(Answer::LoginFailed(LoginFailed::MechanismUnavailable)),
-            Settled::Sasl(Some(state)) => {
+            BackendStep::Answer(answer) => Ok(answer),
+            BackendStep::MaildropReleased => Ok(BackendReply::Locked(
+                self.take_maildrop(MaildropClaimant::New).then_some(()).ok_or(LockRefused::InUse),
+            )),
+            BackendStep::Sasl(None) => Ok(BackendReply::LoginFailed(LoginFailed::MechanismUnavailable)),
+            BackendStep::Sasl(Some(state)) => {
                 let (exchange, progress) = *state;
                 match progress {
-                    Progress::Challenge(challenge) => {
+                    SaslProgress::Challenge(challenge) => {
                         self.exchange = Some(exchange);
-                        Ok(Answer::Sasl(challenge))
+                        Ok(BackendReply::Sasl(challenge))
                     }
-                    Progress::Finished(checked) => self.checked(ticket, checked),
+                    SaslProgress::Finished(checked) => self.finish_login(ticket, checked),
                 }
             }
-            Settled::Login(checked) => self.checked(ticket, checked),
-            Settled::Opened(opened) => Ok(self.logged_in(opened)),
-            Settled::Carried(_) => Ok(Answer::LoginFailed(LoginFailed::Unavailable("carried".into()))),
-            Settled::Octets(octets, body) => {
-                self.open_body = body;
-                Ok(Answer::Octets(octets))
+            BackendStep::Login(checked) => self.finish_login(ticket, checked),
+            BackendStep::Opened(opened) => Ok(self.logged_in(opened)),
+            BackendStep::Carried(_) => {
+                Ok(BackendReply::LoginFailed(LoginFailed::Unavailable("carried".into())))
             }
-            Settled::Recipient(found) => Ok(Answer::Recipient(found.map(|record| {
+            BackendStep::Octets(octets, body) => {
+                self.open_body = body;
+                Ok(BackendReply::Octets(octets))
+            }
+            BackendStep::Recipient(found) => Ok(BackendReply::Recipient(found.map(|record| {
                 self.recipients.push(record);
                 RecipientId(u32::try_from(self.recipients.len() - 1).unwrap_or(u32::MAX))
             }))),
         }
     }
 
-    fn sasl_start(&self, ticket: Ticket, mechanism: String, initial: Option<Vec<u8>>) -> Working {
+    fn sasl_start(&self, ticket: Ticket, mechanism: String, initial: Option<Vec<u8>>) -> BackendFuture {
         let (auth, facts) = (Arc::clone(&self.services.auth), self.facts);
         Box::pin(async move {
             let begun = auth.begin(&mechanism, initial.as_deref(), facts, time::now()).await;
-            (ticket, Settled::Sasl(begun.map(Box::new)))
+            (ticket, BackendStep::Sasl(begun.map(Box::new)))
         })
     }
 
-    fn sasl_response(&mut self, ticket: Ticket, response: Vec<u8>) -> Option<Working> {
+    fn sasl_response(&mut self, ticket: Ticket, response: Vec<u8>) -> Option<BackendFuture> {
         let Some(mut exchange) = self.exchange.take() else {
-            return Some(ready(ticket, Answer::LoginFailed(LoginFailed::Credentials)));
+            return Some(ready(ticket, BackendReply::LoginFailed(LoginFailed::Credentials)));
         };
         let auth = Arc::clone(&self.services.auth);
         Some(Box::pin(async move {
             let progress = auth.step(&mut exchange, &response, time::now()).await;
-            (ticket, Settled::Sasl(Some(Box::new((exchange, progress)))))
+            (ticket, BackendStep::Sasl(Some(Box::new((exchange, progress)))))
         }))
     }
 
-    fn login(&self, ticket: Ticket, user: Vec<u8>, password: Vec<u8>) -> Working {
+    fn login(&self, ticket: Ticket, user: Vec<u8>, password: Vec<u8>) -> BackendFuture {
         let (auth, facts) = (Arc::clone(&self.services.auth), self.facts);
         Box::pin(async move {
             let user = String::from_utf8_lossy(&user).into_owned();
             let password = auth::Password::new(String::from_utf8_lossy(&password).into_owned());
-            (ticket, Settled::Login(auth.login(&user, &password, &facts, time::now()).await))
+            (ticket, BackendStep::Login(auth.login(&user, &password, &facts, time::now()).await))
         })
     }
 
     /// Applies the client address's penalty delay, then opens the account if authentication succeeded.
-    fn checked(&self, ticket: Ticket, checked: Checked) -> Result<Answer, Working> {
+    fn finish_login(&self, ticket: Ticket, checked: LoginVerdict) -> Result<BackendReply, BackendFuture> {
         let (services, service) = (Arc::clone(&self.services), self.facts.service);
         let result = match checked.outcome {
-            Outcome::Ok(_) => "ok",
-            Outcome::BadCredentials => "credentials",
-            Outcome::Disabled => "disabled",
-            Outcome::TemporaryFailure(_) => "unavailable",
-            Outcome::PlaintextForbidden => "plaintext",
+            LoginOutcome::Ok(_) => "ok",
+            LoginOutcome::BadCredentials => "credentials",
+            LoginOutcome::Disabled => "disabled",
+            LoginOutcome::TemporaryFailure(_) => "unavailable",
+            LoginOutcome::PlaintextForbidden => "plaintext",
         };
         services.metrics.logins.get_or_create(&ByResult { protocol: self.facts.service, result }).inc();
         Err(Box::pin(async move {
             tokio::time::sleep(checked.delay).await;
             let opened = match checked.outcome {
-                Outcome::Ok(record) => match services.standby.refusal(service) {
+                LoginOutcome::Ok(record) => match services.standby.refusal(service) {
                     Some(why) => Err(LoginFailed::Unavailable(why.into())),
                     None => services.open_for_session(&record).await,
                 },
-                Outcome::BadCredentials | Outcome::Disabled => Err(LoginFailed::Credentials),
-                Outcome::TemporaryFailure(reason) => Err(LoginFailed::Unavailable(reason)),
-                Outcome::PlaintextForbidden => Err(LoginFailed::PlaintextForbidden),
+                LoginOutcome::BadCredentials | LoginOutcome::Disabled => Err(LoginFailed::Credentials),
+                LoginOutcome::TemporaryFailure(reason) => Err(LoginFailed::Unavailable(reason)),
+                LoginOutcome::PlaintextForbidden => Err(LoginFailed::PlaintextForbidden),
             };
-            (ticket, Settled::Opened(opened))
+            (ticket, BackendStep::Opened(opened))
         }))
     }
 
     /// Opens the session at the account's owner, which may be this node by now.
-    fn hand_over(&self, ticket: Ticket, hand_over: HandOver) -> Working {
+    fn hand_over(&self, ticket: Ticket, hand_over: HandOver) -> BackendFuture {
         let services = Arc::clone(&self.services);
         let HandOver { user, login, unread } = hand_over;
         let login = match login {
@@ -430,49 +438,55 @@ impl Asking {
             // A shared-mailbox session starts out authenticated and never takes this path.
             PendingLogin::Visitor(_) => return ready(ticket, not_logged_in()),
         };
-        let open = self.open(user, login, unread);
-        Box::pin(async move { (ticket, services.carry(open).await) })
+        let open = self.open_request(user, login, unread);
+        Box::pin(async move { (ticket, services.open_at_owner(open).await) })
     }
 
-    fn logged_in(&mut self, opened: Result<Found, LoginFailed>) -> Answer {
+    fn logged_in(&mut self, opened: Result<LocatedAccount, LoginFailed>) -> BackendReply {
         let (account, user) = match opened {
-            Ok(Found::Here(account, user)) => (account, user),
-            Ok(Found::Elsewhere(user)) => return Answer::Elsewhere(Elsewhere { user, final_data: None }),
-            Err(failed) => return Answer::LoginFailed(failed),
+            Ok(LocatedAccount::Here(account, user)) => (account, user),
+            Ok(LocatedAccount::Elsewhere(user)) => {
+                return BackendReply::Elsewhere(RemoteLogin { user, final_data: None });
+            }
+            Err(failed) => return BackendReply::LoginFailed(failed),
         };
         let Some(snapshot) = account.snapshot() else {
-            return Answer::LoginFailed(LoginFailed::Unavailable("the account was closed".into()));
+            return BackendReply::LoginFailed(LoginFailed::Unavailable("the account was closed".into()));
         };
-        self.joined = Some(Joined::new(account, user.clone()));
-        Answer::LoggedIn(LoggedIn { user, snapshot, final_data: None })
+        self.joined = Some(SessionAccount::new(account, user.clone()));
+        BackendReply::LoggedIn(LoggedIn { user, snapshot, final_data: None })
     }
 
-    fn request(&mut self, ticket: Ticket, request: Request) -> Working {
+    fn request(&mut self, ticket: Ticket, request: Request) -> BackendFuture {
         let Some(joined) = &self.joined else { return ready(ticket, not_logged_in()) };
-        if self.services.router.standing().keeps_sessions() {
+        if self.services.router.lease_state().keeps_sessions() {
             self.cut = true;
-            return ready(ticket, Answer::Account(frozen(joined, &request)));
+            return ready(ticket, BackendReply::Account(reply_without_quorum(joined, &request)));
         }
         let account = Arc::clone(&joined.account);
-        Box::pin(async move { (ticket, Settled::Answer(Answer::Account(account.ask(request).await))) })
+        Box::pin(async move {
+            (ticket, BackendStep::Answer(BackendReply::Account(account.request(request).await)))
+        })
     }
 
-    fn lock_maildrop(&mut self, ticket: Ticket) -> Working {
-        if self.take_maildrop(Taker::New) {
-            return ready(ticket, Answer::Locked(Ok(())));
+    fn lock_maildrop(&mut self, ticket: Ticket) -> BackendFuture {
+        if self.take_maildrop(MaildropClaimant::New) {
+            return ready(ticket, BackendReply::Locked(Ok(())));
         }
         let maildrop = self.joined.as_ref().map(|joined| Arc::clone(&joined.account.maildrop));
         Box::pin(async move {
             match maildrop {
-                Some(maildrop) if maildrop.released().await => (ticket, Settled::MaildropReleased),
-                Some(_) | None => (ticket, Settled::Answer(Answer::Locked(Err(LockRefused::InUse)))),
+                Some(maildrop) if maildrop.released().await => (ticket, BackendStep::MaildropReleased),
+                Some(_) | None => {
+                    (ticket, BackendStep::Answer(BackendReply::Locked(Err(LockRefused::InUse))))
+                }
             }
         })
     }
 
-    fn find_recipient(&self, ticket: Ticket, address: String) -> Working {
+    fn find_recipient(&self, ticket: Ticket, address: String) -> BackendFuture {
         let services = Arc::clone(&self.services);
-        Box::pin(async move { (ticket, Settled::Recipient(services.find_recipient(&address).await)) })
+        Box::pin(async move { (ticket, BackendStep::Recipient(services.find_recipient(&address).await)) })
     }
 
     fn deliver(
@@ -481,19 +495,20 @@ impl Asking {
         recipient: RecipientId,
         append: account::door::Append,
         envelope: Envelope,
-    ) -> Working {
+    ) -> BackendFuture {
         let services = Arc::clone(&self.services);
         let Some(record) = self.recipients.get(recipient.0 as usize).cloned() else {
             let why = account::Refused::Unavailable("no such recipient in this session".into());
-            return ready(ticket, Answer::Delivered(Err(session::refused::lmtp(&why))));
+            return ready(ticket, BackendReply::Delivered(Err(session::refused::lmtp(&why))));
         };
         let account = account_id(&record.account);
-        if services.router.owner(account) == Owner::Here && !services.departures.is_leaving(account.bucket())
+        if services.router.owner(account) == OwnerNode::Here
+            && !services.departures.is_leaving(account.bucket())
         {
             let session = self.session.clone();
             return Box::pin(async move {
                 let delivered = services.deliver(&session, record, append, envelope).await;
-                (ticket, Settled::Answer(Answer::Delivered(delivered)))
+                (ticket, BackendStep::Answer(BackendReply::Delivered(delivered)))
             });
         }
         self.deliver_elsewhere(ticket, record, append, envelope)
@@ -507,27 +522,27 @@ impl Asking {
         record: UserRecord,
         append: account::door::Append,
         envelope: Envelope,
-    ) -> Working {
+    ) -> BackendFuture {
         let Some(body) = append.messages.first().map(|message| Arc::clone(&message.body)) else {
-            return ready(ticket, Answer::Delivered(Ok(())));
+            return ready(ticket, BackendReply::Delivered(Ok(())));
         };
-        let (delivery, answered) = Delivery::new(record, append, envelope);
+        let (delivery, answered) = RecipientDelivery::new(record, append, envelope);
         let joined = match &self.gathering {
             Some(gathering) => gathering.join(&body, delivery),
             None => Some(delivery),
         };
-        let first = joined.map(|delivery| Arc::new(Gathering::new(body, delivery)));
+        let first = joined.map(|delivery| Arc::new(RecipientBatch::new(body, delivery)));
         if first.is_some() {
             self.gathering.clone_from(&first);
         }
         let (services, session) = (Arc::clone(&self.services), self.session.clone());
         Box::pin(async move {
             if let Some(gathering) = first {
-                gathering.leave(&services, &session).await;
+                gathering.dispatch(&services, &session).await;
             }
             // The channel closes only if the transfer was dropped, so the outcome is unknown.
             let lost = || Err(session::refused::lmtp(&account::Refused::Unknown));
-            (ticket, Settled::Answer(Answer::Delivered(answered.await.unwrap_or_else(|_| lost()))))
+            (ticket, BackendStep::Answer(BackendReply::Delivered(answered.await.unwrap_or_else(|_| lost()))))
         })
     }
 }
@@ -549,22 +564,24 @@ impl Services {
     /// Opens a user's account for replication. Unlike [`Self::open`], this gives a new account no mailboxes.
     pub async fn open_replica(&self, record: &UserRecord) -> Result<Arc<Account>, String> {
         let account = self.unopened(record).await?;
-        account.opened().await?;
+        account.ensure_open().await?;
         self.quotas.apply(&account, record.user.as_str(), &record.extra);
         Ok(account)
     }
 
     /// Locates an authenticated user's account. Waits if the account currently has no owner.
-    async fn open_for_session(&self, record: &UserRecord) -> Result<Found, LoginFailed> {
+    async fn open_for_session(&self, record: &UserRecord) -> Result<LocatedAccount, LoginFailed> {
         let (until, id) = (time::now() + OWNER_WAIT, account_id(&record.account));
         loop {
-            self.departures.settled(id.bucket()).await;
-            match self.router.place(id, until).await.map_err(not_carried)? {
-                Place::Node(_) => return Ok(Found::Elsewhere(record.user.as_str().to_owned())),
-                Place::Here => match self.open_here(record).await {
-                    Ok((account, user)) => return Ok(Found::Here(account, user)),
+            self.departures.wait_for_handover(id.bucket()).await;
+            match self.router.wait_for_owner(id, until).await.map_err(login_error)? {
+                AccountRoute::Node(_) => {
+                    return Ok(LocatedAccount::Elsewhere(record.user.as_str().to_owned()));
+                }
+                AccountRoute::Here => match self.open_here(record).await {
+                    Ok((account, user)) => return Ok(LocatedAccount::Here(account, user)),
                     // A handover has just started, so retry.
-                    Err(_) if self.is_on_its_way(id) && time::now() < until => {}
+                    Err(_) if self.is_moving_or_remote(id) && time::now() < until => {}
                     Err(failed) => return Err(failed),
                 },
             }
@@ -572,13 +589,13 @@ impl Services {
     }
 
     /// Whether the account is being handed over or is not owned by this node.
-    pub fn is_on_its_way(&self, account: AccountId) -> bool {
-        self.departures.is_leaving(account.bucket()) || self.router.owner(account) != Owner::Here
+    pub fn is_moving_or_remote(&self, account: AccountId) -> bool {
+        self.departures.is_leaving(account.bucket()) || self.router.owner(account) != OwnerNode::Here
     }
 
     /// Opens a session at the account's current owner, after any handover has finished.
-    pub async fn carry(&self, open: Open) -> Settled {
-        let unavailable = |why: String| Settled::Opened(Err(LoginFailed::Unavailable(why)));
+    pub async fn open_at_owner(&self, open: RelayOpen) -> BackendStep {
+        let unavailable = |why: String| BackendStep::Opened(Err(LoginFailed::Unavailable(why)));
         let record = match self.auth.lookup(&open.user).await {
             Ok(Some(record)) => record,
             Ok(None) => return unavailable("the user is gone".into()),
@@ -586,20 +603,22 @@ impl Services {
         };
         let (account, until) = (account_id(&record.account), time::now() + OWNER_WAIT);
         loop {
-            self.departures.settled(account.bucket()).await;
-            match self.router.carry(account, &open).await {
-                Ok(Carried::To(node, pipe)) => {
+            self.departures.wait_for_handover(account.bucket()).await;
+            match self.router.proxy(account, &open).await {
+                Ok(Proxied::To(node, pipe)) => {
                     let user = open.user.clone();
-                    return Settled::Carried(Box::new(HandedOver { account, user, node, pipe }));
+                    return BackendStep::Carried(Box::new(ProxyUpstream { account, user, node, pipe }));
                 }
-                Ok(Carried::Here) => match self.open_for(&record, &open.login).await {
+                Ok(Proxied::Here) => match self.open_for(&record, &open.login).await {
                     // A handover has just started, so retry.
-                    Err(_) if self.is_on_its_way(account) && time::now() < until => {}
+                    Err(_) if self.is_moving_or_remote(account) && time::now() < until => {}
                     opened => {
-                        return Settled::Opened(opened.map(|(account, user)| Found::Here(account, user)));
+                        return BackendStep::Opened(
+                            opened.map(|(account, user)| LocatedAccount::Here(account, user)),
+                        );
                     }
                 },
-                Err(failed) => return Settled::Opened(Err(not_carried(failed))),
+                Err(failed) => return BackendStep::Opened(Err(login_error(failed))),
             }
         }
     }
@@ -629,10 +648,10 @@ impl Services {
     }
 }
 
-fn not_carried(failed: NotCarried) -> LoginFailed {
+fn login_error(failed: RoutingError) -> LoginFailed {
     match failed {
-        NotCarried::TooManySessions => LoginFailed::TooManySessions,
-        NotCarried::Unavailable(why) => LoginFailed::Unavailable(why),
+        RoutingError::TooManySessions => LoginFailed::TooManySessions,
+        RoutingError::Unavailable(why) => LoginFailed::Unavailable(why),
     }
 }
 
@@ -647,11 +666,11 @@ fn without_detail(address: &str, delimiter: &str) -> Option<String> {
 
 /// Handles a request while nothing can be committed. Rescans return the last known snapshot, and all other
 /// requests are refused.
-fn frozen(joined: &Joined, request: &Request) -> Result<Done, Refused> {
+fn reply_without_quorum(joined: &SessionAccount, request: &Request) -> Result<AccountResponse, Refused> {
     match request {
         Request::Discover | Request::Observe { .. } => {
             let snapshot = joined.snapshot().ok_or(Refused::NoMajority)?;
-            Ok(Done { reply: Reply::Done, snapshot })
+            Ok(AccountResponse { reply: Reply::Done, snapshot })
         }
         Request::Append(_)
         | Request::Replace { .. }
@@ -680,12 +699,12 @@ fn frozen(joined: &Joined, request: &Request) -> Result<Done, Refused> {
     }
 }
 
-fn ready(ticket: Ticket, answer: Answer) -> Working {
-    Box::pin(std::future::ready((ticket, Settled::Answer(answer))))
+fn ready(ticket: Ticket, answer: BackendReply) -> BackendFuture {
+    Box::pin(std::future::ready((ticket, BackendStep::Answer(answer))))
 }
 
-fn not_logged_in() -> Answer {
-    Answer::Account(Err(account::Refused::Unavailable("nobody is logged in".into())))
+fn not_logged_in() -> BackendReply {
+    BackendReply::Account(Err(account::Refused::Unavailable("nobody is logged in".into())))
 }
 
 #[cfg(test)]
@@ -693,7 +712,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_detail_is_left_off_and_nothing_else() {
+    fn only_the_address_detail_is_removed() {
         assert_eq!(without_detail("ada+lists@example.org", "+").as_deref(), Some("ada@example.org"));
         assert_eq!(without_detail("ada+a+b", "+").as_deref(), Some("ada"));
         assert_eq!(without_detail("ada@example.org", "+"), None);

@@ -17,29 +17,29 @@ const BYTES_MAX: u64 = 1 << 30;
 /// No ballast is created if it would be smaller than this.
 const BYTES_MIN: u64 = 4 << 20;
 /// The ballast is released when free space falls below its size divided by this.
-const GIVEN_UP_PART: u64 = 4;
+const RELEASE_DIVISOR: u64 = 4;
 /// The ballast is created when free space exceeds this multiple of the reserve.
-const MADE_TIMES: u64 = 4;
+const CREATE_FACTOR: u64 = 4;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Wish {
+enum BallastAction {
     Make(u64),
     GiveUp,
     Leave,
 }
 
 /// Decides whether to create or release the ballast. Its size is half the reserve, up to `BYTES_MAX`.
-fn wish(space: Space, limits: &Limits) -> Wish {
+fn decide(space: Space, limits: &Limits) -> BallastAction {
     let reserve = limits.reserve_bytes(space);
     let bytes = (reserve / 2).min(BYTES_MAX);
     if bytes < BYTES_MIN {
-        Wish::Leave
-    } else if space.available_bytes < bytes / GIVEN_UP_PART {
-        Wish::GiveUp
-    } else if space.available_bytes > reserve.saturating_mul(MADE_TIMES) {
-        Wish::Make(bytes)
+        BallastAction::Leave
+    } else if space.available_bytes < bytes / RELEASE_DIVISOR {
+        BallastAction::GiveUp
+    } else if space.available_bytes > reserve.saturating_mul(CREATE_FACTOR) {
+        BallastAction::Make(bytes)
     } else {
-        Wish::Leave
+        BallastAction::Leave
     }
 }
 
@@ -54,18 +54,18 @@ impl Ballast {
     }
 
     /// Creates or releases the ballast according to the free space. Blocking.
-    pub fn keep(&self, fs: &dyn Fs, space: Space) {
-        let kept = match wish(space, &self.limits) {
-            Wish::Make(bytes) => self.make(fs, bytes),
-            Wish::GiveUp => self.give_up(fs),
-            Wish::Leave => Ok(()),
+    pub fn maintain(&self, fs: &dyn Fs, space: Space) {
+        let kept = match decide(space, &self.limits) {
+            BallastAction::Make(bytes) => self.create(fs, bytes),
+            BallastAction::GiveUp => self.release(fs),
+            BallastAction::Leave => Ok(()),
         };
         if let Err(error) = kept {
             tracing::debug!(%error, "cannot create or release the ballast file on the mail volume");
         }
     }
 
-    fn make(&self, fs: &dyn Fs, bytes: u64) -> Result<()> {
+    fn create(&self, fs: &dyn Fs, bytes: u64) -> Result<()> {
         if fs.exists(&self.path)? {
             return Ok(());
         }
@@ -81,7 +81,7 @@ impl Ballast {
         made
     }
 
-    fn give_up(&self, fs: &dyn Fs) -> Result<()> {
+    fn release(&self, fs: &dyn Fs) -> Result<()> {
         if !fs.exists(&self.path)? {
             return Ok(());
         }
@@ -106,29 +106,33 @@ mod tests {
     }
 
     #[test]
-    fn what_is_given_back_is_not_enough_for_new_mail_on_any_volume() {
+    fn released_space_never_admits_new_mail() {
         for reserve_percent in [0, 1, 2, 10, 50] {
             let limits = Limits { reserve_percent, ..Limits::default() };
             for total in (20..50).map(|shift| 1_u64 << shift) {
-                let Wish::Make(bytes) = wish(space(total, total), &limits) else { continue };
+                let BallastAction::Make(bytes) = decide(space(total, total), &limits) else { continue };
                 assert!((BYTES_MIN..=BYTES_MAX).contains(&bytes));
-                assert_eq!(wish(space(0, total), &limits), Wish::GiveUp);
-                let given_back = space(bytes + bytes / GIVEN_UP_PART, total);
+                assert_eq!(decide(space(0, total), &limits), BallastAction::GiveUp);
+                let given_back = space(bytes + bytes / RELEASE_DIVISOR, total);
                 assert!(limits.full(given_back).is_some(), "{reserve_percent} % of {total}");
-                assert_eq!(wish(given_back, &limits), Wish::Leave, "it is not made again at once");
+                assert_eq!(decide(given_back, &limits), BallastAction::Leave, "it is not made again at once");
             }
         }
-        assert_eq!(wish(space(100 << 20, 100 << 20), &Limits::default()), Wish::Leave, "too small a volume");
+        assert_eq!(
+            decide(space(100 << 20, 100 << 20), &Limits::default()),
+            BallastAction::Leave,
+            "too small a volume"
+        );
     }
 
     #[test]
-    fn two_nodes_keep_one_ballast_and_its_room_comes_back_once() {
+    fn two_nodes_share_one_ballast_and_release_it_once() {
         let fs = SimFs::new(0);
         let root = Path::new("/mail");
         fs.create_dir_all(&root.join(".roost")).unwrap();
         fs.full_after(Some(1 << 30));
         let nodes = [(); 2].map(|()| Ballast::new(root, Limits::default()));
-        let look = || nodes.iter().for_each(|node| node.keep(&fs, fs.space(root).unwrap()));
+        let look = || nodes.iter().for_each(|node| node.maintain(&fs, fs.space(root).unwrap()));
         let space = fs.space(root).unwrap();
         let before = space.available_bytes;
         look();

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use anyhow::{Context, Result};
 use config::{Config, Endpoint, Listener};
-use nfs_compat::traffic::Counts;
+use nfs_compat::traffic::MountStats;
 use nfs_compat::{DiskFs, Fs};
 use nix::errno::Errno;
 use nix::fcntl::AT_FDCWD;
@@ -14,34 +14,34 @@ use nix::sys::stat::{FchmodatFlags, Mode, fchmodat, stat};
 use nix::unistd::{Gid, Group, Uid, User, chown};
 
 use crate::key_files::KeyFiles;
-use crate::listener::{Bound, bind_tcp, bind_unix};
+use crate::listener::{BoundListener, bind_tcp, bind_unix};
 use crate::privileges::RunAs;
 
 /// The listening sockets, and other resources that must be opened before privileges are dropped.
 pub struct Sockets {
     /// Protocol name as in the configuration, and its socket.
-    pub protocols: Vec<(&'static str, Unserved)>,
+    pub protocols: Vec<(&'static str, StdListener)>,
     /// Sockets of the SASL service for MTAs.
-    pub sasl: Vec<Unserved>,
+    pub sasl: Vec<StdListener>,
     pub http: Vec<TcpListener>,
     pub peer: Option<TcpListener>,
     pub admin: UnixListener,
-    pub counts: Option<Counts>,
+    pub counts: Option<MountStats>,
     pub keys: KeyFiles,
 }
 
 /// A bound socket that is not yet registered with the async runtime.
-pub enum Unserved {
+pub enum StdListener {
     Tcp(TcpListener),
     Unix(UnixListener),
 }
 
-impl Unserved {
+impl StdListener {
     /// Must be called inside the runtime.
-    pub fn into_async(self) -> Result<Bound> {
+    pub fn into_async(self) -> Result<BoundListener> {
         Ok(match self {
-            Self::Tcp(listener) => Bound::Tcp(tokio::net::TcpListener::from_std(listener)?),
-            Self::Unix(listener) => Bound::Unix(tokio::net::UnixListener::from_std(listener)?),
+            Self::Tcp(listener) => BoundListener::Tcp(tokio::net::TcpListener::from_std(listener)?),
+            Self::Unix(listener) => BoundListener::Unix(tokio::net::UnixListener::from_std(listener)?),
         })
     }
 }
@@ -68,13 +68,13 @@ impl Sockets {
         };
         let admin = unix(&config.node.admin_socket, run_as).context("node.admin_socket")?;
         let keys = if run_as.is_some() { KeyFiles::copy(config) } else { KeyFiles::default() };
-        Ok(Self { protocols, sasl, http, peer, admin, counts: Counts::open(), keys })
+        Ok(Self { protocols, sasl, http, peer, admin, counts: MountStats::open(), keys })
     }
 }
 
-fn bind(name: &str, listener: &Listener, run_as: Option<RunAs>) -> Result<Unserved> {
+fn bind(name: &str, listener: &Listener, run_as: Option<RunAs>) -> Result<StdListener> {
     let path = match &listener.address {
-        Endpoint::Tcp(address) => return bind_tcp(*address).map(Unserved::Tcp),
+        Endpoint::Tcp(address) => return bind_tcp(*address).map(StdListener::Tcp),
         Endpoint::Unix(path) => path,
     };
     let (user, group) = owner(listener)?;
@@ -94,7 +94,7 @@ fn bind(name: &str, listener: &Listener, run_as: Option<RunAs>) -> Result<Unserv
         chown(path, user, group)
             .with_context(|| format!("cannot set the owner of {}: start the node as root", path.display()))?;
     }
-    Ok(Unserved::Unix(socket))
+    Ok(StdListener::Unix(socket))
 }
 
 /// Looks up the user and the group that a listener names.
@@ -109,7 +109,7 @@ pub fn owner(listener: &Listener) -> Result<(Option<Uid>, Option<Gid>)> {
 fn unix(path: &Path, run_as: Option<RunAs>) -> Result<UnixListener> {
     let listener = bind_unix(path)?;
     if let Some(run_as) = run_as {
-        run_as.give(path)?;
+        run_as.chown(path)?;
     }
     Ok(listener)
 }
@@ -149,7 +149,7 @@ pub fn prepare_directories(config: &Config, run_as: Option<RunAs>) -> Result<()>
         })?;
         let Some((_, parents)) = missing.split_first() else { continue };
         if let Some(run_as) = run_as {
-            run_as.own(directory)?;
+            run_as.chown_if_new(directory)?;
             // The parents remain owned by root, but the node must be able to traverse them.
             parents.iter().try_for_each(|parent| set_mode(parent, 0o755))?;
         }
@@ -159,7 +159,7 @@ pub fn prepare_directories(config: &Config, run_as: Option<RunAs>) -> Result<()>
     }
     for directory in [&config.node.state_dir, &config.mail.root] {
         if let Some(run_as) = run_as {
-            run_as.own(directory)?;
+            run_as.chown_if_new(directory)?;
         }
     }
     Ok(())

@@ -18,17 +18,17 @@ use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
 use bytes::{Buf, Bytes};
-use rpc::relay::{EndWish, Fate, Login, Moved, Open, Pipe};
-use session::blob::Blob;
+use rpc::relay::{Login, MovedSession, Pipe, PipeStatus, RelayEndRequest, RelayOpen};
+use session::blob::SessionExport;
 use session::imap::boundary::Boundary;
-use session::{Closing, Connection, Input};
+use session::{CloseReason, Connection, Input};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::sync::watch;
 
-use crate::asking::{Found, HandedOver, Settled};
-use crate::live::{End, Place};
-use crate::resume::{Resumed, Resuming};
-use crate::router::Owner;
+use crate::asking::{BackendStep, LocatedAccount, ProxyUpstream};
+use crate::live::{SessionRegistration, SessionSignal};
+use crate::resume::{ResumeContext, ResumedSession};
+use crate::router::OwnerNode;
 use crate::stream::Stream;
 use crate::time;
 
@@ -47,31 +47,31 @@ thread_local! {
 const MOVE_GRACE: Duration = Duration::from_secs(3);
 
 /// A session that is proxied to another node.
-pub struct Session<'a> {
+pub struct ProxySession<'a> {
     pub stream: &'a mut Stream,
-    pub place: &'a mut Place,
+    pub place: &'a mut SessionRegistration,
     pub stopping: &'a mut watch::Receiver<bool>,
-    pub resuming: &'a Resuming,
+    pub resuming: &'a ResumeContext,
     pub imap: bool,
     pub output_stall: Duration,
-    pub handed: HandedOver,
+    pub handed: ProxyUpstream,
 }
 
 /// How proxying ended.
-pub enum Carried {
-    Closed(Closing),
+pub enum ProxyOutcome {
+    Closed(CloseReason),
     /// The account has moved to this node.
-    Here(Box<Resumed>),
+    Here(Box<ResumedSession>),
 }
 
 /// The side that ended the relay.
-enum Ended {
+enum RelayEnd {
     Client,
-    Owner(Fate),
+    Owner(PipeStatus),
 }
 
 enum Event {
-    Ended(Ended),
+    Ended(RelayEnd),
     Stopping,
     End,
     Stalled,
@@ -80,15 +80,15 @@ enum Event {
 
 /// Relay state for both directions: `up` to the owner and `down` to the client.
 #[derive(Default)]
-struct Ways {
-    up: Way,
-    down: Way,
+struct ProxyFlows {
+    up: ProxyFlow,
+    down: ProxyFlow,
     boundary: Boundary,
     /// When the client stopped accepting output.
     stalled: Option<Instant>,
 }
 
-impl Ways {
+impl ProxyFlows {
     fn is_between_responses(&self) -> bool {
         self.boundary.is_between_responses() && self.down.pending.is_empty()
     }
@@ -96,86 +96,86 @@ impl Ways {
     /// Resets the per-owner state, so that the next owner continues where the previous one stopped.
     fn next_owner(&mut self) {
         self.up.done = false;
-        self.down = Way::default();
+        self.down = ProxyFlow::default();
     }
 }
 
 /// One direction of the relay.
 #[derive(Default)]
-struct Way {
+struct ProxyFlow {
     /// Bytes that were read but not yet written.
     pending: Bytes,
     ended: bool,
     done: bool,
 }
 
-enum Broken {
+enum BrokenSide {
     Source,
     Sink,
 }
 
-impl Session<'_> {
+impl ProxySession<'_> {
     /// Relays bytes until one side ends or the account moves to this node.
-    pub async fn run(mut self) -> Carried {
-        let mut ways = Ways::default();
+    pub async fn run(mut self) -> ProxyOutcome {
+        let mut ways = ProxyFlows::default();
         let mut told_stopping = false;
         let mut end = self.moved_meanwhile();
         loop {
             match self.event(&mut ways, told_stopping, end.map(|(at, _)| at)).await {
-                Event::Ended(Ended::Client) => return Carried::Closed(Closing::ClientHungUp),
-                Event::Ended(Ended::Owner(Fate::Moved(moved))) => {
-                    match self.move_on(moved, &mut ways).await {
+                Event::Ended(RelayEnd::Client) => return ProxyOutcome::Closed(CloseReason::ClientHungUp),
+                Event::Ended(RelayEnd::Owner(PipeStatus::Moved(moved))) => {
+                    match self.follow_handover(moved, &mut ways).await {
                         Ok(None) => end = self.moved_meanwhile(),
-                        Ok(Some(resumed)) => return Carried::Here(Box::new(resumed)),
-                        Err(closing) => return Carried::Closed(closing),
+                        Ok(Some(resumed)) => return ProxyOutcome::Here(Box::new(resumed)),
+                        Err(closing) => return ProxyOutcome::Closed(closing),
                     }
                 }
-                Event::Ended(Ended::Owner(fate)) => {
-                    return Carried::Closed(self.owner_ended(fate, end, &ways).await);
+                Event::Ended(RelayEnd::Owner(fate)) => {
+                    return ProxyOutcome::Closed(self.owner_ended(fate, end, &ways).await);
                 }
                 Event::Stopping => {
                     told_stopping = true;
-                    self.handed.pipe.wish_end(EndWish::Stopping);
+                    self.handed.pipe.request_end(RelayEndRequest::Stopping);
                 }
-                Event::End => match self.place.ending() {
-                    End::None | End::Leaving(_) => {}
-                    End::Kicked(why) => {
-                        self.handed.pipe.wish_end(EndWish::Kicked);
+                Event::End => match self.place.take_signal() {
+                    SessionSignal::None | SessionSignal::Leaving(_) => {}
+                    SessionSignal::Kicked(why) => {
+                        self.handed.pipe.request_end(RelayEndRequest::Kicked);
                         end = Some((time::now() + END_GRACE, why));
                     }
-                    End::Moved => {
+                    SessionSignal::Moved => {
                         end.get_or_insert((time::now() + MOVE_GRACE, MOVED));
                     }
                 },
-                Event::GraceOver if end.is_some_and(|(_, why)| why == MOVED) && self.owner_is_right() => {
+                Event::GraceOver if end.is_some_and(|(_, why)| why == MOVED) && self.upstream_is_owner() => {
                     end = None
                 }
                 Event::GraceOver => {
                     let why = end.map_or(MOVED, |(_, why)| why);
                     self.goodbye(ways.is_between_responses(), why).await;
-                    return Carried::Closed(Closing::Kicked(why));
+                    return ProxyOutcome::Closed(CloseReason::Kicked(why));
                 }
                 Event::Stalled => {
                     let stall = self.output_stall;
                     if ways.stalled.is_some_and(|since| time::now().saturating_duration_since(since) >= stall)
                     {
-                        return Carried::Closed(Closing::TimedOut("the client stopped reading"));
+                        return ProxyOutcome::Closed(CloseReason::TimedOut("the client stopped reading"));
                     }
                 }
             }
         }
     }
 
-    async fn event(&mut self, ways: &mut Ways, told_stopping: bool, end: Option<Instant>) -> Event {
+    async fn event(&mut self, ways: &mut ProxyFlows, told_stopping: bool, end: Option<Instant>) -> Event {
         let (stream, pipe) = (&mut *self.stream, &mut self.handed.pipe);
         let stall = self.output_stall;
         tokio::select! {
             biased;
-            ended = poll_fn(|cx| pass(cx, stream, pipe, ways)) => Event::Ended(ended),
+            ended = poll_fn(|cx| poll_relay(cx, stream, pipe, ways)) => Event::Ended(ended),
             () = stopped(self.stopping), if !told_stopping => Event::Stopping,
             Ok(()) = self.place.end.changed() => Event::End,
             () = until(end) => Event::GraceOver,
-            // Check periodically, because `pass` changes the stall time during this wait.
+            // Check periodically, because `poll_relay` changes the stall time during this wait.
             () = tokio::time::sleep(stall) => Event::Stalled,
         }
     }
@@ -183,24 +183,28 @@ impl Session<'_> {
     /// Returns a deadline if the account has already moved again. The ownership watcher sees this session
     /// only once it is bound to the account, so it misses a move just after the owner accepted the session.
     fn moved_meanwhile(&self) -> Option<(Instant, &'static str)> {
-        let HandedOver { account, node, .. } = self.handed;
-        let moved = self.resuming.services.router.has_moved(account, Owner::Node(node));
+        let ProxyUpstream { account, node, .. } = self.handed;
+        let moved = self.resuming.services.router.has_moved(account, OwnerNode::Node(node));
         moved.then(|| (time::now() + MOVE_GRACE, MOVED))
     }
 
     /// Whether the upstream node owns the account after all: the account moved back, or the local map was
     /// behind.
-    fn owner_is_right(&self) -> bool {
-        let HandedOver { account, node, .. } = self.handed;
-        self.resuming.services.router.owner(account) == Owner::Node(node)
+    fn upstream_is_owner(&self) -> bool {
+        let ProxyUpstream { account, node, .. } = self.handed;
+        self.resuming.services.router.owner(account) == OwnerNode::Node(node)
     }
 
     /// Resumes the session at the new owner after a handover. Returns the session if that is this node.
-    async fn move_on(&mut self, moved: Moved, ways: &mut Ways) -> Result<Option<Resumed>, Closing> {
-        let Moved { blob, unread } = moved;
+    async fn follow_handover(
+        &mut self,
+        moved: MovedSession,
+        ways: &mut ProxyFlows,
+    ) -> Result<Option<ResumedSession>, CloseReason> {
+        let MovedSession { blob, unread } = moved;
         let begun = time::now();
         let Connection { remote, tls, .. } = self.resuming.connection;
-        let open = Open {
+        let open = RelayOpen {
             user: self.handed.user.clone(),
             remote,
             tls,
@@ -210,8 +214,8 @@ impl Session<'_> {
             moves: true,
             known: 0,
         };
-        let why = match self.resuming.services.carry(open).await {
-            Settled::Carried(handed) => {
+        let why = match self.resuming.services.open_at_owner(open).await {
+            BackendStep::Carried(handed) => {
                 let ms = u64::try_from(begun.elapsed().as_millis()).unwrap_or(u64::MAX);
                 tracing::debug!(
                     user = self.handed.user,
@@ -220,15 +224,15 @@ impl Session<'_> {
                     "session resumed at the new owner"
                 );
                 self.handed = *handed;
-                self.place.carried(self.handed.user.clone(), self.handed.node);
-                self.place.bind(self.handed.account, Owner::Node(self.handed.node));
+                self.place.mark_proxied(self.handed.user.clone(), self.handed.node);
+                self.place.bind(self.handed.account, OwnerNode::Node(self.handed.node));
                 ways.next_owner();
                 return Ok(None);
             }
-            Settled::Opened(Ok(Found::Here(account, user))) => {
-                let resumed = Blob::read(blob)
+            BackendStep::Opened(Ok(LocatedAccount::Here(account, user))) => {
+                let resumed = SessionExport::read(blob)
                     .map_err(|error| error.to_string())
-                    .and_then(|blob| self.resuming.go_on(account, user, &blob));
+                    .and_then(|blob| self.resuming.resume(account, user, &blob));
                 match resumed {
                     Ok(mut resumed) => {
                         for bytes in [unread, std::mem::take(&mut ways.up.pending)] {
@@ -241,34 +245,38 @@ impl Session<'_> {
                     Err(why) => why,
                 }
             }
-            Settled::Opened(Err(failed)) => format!("{failed:?}"),
-            Settled::Opened(Ok(Found::Elsewhere(_)))
-            | Settled::Answer(_)
-            | Settled::MaildropReleased
-            | Settled::Sasl(_)
-            | Settled::Login(_)
-            | Settled::Octets(..)
-            | Settled::Recipient(_) => "unexpected backend result".to_owned(),
+            BackendStep::Opened(Err(failed)) => format!("{failed:?}"),
+            BackendStep::Opened(Ok(LocatedAccount::Elsewhere(_)))
+            | BackendStep::Answer(_)
+            | BackendStep::MaildropReleased
+            | BackendStep::Sasl(_)
+            | BackendStep::Login(_)
+            | BackendStep::Octets(..)
+            | BackendStep::Recipient(_) => "unexpected backend result".to_owned(),
         };
-        tracing::warn!(user = self.handed.user, why, "cannot resume a session after its account moved; disconnecting the client");
+        tracing::warn!(
+            user = self.handed.user,
+            why,
+            "cannot resume a session after its account moved; disconnecting the client"
+        );
         self.goodbye(ways.is_between_responses(), MOVED).await;
-        Err(Closing::Kicked(MOVED))
+        Err(CloseReason::Kicked(MOVED))
     }
 
     async fn owner_ended(
         &mut self,
-        fate: Fate,
+        fate: PipeStatus,
         end: Option<(Instant, &'static str)>,
-        ways: &Ways,
-    ) -> Closing {
+        ways: &ProxyFlows,
+    ) -> CloseReason {
         match fate {
-            Fate::Ended | Fate::Open | Fate::Moved(_) => {
+            PipeStatus::Ended | PipeStatus::Open | PipeStatus::Moved(_) => {
                 let _ = tokio::time::timeout(self.output_stall, self.stream.shutdown()).await;
-                end.map_or(Closing::LoggedOut, |(_, why)| Closing::Kicked(why))
+                end.map_or(CloseReason::LoggedOut, |(_, why)| CloseReason::Kicked(why))
             }
-            Fate::Broken(why) => {
+            PipeStatus::Broken(why) => {
                 self.goodbye(ways.is_between_responses(), "The node with this account is lost").await;
-                Closing::Failed(format!("node {}: {why}", self.handed.node))
+                CloseReason::Failed(format!("node {}: {why}", self.handed.node))
             }
         }
     }
@@ -290,21 +298,26 @@ impl Session<'_> {
 /// Disconnect reason when the account has a new owner.
 pub const MOVED: &str = "Account has moved to another node";
 /// Disconnect reason when this node has lost its lease.
-pub const LOST: &str = "This node has lost touch with its site";
+pub const LEASE_LOST: &str = "This node has lost touch with its site";
 
 /// Relays all available bytes in both directions.
-fn pass(cx: &mut Context<'_>, stream: &mut Stream, pipe: &mut Pipe, ways: &mut Ways) -> Poll<Ended> {
-    let Ways { up, down, boundary, stalled } = ways;
+fn poll_relay(
+    cx: &mut Context<'_>,
+    stream: &mut Stream,
+    pipe: &mut Pipe,
+    ways: &mut ProxyFlows,
+) -> Poll<RelayEnd> {
+    let ProxyFlows { up, down, boundary, stalled } = ways;
     if !up.done {
         match up.poll(cx, stream, pipe, |_| {}) {
-            Poll::Ready(Err(Broken::Source)) => return Poll::Ready(Ended::Client),
+            Poll::Ready(Err(BrokenSide::Source)) => return Poll::Ready(RelayEnd::Client),
             Poll::Ready(Ok(())) => {
                 up.done = true;
                 // This never blocks: the shutdown is just another frame.
                 let _ = Pin::new(&mut *pipe).poll_shutdown(cx);
             }
             // The owner has stopped reading. Its remaining output gives the reason.
-            Poll::Ready(Err(Broken::Sink)) => up.done = true,
+            Poll::Ready(Err(BrokenSide::Sink)) => up.done = true,
             Poll::Pending => {}
         }
     }
@@ -321,13 +334,13 @@ fn pass(cx: &mut Context<'_>, stream: &mut Stream, pipe: &mut Pipe, ways: &mut W
         stalled.get_or_insert_with(time::now);
     }
     match passed {
-        Poll::Ready(Ok(()) | Err(Broken::Source)) => Poll::Ready(Ended::Owner(pipe.fate())),
-        Poll::Ready(Err(Broken::Sink)) => Poll::Ready(Ended::Client),
+        Poll::Ready(Ok(()) | Err(BrokenSide::Source)) => Poll::Ready(RelayEnd::Owner(pipe.status())),
+        Poll::Ready(Err(BrokenSide::Sink)) => Poll::Ready(RelayEnd::Client),
         Poll::Pending => Poll::Pending,
     }
 }
 
-impl Way {
+impl ProxyFlow {
     /// Copies until a read or write would block. Ready once the source has ended and everything is written.
     fn poll<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
         &mut self,
@@ -335,11 +348,11 @@ impl Way {
         source: &mut R,
         sink: &mut W,
         mut passed: impl FnMut(&[u8]),
-    ) -> Poll<Result<(), Broken>> {
+    ) -> Poll<Result<(), BrokenSide>> {
         loop {
             while self.pending.has_remaining() {
                 match ready!(Pin::new(&mut *sink).poll_write(cx, &self.pending)) {
-                    Ok(0) | Err(_) => return Poll::Ready(Err(Broken::Sink)),
+                    Ok(0) | Err(_) => return Poll::Ready(Err(BrokenSide::Sink)),
                     Ok(count) => {
                         passed(&self.pending[..count]);
                         self.pending.advance(count);
@@ -348,7 +361,7 @@ impl Way {
             }
             self.pending = Bytes::new();
             if ready!(Pin::new(&mut *sink).poll_flush(cx)).is_err() {
-                return Poll::Ready(Err(Broken::Sink));
+                return Poll::Ready(Err(BrokenSide::Sink));
             }
             if self.ended {
                 return Poll::Ready(Ok(()));
@@ -356,7 +369,7 @@ impl Way {
             match ready!(read(cx, source)) {
                 Ok(bytes) if bytes.is_empty() => self.ended = true,
                 Ok(bytes) => self.pending = bytes,
-                Err(_) => return Poll::Ready(Err(Broken::Source)),
+                Err(_) => return Poll::Ready(Err(BrokenSide::Source)),
             }
         }
     }

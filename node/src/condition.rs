@@ -3,11 +3,11 @@
 use locking::{NodeStatus, Role};
 
 use crate::metrics::Metrics;
-use crate::serve::Running;
+use crate::serve::NodeContext;
 use crate::sites::hollow;
 use crate::time;
 
-impl Running {
+impl NodeContext {
     /// Succeeds if the node can acknowledge changes. The error gives the reason.
     pub fn ready(&self) -> Result<(), String> {
         if let Some(why) = self.services.standby.reason() {
@@ -44,19 +44,19 @@ impl Running {
         metrics.witness_batches.set(wide(status.counters.batches));
         metrics.stale_epochs.set(wide(status.counters.stale_epoch));
         metrics.accounts_owned.set(wide(self.services.registry.open_count() as u64));
-        let hollow = self.services.registry.accounts().iter().map(|account| account.hollow()).sum();
+        let hollow = self.services.registry.accounts().iter().map(|account| account.pending_bodies()).sum();
         metrics.replication_hollow.set(wide(hollow));
-        let waited = hollow::longest(&self.services).map_or(0.0, |(_, waited)| waited.as_secs_f64());
+        let waited = hollow::longest_pending(&self.services).map_or(0.0, |(_, waited)| waited.as_secs_f64());
         Metrics::set_float(&metrics.replication_hollow_seconds, waited);
         metrics.volume_suspended.set(i64::from(self.volume.is_suspended()));
         metrics.penalised_addresses.set(wide(self.services.auth.counters().penalised_addresses));
-        let standing = self.locking.standing();
+        let standing = self.locking.lease_state();
         metrics.site.update(&status, self.locking.may_change(), standing, self.ready().is_ok());
         metrics.text()
     }
 
     /// The summary rows of the status page and `roost stats`.
-    pub fn facts(&self) -> Vec<(String, String)> {
+    pub fn status_rows(&self) -> Vec<(String, String)> {
         let status = self.locking.status();
         let up_s = time::unix_s() - self.started_unix_s;
         let ready = self.ready().map_or_else(|why| why, |()| "yes".into());
@@ -76,13 +76,13 @@ impl Running {
         ];
         let own = own.into_iter().map(|(name, value)| (name.to_owned(), value));
         let nodes =
-            self.locking.nodes().into_iter().map(|node| (format!("node {}", node.id), sentence(&node)));
+            self.locking.nodes().into_iter().map(|node| (format!("node {}", node.id), describe_node(&node)));
         own.chain(nodes).collect()
     }
 }
 
 /// Describes one node of the site for the status page.
-fn sentence(node: &NodeStatus) -> String {
+fn describe_node(node: &NodeStatus) -> String {
     let role = match node.role {
         Role::Leader => "leads",
         Role::Voter => "votes",

@@ -15,22 +15,24 @@ use std::time::{Duration, Instant};
 
 use bytes::{Buf, Bytes};
 use futures::stream::{FuturesUnordered, StreamExt};
-use locking::Standing;
-use rpc::relay::{Login, Moved};
-use session::blob::Blob;
-use session::{Closing, Doing, Input, Output, Session};
+use locking::LeaseState;
+use rpc::relay::{Login, MovedSession};
+use session::blob::SessionExport;
+use session::{CloseReason, Input, Output, Session, SessionActivity};
 use tokio::io::{AsyncRead, AsyncWriteExt, ReadBuf};
 use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
 
-use crate::asking::{Asking, Found, HandedOver, Joined, Settled, Told, Working};
-use crate::carried::{self, Carried};
-use crate::handover::{Leaving, Outcome};
-use crate::live::{End, Place};
+use crate::asking::{
+    Backend, BackendFuture, BackendOutcome, BackendStep, LocatedAccount, ProxyUpstream, SessionAccount,
+};
+use crate::carried::{self, ProxyOutcome};
+use crate::handover::{HandoverNotice, HandoverOutcome};
+use crate::live::{SessionRegistration, SessionSignal};
 use crate::metrics::{ByDirection, ByName, ByProtocol, Metrics};
-use crate::resume::{Resumed, Resuming};
-use crate::router::{self, Owner};
-use crate::standing::Following;
+use crate::resume::{ResumeContext, ResumedSession};
+use crate::router::{self, OwnerNode};
+use crate::standing::ConnectionLease;
 use crate::stream::Stream;
 use crate::time;
 
@@ -47,11 +49,11 @@ thread_local! {
 }
 
 /// A client connection and its session.
-pub struct Conversation {
+pub struct ClientConnection {
     pub stream: Stream,
     pub session: Box<dyn Session>,
-    pub asking: Asking,
-    pub place: Place,
+    pub asking: Backend,
+    pub place: SessionRegistration,
     pub acceptor: Option<TlsAcceptor>,
     /// True once the node is about to stop.
     pub stopping: watch::Receiver<bool>,
@@ -59,23 +61,23 @@ pub struct Conversation {
     pub protocol: &'static str,
     pub metrics: Arc<Metrics>,
     /// The activity last published for `roost who`.
-    pub told: Doing,
+    pub told: SessionActivity,
     /// True once the session has been kicked because this node no longer owns its account.
     pub moved: bool,
     /// Rebuilds the session if its account moves to this node.
-    pub resuming: Resuming,
+    pub resuming: ResumeContext,
     /// True if the proxying node can resume the session at another owner.
     pub edge_moves: bool,
     /// Set during a handover. The session pauses at its next command boundary.
-    pub leaving: Option<Leaving>,
-    pub standing: Following,
+    pub leaving: Option<HandoverNotice>,
+    pub standing: ConnectionLease,
 }
 
 /// Why the local session loop returned.
-enum Left {
-    Closed(Closing),
+enum SessionExit {
+    Closed(CloseReason),
     /// The session continues on another node and must be proxied there.
-    Carried(Box<HandedOver>),
+    Carried(Box<ProxyUpstream>),
     /// A resumed session has replaced this one.
     Replaced,
 }
@@ -84,7 +86,7 @@ enum Left {
 enum Event {
     /// The number of bytes read, and the time.
     Read(io::Result<(usize, Instant)>),
-    Settled(session::Ticket, Box<crate::asking::Settled>),
+    Settled(session::Ticket, Box<crate::asking::BackendStep>),
     Changed,
     Deadline,
     Stopping,
@@ -96,57 +98,57 @@ enum Event {
 }
 
 /// The result of processing the session's pending output.
-enum Round {
+enum OutputRound {
     Quiet,
     Drained,
-    Closed(Closing),
+    Closed(CloseReason),
     Broken(io::Error),
 }
 
-impl Conversation {
+impl ClientConnection {
     /// Serves the connection and returns why it closed. Short-lived futures are boxed, so that they do not
     /// enlarge every idle session.
-    pub async fn run(mut self) -> Closing {
+    pub async fn run(mut self) -> CloseReason {
         loop {
-            let handed = match self.talk().await {
-                Left::Closed(closing) => return closing,
-                Left::Replaced => continue,
-                Left::Carried(handed) => handed,
+            let handed = match self.serve_locally().await {
+                SessionExit::Closed(closing) => return closing,
+                SessionExit::Replaced => continue,
+                SessionExit::Carried(handed) => handed,
             };
-            if let Some(closing) = Box::pin(self.carry(*handed)).await {
+            if let Some(closing) = Box::pin(self.proxy(*handed)).await {
                 return closing;
             }
         }
     }
 
     /// Runs the session on this node until it closes or moves.
-    async fn talk(&mut self) -> Left {
-        let mut working = FuturesUnordered::<Working>::new();
+    async fn serve_locally(&mut self) -> SessionExit {
+        let mut working = FuturesUnordered::<BackendFuture>::new();
         let mut changes: Option<watch::Receiver<_>> = None;
         let mut told_stopping = false;
         let mut last_input = time::now();
         let taking_part = self.asking.joined.is_some();
-        self.take_part();
+        self.bind_account();
         loop {
-            Box::pin(self.follow_standing()).await;
+            Box::pin(self.apply_lease_state()).await;
             match self.output(&mut working).await {
-                Round::Closed(closing) => return Left::Closed(closing),
-                Round::Broken(error) => return Left::Closed(broken(&error)),
-                Round::Drained => {
+                OutputRound::Closed(closing) => return SessionExit::Closed(closing),
+                OutputRound::Broken(error) => return SessionExit::Closed(broken(&error)),
+                OutputRound::Drained => {
                     self.session.handle(time::now(), Input::Drained);
                     continue;
                 }
-                Round::Quiet => {}
+                OutputRound::Quiet => {}
             }
             self.report(last_input);
             if changes.is_none() {
                 changes = self.asking.joined.as_ref().map(|joined| joined.account.watch());
                 if changes.is_some() && !taking_part {
-                    self.take_part();
+                    self.bind_account();
                 }
             }
-            if working.is_empty() && self.may_leave() {
-                match Box::pin(self.leave()).await {
+            if working.is_empty() && self.is_ready_for_handover() {
+                match Box::pin(self.await_handover()).await {
                     Some(left) => return left,
                     // The session stays here. Process the output that it held back.
                     None => continue,
@@ -158,10 +160,10 @@ impl Conversation {
                     let by = ByProtocol { protocol: self.protocol };
                     self.metrics.received_bytes.get_or_create(&by).inc_by(count as u64);
                 }
-                Event::Read(Err(error)) => return Left::Closed(broken(&error)),
-                Event::Settled(ticket, settled) => match self.asking.settle(ticket, *settled) {
-                    Ok(Told::Carried(carried)) => return Left::Carried(carried),
-                    Ok(Told::Answer(answer)) => {
+                Event::Read(Err(error)) => return SessionExit::Closed(broken(&error)),
+                Event::Settled(ticket, settled) => match self.asking.complete(ticket, *settled) {
+                    Ok(BackendOutcome::Carried(carried)) => return SessionExit::Carried(carried),
+                    Ok(BackendOutcome::Answer(answer)) => {
                         self.session.handle(time::now(), Input::Answered(ticket, answer))
                     }
                     Err(more) => working.push(more),
@@ -169,7 +171,7 @@ impl Conversation {
                 Event::Changed => {
                     let snapshot = changes.as_mut().and_then(|changes| changes.borrow_and_update().clone());
                     if let Some(snapshot) = snapshot {
-                        self.asking.joined.iter_mut().for_each(|joined| joined.knows(&snapshot));
+                        self.asking.joined.iter_mut().for_each(|joined| joined.update_snapshot(&snapshot));
                         self.session.handle(time::now(), Input::Changed(snapshot));
                     }
                 }
@@ -181,65 +183,65 @@ impl Conversation {
                     self.session.handle(time::now(), Input::Stopping);
                 }
                 Event::LeftBehind => {
-                    if self.leaving.take().is_some_and(|leaving| leaving.stays()) {
+                    if self.leaving.take().is_some_and(|leaving| leaving.is_cancelled()) {
                         self.session.handle(time::now(), Input::Staying);
                     } else {
-                        self.say_moved();
+                        self.kick_moved();
                     }
                 }
-                Event::End => match self.place.ending() {
-                    End::None => {}
-                    End::Kicked(why) => self.session.handle(time::now(), Input::Kicked(why)),
-                    End::Moved => self.say_moved(),
-                    End::Leaving(leaving) => self.prepare(leaving),
+                Event::End => match self.place.take_signal() {
+                    SessionSignal::None => {}
+                    SessionSignal::Kicked(why) => self.session.handle(time::now(), Input::Kicked(why)),
+                    SessionSignal::Moved => self.kick_moved(),
+                    SessionSignal::Leaving(leaving) => self.prepare_handover(leaving),
                 },
             }
         }
     }
 
     /// Registers the session as a user of its account, and joins any handover already in progress.
-    fn take_part(&mut self) {
+    fn bind_account(&mut self) {
         let Some(account) = self.asking.joined.as_ref().map(|joined| Arc::clone(&joined.account)) else {
             return;
         };
-        self.place.bind(account.id, Owner::Here);
-        if let Some(leaving) = self.resuming.services.too_late(&account) {
-            self.prepare(leaving);
+        self.place.bind(account.id, OwnerNode::Here);
+        if let Some(leaving) = self.resuming.services.late_handover_notice(&account) {
+            self.prepare_handover(leaving);
         }
     }
 
     /// Stops the session from starting new commands, because its account is being handed over.
-    pub(crate) fn prepare(&mut self, leaving: Leaving) {
+    pub(crate) fn prepare_handover(&mut self, leaving: HandoverNotice) {
         self.leaving = Some(leaving);
         self.session.handle(time::now(), Input::Leaving);
-        self.show_latest();
+        self.push_snapshot();
     }
 
     /// Passes the account's latest snapshot to the session.
-    fn show_latest(&mut self) {
-        let snapshot = self.asking.joined.as_ref().and_then(Joined::snapshot);
+    fn push_snapshot(&mut self) {
+        let snapshot = self.asking.joined.as_ref().and_then(SessionAccount::snapshot);
         if let Some(snapshot) = snapshot {
             self.session.handle(time::now(), Input::Changed(snapshot));
         }
     }
 
     /// Whether a handover is pending and the session is at a command boundary.
-    fn may_leave(&self) -> bool {
+    fn is_ready_for_handover(&self) -> bool {
         self.leaving.is_some() && self.session.export(time::now()).is_some()
     }
 
     /// Waits at a command boundary for the handover's outcome, then follows the account (L-CN3). Returns
     /// `None` if the session stays in the local loop.
-    async fn leave(&mut self) -> Option<Left> {
+    async fn await_handover(&mut self) -> Option<SessionExit> {
         let leaving = self.leaving.take()?;
         if let Stream::Carried(pipe) = &self.stream
             && self.edge_moves
         {
             pipe.pause();
             // If the proxying node is gone, the next read detects it.
-            pipe.paused().await;
+            pipe.wait_paused().await;
         }
-        let stays = leaving.arrive().await == Outcome::Stays;
+        let stays = leaving.wait_for_outcome().await == HandoverOutcome::Stays;
         if stays {
             if let Stream::Carried(pipe) = &self.stream {
                 pipe.resume();
@@ -247,96 +249,103 @@ impl Conversation {
             self.session.handle(time::now(), Input::Staying);
             return None;
         }
-        self.show_latest();
-        if self.say_thawed().await.is_err() {
-            return Some(Left::Closed(Closing::ClientHungUp));
+        self.push_snapshot();
+        if self.end_read_only().await.is_err() {
+            return Some(SessionExit::Closed(CloseReason::ClientHungUp));
         }
-        let (user, blob) = (self.session.doing().user, self.session.export(time::now()));
+        let (user, blob) = (self.session.activity().user, self.session.export(time::now()));
         if let (Some(user), Some(blob)) = (user, blob) {
-            return self.go_along(user, blob).await;
+            return self.follow_account(user, blob).await;
         }
-        self.say_moved();
+        self.kick_moved();
         None
     }
 
     /// Moves the session to the account's new owner. The node that holds the client's socket does this, so a
     /// proxied session is exported to its proxy.
-    async fn go_along(&mut self, user: String, blob: Blob) -> Option<Left> {
+    async fn follow_account(&mut self, user: String, blob: SessionExport) -> Option<SessionExit> {
         if let Stream::Carried(pipe) = &mut self.stream {
             if !self.edge_moves {
-                self.say_moved();
+                self.kick_moved();
                 return None;
             }
-            self.asking.leave();
+            self.asking.detach();
             let unread = pipe.take_unread();
-            pipe.move_on(Moved { blob: blob.bytes().clone(), unread });
-            return Some(Left::Closed(Closing::Moved));
+            pipe.send_moved(MovedSession { blob: blob.bytes().clone(), unread });
+            return Some(SessionExit::Closed(CloseReason::Moved));
         }
         let login = Login::Resumed { blob: blob.bytes().clone() };
-        let open = self.asking.open(user, login, Bytes::new());
+        let open = self.asking.open_request(user, login, Bytes::new());
         // Release the maildrop lock first, because the session may resume in the same local account.
-        self.asking.leave();
-        match self.resuming.services.carry(open).await {
-            Settled::Carried(handed) => return Some(Left::Carried(handed)),
-            Settled::Opened(Ok(Found::Here(account, user))) => {
-                match self.resuming.go_on(account, user, &blob) {
+        self.asking.detach();
+        match self.resuming.services.open_at_owner(open).await {
+            BackendStep::Carried(handed) => return Some(SessionExit::Carried(handed)),
+            BackendStep::Opened(Ok(LocatedAccount::Here(account, user))) => {
+                match self.resuming.resume(account, user, &blob) {
                     Ok(resumed) => {
                         self.replace(resumed);
-                        return Some(Left::Replaced);
+                        return Some(SessionExit::Replaced);
                     }
-                    Err(why) => tracing::warn!(why, "cannot resume a session after its account returned to this node; \
-                     disconnecting the client"),
+                    Err(why) => tracing::warn!(
+                        why,
+                        "cannot resume a session after its account returned to this node; \
+                     disconnecting the client"
+                    ),
                 }
             }
-            Settled::Opened(Err(failed)) => {
-                tracing::warn!(?failed, "cannot resume a session after its account moved; disconnecting the client");
+            BackendStep::Opened(Err(failed)) => {
+                tracing::warn!(
+                    ?failed,
+                    "cannot resume a session after its account moved; disconnecting the client"
+                );
             }
-            Settled::Opened(Ok(Found::Elsewhere(_)))
-            | Settled::Answer(_)
-            | Settled::MaildropReleased
-            | Settled::Sasl(_)
-            | Settled::Login(_)
-            | Settled::Octets(..)
-            | Settled::Recipient(_) => {}
+            BackendStep::Opened(Ok(LocatedAccount::Elsewhere(_)))
+            | BackendStep::Answer(_)
+            | BackendStep::MaildropReleased
+            | BackendStep::Sasl(_)
+            | BackendStep::Login(_)
+            | BackendStep::Octets(..)
+            | BackendStep::Recipient(_) => {}
         }
-        self.say_moved();
+        self.kick_moved();
         None
     }
 
     /// Ends the session because this node no longer owns the account. All account data was already sent or
     /// withheld, so only the goodbye follows.
-    pub(crate) fn say_moved(&mut self) {
-        let lost = self.resuming.services.router.standing() == Standing::Over;
+    pub(crate) fn kick_moved(&mut self) {
+        let lost = self.resuming.services.router.lease_state() == LeaseState::Over;
         self.moved = true;
-        self.session.handle(time::now(), Input::Kicked(if lost { carried::LOST } else { carried::MOVED }));
+        self.session
+            .handle(time::now(), Input::Kicked(if lost { carried::LEASE_LOST } else { carried::MOVED }));
     }
 
     /// Installs a resumed session, which this node serves from now on.
-    fn replace(&mut self, resumed: Resumed) {
-        let Resumed { session, asking } = resumed;
+    fn replace(&mut self, resumed: ResumedSession) {
+        let ResumedSession { session, asking } = resumed;
         (self.session, self.asking) = (session, asking);
-        self.told = Doing::default();
+        self.told = SessionActivity::default();
         self.leaving = None;
-        self.standing.go_on();
-        self.place.served_here();
+        self.standing.reset();
+        self.place.mark_local();
     }
 
     /// Proxies the session to the owning node. Returns why it closed, or `None` if the account moved to this
     /// node.
-    async fn carry(&mut self, handed: HandedOver) -> Option<Closing> {
+    async fn proxy(&mut self, handed: ProxyUpstream) -> Option<CloseReason> {
         tracing::debug!(
             user = handed.user,
             node = handed.node,
             "proxying the session to the owner of its account"
         );
-        self.place.carried(handed.user.clone(), handed.node);
-        self.place.bind(handed.account, Owner::Node(handed.node));
+        self.place.mark_proxied(handed.user.clone(), handed.node);
+        self.place.bind(handed.account, OwnerNode::Node(handed.node));
         let by = ByDirection { protocol: self.protocol, direction: "to" };
         self.metrics.forwarded_sessions.get_or_create(&by).inc();
         self.metrics.forwarded_sessions_total.get_or_create(&by).inc();
         // Release the local account's maildrop lock and session count.
-        self.asking.leave();
-        let carried = carried::Session {
+        self.asking.detach();
+        let carried = carried::ProxySession {
             stream: &mut self.stream,
             place: &mut self.place,
             stopping: &mut self.stopping,
@@ -348,8 +357,8 @@ impl Conversation {
         let carried = carried.run().await;
         self.metrics.forwarded_sessions.get_or_create(&by).dec();
         match carried {
-            Carried::Closed(closing) => Some(closing),
-            Carried::Here(resumed) => {
+            ProxyOutcome::Closed(closing) => Some(closing),
+            ProxyOutcome::Here(resumed) => {
                 self.replace(*resumed);
                 None
             }
@@ -358,9 +367,9 @@ impl Conversation {
 
     /// Updates the session's `roost who` entry and the command metrics.
     fn report(&mut self, last_input: Instant) {
-        let doing = self.session.doing();
+        let doing = self.session.activity();
         if doing != self.told {
-            self.asking.joined.iter_mut().for_each(|joined| joined.selects(doing.mailbox.as_deref()));
+            self.asking.joined.iter_mut().for_each(|joined| joined.set_selected(doing.mailbox.as_deref()));
             self.place.update(doing.clone(), self.asking.is_tls());
             self.told = doing;
         }
@@ -373,14 +382,14 @@ impl Conversation {
     }
 
     /// Processes all pending session output: writes to the client, backend requests, STARTTLS and close.
-    async fn output(&mut self, working: &mut FuturesUnordered<Working>) -> Round {
+    async fn output(&mut self, working: &mut FuturesUnordered<BackendFuture>) -> OutputRound {
         let mut pending: Vec<Bytes> = Vec::new();
         let mut wrote = false;
         loop {
             match self.session.poll() {
                 Some(Output::Send(bytes)) => {
-                    if !self.may_show().await {
-                        return Round::Broken(io::Error::other(
+                    if !self.may_send().await {
+                        return OutputRound::Broken(io::Error::other(
                             "this node does not own the account any more",
                         ));
                     }
@@ -390,33 +399,35 @@ impl Conversation {
                     }
                     wrote = true;
                     if let Err(error) = self.write(&mut pending).await {
-                        return Round::Broken(error);
+                        return OutputRound::Broken(error);
                     }
                 }
                 Some(Output::Ask(ticket, question)) => {
-                    if let Some(work) = Box::pin(self.asking.ask(ticket, question)).await {
+                    if let Some(work) = Box::pin(self.asking.submit(ticket, question)).await {
                         working.push(work);
                     }
                 }
                 Some(Output::StartTls) => {
                     if let Err(error) = self.write(&mut pending).await {
-                        return Round::Broken(error);
+                        return OutputRound::Broken(error);
                     }
                     if let Err(error) = self.start_tls().await {
-                        return Round::Broken(error);
+                        return OutputRound::Broken(error);
                     }
                 }
                 Some(Output::Close(closing)) => {
                     // Ignore errors, because the client may already be gone.
                     let _ = self.write(&mut pending).await;
                     let _ = tokio::time::timeout(self.output_stall, self.stream.shutdown()).await;
-                    return Round::Closed(closing);
+                    return OutputRound::Closed(closing);
                 }
-                None if pending.is_empty() => return if wrote { Round::Drained } else { Round::Quiet },
+                None if pending.is_empty() => {
+                    return if wrote { OutputRound::Drained } else { OutputRound::Quiet };
+                }
                 None => {
                     wrote = true;
                     if let Err(error) = self.write(&mut pending).await {
-                        return Round::Broken(error);
+                        return OutputRound::Broken(error);
                     }
                 }
             }
@@ -458,18 +469,18 @@ impl Conversation {
 
     async fn event<T>(
         &mut self,
-        working: &mut FuturesUnordered<Working>,
+        working: &mut FuturesUnordered<BackendFuture>,
         changes: Option<&mut watch::Receiver<T>>,
         told_stopping: bool,
     ) -> Event {
         let deadline = self.session.deadline();
         let reads = self.session.wants_input();
-        let leaving = self.leaving.as_ref().filter(|_| working.is_empty()).map(Leaving::clients_until);
+        let leaving = self.leaving.as_ref().filter(|_| working.is_empty()).map(HandoverNotice::clients_until);
         let (session, stream) = (&mut self.session, &mut self.stream);
         tokio::select! {
             biased;
             // A lease change takes priority over client input and over notice that the account has moved.
-            () = router::changed(self.standing.changes.as_mut()) => Event::Standing,
+            () = router::lease_changed(self.standing.changes.as_mut()) => Event::Standing,
             Some((ticket, settled)) = working.next(), if !working.is_empty() => {
                 Event::Settled(ticket, Box::new(settled))
             }
@@ -523,10 +534,10 @@ async fn stopped(stopping: &mut watch::Receiver<bool>) {
     }
 }
 
-fn broken(error: &io::Error) -> Closing {
+fn broken(error: &io::Error) -> CloseReason {
     if error.kind() == io::ErrorKind::TimedOut {
-        return Closing::TimedOut("the client stopped reading");
+        return CloseReason::TimedOut("the client stopped reading");
     }
     tracing::debug!(%error, "connection broken");
-    Closing::ClientHungUp
+    CloseReason::ClientHungUp
 }

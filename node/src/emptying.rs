@@ -18,24 +18,24 @@ use locking::{NodeId, Surplus};
 use tokio::sync::watch;
 
 use crate::asking::Services;
-use crate::balancer::plan::share_out;
-use crate::handover::SEEN_WAIT;
+use crate::balancer::plan::distribute;
+use crate::handover::MAP_UPDATE_WAIT;
 use crate::time;
 
 /// Interval between checks if the bucket map does not change, and the delay after a failure.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Pause that coalesces a burst of map changes.
-const BURST: Duration = Duration::from_millis(200);
+const DEBOUNCE: Duration = Duration::from_millis(200);
 
 /// Transfers surplus idle buckets until shutdown.
-pub async fn follow(services: Arc<Services>, mut ended: watch::Receiver<bool>) {
+pub async fn run(services: Arc<Services>, mut ended: watch::Receiver<bool>) {
     let mut version = services.router.version();
     loop {
         version.borrow_and_update();
-        let pause = if give_away(&services).await { BURST } else { LOOK };
+        let pause = if transfer_surplus(&services).await { DEBOUNCE } else { POLL_INTERVAL };
         let woken = async {
             tokio::time::sleep(pause).await;
-            tokio::time::timeout(LOOK, version.changed()).await
+            tokio::time::timeout(POLL_INTERVAL, version.changed()).await
         };
         tokio::select! {
             changed = woken => if matches!(changed, Ok(Err(_))) { return },
@@ -45,13 +45,13 @@ pub async fn follow(services: Arc<Services>, mut ended: watch::Receiver<bool>) {
 }
 
 /// Transfers the surplus buckets that are idle now. Returns false if a transfer failed.
-async fn give_away(services: &Services) -> bool {
-    let Some(Surplus { owned, takes, most }) = services.router.to_give_away() else { return true };
-    let used = services.registry.used();
+async fn transfer_surplus(services: &Services) -> bool {
+    let Some(Surplus { owned, takes, most }) = services.router.surplus() else { return true };
+    let used = services.registry.used_buckets();
     let unused: Vec<u16> = owned.into_iter().filter(|bucket| !used.contains(bucket)).take(most).collect();
     let mut gone = 0;
-    for (to, buckets) in share_out(&unused, &takes) {
-        match services.give_unused(&buckets, to).await {
+    for (to, buckets) in distribute(&unused, &takes) {
+        match services.transfer_idle(&buckets, to).await {
             Ok(left) => gone += left,
             Err(why) => {
                 tracing::debug!(%to, %why, "bulk transfer of idle buckets failed; will retry");
@@ -67,25 +67,25 @@ async fn give_away(services: &Services) -> bool {
 
 impl Services {
     /// Transfers those of `buckets` that are still idle. Returns how many moved.
-    async fn give_unused(&self, buckets: &[u16], to: NodeId) -> Result<usize, String> {
+    async fn transfer_idle(&self, buckets: &[u16], to: NodeId) -> Result<usize, String> {
         // Block new requests first. One that already passed that check is either visible in the registry or
         // refused by it.
         let begun = self.departures.begin_unused(buckets);
-        let held = self.registry.hold_unused(&begun);
-        let asked = self.router.give_away(held.iter().copied().collect(), to).await;
+        let held = self.registry.block_unused(&begun);
+        let asked = self.router.transfer_buckets(held.iter().copied().collect(), to).await;
         if let Ok(left) = &asked {
-            self.seen(left).await;
+            self.wait_for_transfer(left).await;
         }
-        self.registry.free(&held);
+        self.registry.unblock(&held);
         self.departures.end_unused(&begun);
         Ok(asked?.len())
     }
 
     /// Waits until the local map shows the transfer. The buckets moved in one entry, so checking one is
     /// enough.
-    async fn seen(&self, left: &BTreeSet<u16>) {
+    async fn wait_for_transfer(&self, left: &BTreeSet<u16>) {
         if let Some(last) = left.last() {
-            self.router.left(*last, time::now() + SEEN_WAIT).await;
+            self.router.wait_until_moved(*last, time::now() + MAP_UPDATE_WAIT).await;
         }
     }
 }

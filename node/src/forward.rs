@@ -22,9 +22,9 @@ use store::spool::Spooled;
 use tokio::sync::oneshot;
 
 use crate::asking::Services;
-use crate::filter::{Report, Untaken};
+use crate::filter::{DeliveryError, DeliveryReport};
 use crate::metrics::ByResult;
-use crate::router::{NOT_OWNER_MAX, OWNER_WAIT, Owner, unknown_node};
+use crate::router::{NOT_OWNER_MAX, OWNER_WAIT, OwnerNode, unknown_node};
 use crate::time;
 use crate::users::account_id;
 
@@ -32,28 +32,28 @@ use crate::users::account_id;
 const TRANSFER_WAIT: Duration = Duration::from_secs(300);
 
 /// The LMTP result for one recipient.
-pub type Delivered = Result<(), LmtpReply>;
+pub type RecipientResult = Result<(), LmtpReply>;
 
 /// A pending delivery to one recipient.
-pub struct Delivery {
+pub struct RecipientDelivery {
     record: UserRecord,
     append: Append,
     envelope: session::Envelope,
     not_owners: u32,
-    answer: oneshot::Sender<Delivered>,
+    answer: oneshot::Sender<RecipientResult>,
 }
 
-impl Delivery {
+impl RecipientDelivery {
     pub fn new(
         record: UserRecord,
         append: Append,
         envelope: session::Envelope,
-    ) -> (Self, oneshot::Receiver<Delivered>) {
+    ) -> (Self, oneshot::Receiver<RecipientResult>) {
         let (answer, answered) = oneshot::channel();
         (Self { record, append, envelope, not_owners: 0, answer }, answered)
     }
 
-    fn tell(self, delivered: Delivered) {
+    fn reply(self, delivered: RecipientResult) {
         // The session may have ended.
         let _ = self.answer.send(delivered);
     }
@@ -69,28 +69,29 @@ impl Delivery {
 }
 
 /// Collects the recipients of one message until the first delivery is awaited.
-pub struct Gathering {
+pub struct RecipientBatch {
     body: Arc<Spooled>,
-    waiting: Mutex<Option<Vec<Delivery>>>,
+    waiting: Mutex<Option<Vec<RecipientDelivery>>>,
 }
 
-impl Gathering {
-    pub fn new(body: Arc<Spooled>, first: Delivery) -> Self {
+impl RecipientBatch {
+    pub fn new(body: Arc<Spooled>, first: RecipientDelivery) -> Self {
         Self { body, waiting: Mutex::new(Some(vec![first])) }
     }
 
     /// Adds a delivery. Returns it instead if the batch is full, already sent or for another message.
-    pub fn join(&self, body: &Arc<Spooled>, delivery: Delivery) -> Option<Delivery> {
+    pub fn join(&self, body: &Arc<Spooled>, delivery: RecipientDelivery) -> Option<RecipientDelivery> {
         let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
-        let takes =
-            |waiting: &&mut Vec<Delivery>| waiting.len() < RECIPIENTS_MAX && Arc::ptr_eq(&self.body, body);
+        let takes = |waiting: &&mut Vec<RecipientDelivery>| {
+            waiting.len() < RECIPIENTS_MAX && Arc::ptr_eq(&self.body, body)
+        };
         let Some(waiting) = waiting.as_mut().filter(takes) else { return Some(delivery) };
         waiting.push(delivery);
         None
     }
 
     /// Closes the batch and delivers to all its recipients.
-    pub async fn leave(&self, services: &Services, session: &str) {
+    pub async fn dispatch(&self, services: &Services, session: &str) {
         let gathered = self.waiting.lock().unwrap_or_else(PoisonError::into_inner).take();
         if let Some(gathered) = gathered {
             services.forward(session, &self.body, gathered).await;
@@ -100,21 +101,21 @@ impl Gathering {
 
 impl Services {
     /// Delivers a message at each recipient's current owner and reports each result.
-    async fn forward(&self, session: &str, body: &Arc<Spooled>, mut pending: Vec<Delivery>) {
+    async fn forward(&self, session: &str, body: &Arc<Spooled>, mut pending: Vec<RecipientDelivery>) {
         let until = time::now() + OWNER_WAIT;
         loop {
             let mut here = Vec::new();
             let mut nobody = Vec::new();
-            let mut at: BTreeMap<u8, Vec<Delivery>> = BTreeMap::new();
+            let mut at: BTreeMap<u8, Vec<RecipientDelivery>> = BTreeMap::new();
             for delivery in pending {
                 match self.router.owner(account_id(&delivery.record.account)) {
-                    Owner::Here => here.push(delivery),
-                    Owner::Node(node) => at.entry(node).or_default().push(delivery),
-                    Owner::Nobody => nobody.push(delivery),
+                    OwnerNode::Here => here.push(delivery),
+                    OwnerNode::Node(node) => at.entry(node).or_default().push(delivery),
+                    OwnerNode::Nobody => nobody.push(delivery),
                 }
             }
             for delivery in &nobody {
-                self.router.want(account_id(&delivery.record.account));
+                self.router.request_ownership(account_id(&delivery.record.account));
             }
             let here = join_all(here.into_iter().map(|delivery| self.deliver_here(delivery, until)));
             let there =
@@ -125,7 +126,7 @@ impl Services {
             if pending.is_empty() {
                 return;
             }
-            if !self.router.look_again(until).await {
+            if !self.router.wait_to_retry(until).await {
                 break;
             }
         }
@@ -133,19 +134,21 @@ impl Services {
             let why = "no node owned the account for so long";
             tracing::warn!(user = delivery.record.user.as_str(), why, "delivery deferred");
             self.count_delivery("refused");
-            delivery.tell(Err(refused::lmtp(&Refused::Unavailable(why.into()))));
+            delivery.reply(Err(refused::lmtp(&Refused::Unavailable(why.into()))));
         }
     }
 
     /// Delivers to a locally owned account. Returns the delivery for a retry if the account has moved away.
-    async fn deliver_here(&self, delivery: Delivery, until: Instant) -> Option<Delivery> {
-        let stored =
-            match self.store(&delivery.record, delivery.append.clone(), Some(&delivery.envelope)).await {
-                Err(Untaken::Refused(Refused::Deposed)) if time::now() < until => return Some(delivery),
-                stored => stored,
-            };
+    async fn deliver_here(&self, delivery: RecipientDelivery, until: Instant) -> Option<RecipientDelivery> {
+        let stored = match self
+            .store(&delivery.record, delivery.append.clone(), Some(&delivery.envelope))
+            .await
+        {
+            Err(DeliveryError::Refused(Refused::Deposed)) if time::now() < until => return Some(delivery),
+            stored => stored,
+        };
         self.count_delivery(if stored.is_ok() { "stored" } else { "refused" });
-        delivery.tell(stored.map_err(|why| why.reply()));
+        delivery.reply(stored.map_err(|why| why.reply()));
         None
     }
 
@@ -156,11 +159,11 @@ impl Services {
         record: UserRecord,
         append: Append,
         envelope: session::Envelope,
-    ) -> Delivered {
+    ) -> RecipientResult {
         let Some(body) = append.messages.first().map(|message| Arc::clone(&message.body)) else {
             return Ok(());
         };
-        let (delivery, answered) = Delivery::new(record, append, envelope);
+        let (delivery, answered) = RecipientDelivery::new(record, append, envelope);
         self.forward(session, &body, vec![delivery]).await;
         // `forward` has already sent the result.
         answered.await.unwrap_or_else(|_| Err(refused::lmtp(&Refused::Unknown)))
@@ -173,10 +176,10 @@ impl Services {
         record: &UserRecord,
         append: Append,
         envelope: Option<&session::Envelope>,
-    ) -> Result<(), Untaken> {
-        let report = Report::default();
+    ) -> Result<(), DeliveryError> {
+        let report = DeliveryReport::default();
         let stored = self.open_and_store(record, append, envelope, &report).await;
-        if !matches!(stored, Err(Untaken::Refused(Refused::Deposed))) {
+        if !matches!(stored, Err(DeliveryError::Refused(Refused::Deposed))) {
             report.log(record.user.as_str(), envelope, &stored);
         }
         stored
@@ -187,22 +190,22 @@ impl Services {
         record: &UserRecord,
         append: Append,
         envelope: Option<&session::Envelope>,
-        report: &Report,
-    ) -> Result<(), Untaken> {
+        report: &DeliveryReport,
+    ) -> Result<(), DeliveryError> {
         let id = account_id(&record.account);
-        self.settled(id).await;
-        if self.router.owner(id) != Owner::Here {
+        self.wait_for_handover(id).await;
+        if self.router.owner(id) != OwnerNode::Here {
             return Err(Refused::Deposed.into());
         }
         let opened = self.open(record).await;
-        let account = opened.map_err(|why| match self.is_on_its_way(id) {
+        let account = opened.map_err(|why| match self.is_moving_or_remote(id) {
             true => Refused::Deposed,
             false => Refused::Unavailable(why),
         })?;
-        match self.take_in(&account, append, envelope, report).await {
+        match self.deliver_filtered(&account, append, envelope, report).await {
             // The request was not started, so it is safe to retry. Another node may take over before the MTA
             // times out.
-            Err(Untaken::Refused(Refused::NoMajority)) => Err(Refused::Deposed.into()),
+            Err(DeliveryError::Refused(Refused::NoMajority)) => Err(Refused::Deposed.into()),
             stored => stored,
         }
     }
@@ -217,16 +220,16 @@ impl Services {
         session: &str,
         body: &Arc<Spooled>,
         node: u8,
-        group: Vec<Delivery>,
-    ) -> Vec<Delivery> {
-        if let Err(why) = self.spool_for_others(body).await {
+        group: Vec<RecipientDelivery>,
+    ) -> Vec<RecipientDelivery> {
+        if let Err(why) = self.spool_for_transfer(body).await {
             for delivery in group {
                 self.count_delivery("refused");
-                delivery.tell(Err(refused::lmtp(&why)));
+                delivery.reply(Err(refused::lmtp(&why)));
             }
             return Vec::new();
         }
-        let recipients = group.iter().map(Delivery::recipient).collect();
+        let recipients = group.iter().map(RecipientDelivery::recipient).collect();
         // All recipients share the sender and the message id.
         let sender = group.first().map(|first| first.envelope.sender.to_string());
         let message_id = group.first().map(|first| first.envelope.message_id.to_string()).unwrap_or_default();
@@ -242,7 +245,7 @@ impl Services {
             session: session.to_owned(),
             recipients,
             message,
-            known: self.router.known(),
+            known: self.router.current_version(),
             sender,
             message_id,
         };
@@ -269,22 +272,22 @@ impl Services {
                 newest = newest.max(Some(version));
                 delivery.not_owners += 1;
             }
-            again.extend(self.settle_forwarded(delivery, outcome));
+            again.extend(self.reply_or_retry(delivery, outcome));
         }
         if let Some(version) = newest {
             self.router.count_retry("not_owner");
-            self.router.learn(version).await;
+            self.router.catch_up(version).await;
         }
         again
     }
 
     /// Writes the message to a stable spool file, so that the owning node can link it.
-    async fn spool_for_others(&self, body: &Arc<Spooled>) -> Result<(), Refused> {
-        if body.is_stable() {
+    async fn spool_for_transfer(&self, body: &Arc<Spooled>) -> Result<(), Refused> {
+        if body.is_durable() {
             return Ok(());
         }
         let file = Arc::clone(body);
-        match self.threads.run(move || file.stable().map(drop)).await {
+        match self.threads.run(move || file.durable_path().map(drop)).await {
             Ok(Ok(())) => Ok(()),
             Ok(Err(error)) if error.is_full() => Err(Refused::NoSpace(error.to_string())),
             Ok(Err(error)) => Err(Refused::NotStored(error.to_string())),
@@ -293,11 +296,11 @@ impl Services {
     }
 
     /// Reports a recipient's result, or returns the delivery if it must be retried.
-    fn settle_forwarded(&self, delivery: Delivery, outcome: Outcome) -> Option<Delivery> {
+    fn reply_or_retry(&self, delivery: RecipientDelivery, outcome: Outcome) -> Option<RecipientDelivery> {
         let (result, told) = match outcome {
             Outcome::Stored => ("forwarded", Ok(())),
             Outcome::Refused(reply) => {
-                ("refused", Err(LmtpReply::of(reply.code, &reply.enhanced, reply.text)))
+                ("refused", Err(LmtpReply::from_remote(reply.code, &reply.enhanced, reply.text)))
             }
             Outcome::NotOwner(_) if delivery.not_owners <= NOT_OWNER_MAX => return Some(delivery),
             Outcome::NotOwner(_) => {
@@ -309,7 +312,7 @@ impl Services {
             Outcome::Unknown => ("unknown", Err(refused::lmtp(&Refused::Unknown))),
         };
         self.count_delivery(result);
-        delivery.tell(told);
+        delivery.reply(told);
         None
     }
 }

@@ -14,46 +14,48 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use account::tenure::{Heights, Volume, Witness, Witnessed};
+use account::tenure::{HighWaterMarks, Volume, Witness, Witnessed};
 use anyhow::{Context, Result};
 use journal::{ReadError, read_tail};
 use nfs_compat::Fs;
 use sd_notify::NotifyState;
 use tokio::runtime::Handle;
 
-use crate::journals::{self, SAY_EVERY};
-use crate::serve::Running;
-use crate::tenure::Keeper;
+use crate::journals::{self, PROGRESS_EVERY};
+use crate::serve::NodeContext;
+use crate::tenure::RaftWitness;
 use crate::volume;
 
 /// Extension of systemd's start timeout, requested with each progress message.
-const MORE_TIME_US: u32 = 600_000_000;
+const TIMEOUT_EXTENSION_US: u32 = 600_000_000;
 
 /// Switches the coordination service to the witness mode that the volume needs.
-pub async fn prepare(running: &Running) -> Result<()> {
-    let Running { locking, config, .. } = running;
+pub async fn prepare(running: &NodeContext) -> Result<()> {
+    let NodeContext { locking, config, .. } = running;
     if volume::kind(&config.mail.root, config.cluster.member.0.len())? == Volume::Private {
-        return Ok(locking.begin_notes()?);
+        return Ok(locking.enable_local_witnesses()?);
     }
-    if !locking.has_notes() {
+    if !locking.has_local_witnesses() {
         return Ok(());
     }
     // With more members, the site grew under a release without local witnesses, and other nodes already own
     // accounts.
     let group = locking.status().group;
     if group.voters.len() + group.learners.len() == 1 {
-        tracing::info!("the mail volume is no longer private to this node; updating each witness from its journal");
+        tracing::info!(
+            "the mail volume is no longer private to this node; updating each witness from its journal"
+        );
         let (homes, fs, root) = (homes(running).await?, Arc::clone(&running.fs), config.mail.root.clone());
-        let keeper = Keeper::new(locking.clone(), Handle::current());
-        tokio::task::spawn_blocking(move || note_all(&keeper, &*fs, &root, homes)).await??;
-        locking.hand_in_notes().await?;
+        let keeper = RaftWitness::new(locking.clone(), Handle::current());
+        tokio::task::spawn_blocking(move || update_witnesses(&keeper, &*fs, &root, homes)).await??;
+        locking.flush_local_witnesses().await?;
     }
-    Ok(locking.end_notes()?)
+    Ok(locking.disable_local_witnesses()?)
 }
 
 /// The homes of all listable users. A tree scan would miss those outside the mail tree or behind symbolic
 /// links.
-async fn homes(running: &Running) -> Result<BTreeSet<PathBuf>> {
+async fn homes(running: &NodeContext) -> Result<BTreeSet<PathBuf>> {
     let (services, mut homes) = (&running.services, BTreeSet::new());
     for listed in services.auth.users().await? {
         let record = services.auth.lookup(listed.user.as_str()).await?;
@@ -62,15 +64,20 @@ async fn homes(running: &Running) -> Result<BTreeSet<PathBuf>> {
     Ok(homes)
 }
 
-fn note_all(keeper: &Keeper, fs: &dyn Fs, root: &Path, mut homes: BTreeSet<PathBuf>) -> Result<()> {
+fn update_witnesses(
+    keeper: &RaftWitness,
+    fs: &dyn Fs,
+    root: &Path,
+    mut homes: BTreeSet<PathBuf>,
+) -> Result<()> {
     let go_on = |count: usize, what: &str| {
-        if (count as u64).is_multiple_of(SAY_EVERY) {
+        if (count as u64).is_multiple_of(PROGRESS_EVERY) {
             tracing::info!(count, "{what}");
-            let _ = sd_notify::notify(&[NotifyState::ExtendTimeoutUsec(MORE_TIME_US)]);
+            let _ = sd_notify::notify(&[NotifyState::ExtendTimeoutUsec(TIMEOUT_EXTENSION_US)]);
         }
     };
     let mut found = 0;
-    journals::each(fs, root, &mut |home, _| {
+    journals::for_each(fs, root, &mut |home, _| {
         go_on(found, "scanning for homes");
         homes.insert(home.to_owned());
         found += 1;
@@ -78,7 +85,7 @@ fn note_all(keeper: &Keeper, fs: &dyn Fs, root: &Path, mut homes: BTreeSet<PathB
     })?;
     homes.iter().enumerate().try_for_each(|(count, home)| {
         go_on(count, "reading journals");
-        note(keeper, fs, &journals::of(home)).with_context(|| {
+        update_witness(keeper, fs, &journals::journal_dir(home)).with_context(|| {
             format!(
                 "cannot find the end of the journal in {}, so the mail volume cannot be shared \
                  yet: start this node with its previous setup, and run `roost verify --repair` \
@@ -89,8 +96,8 @@ fn note_all(keeper: &Keeper, fs: &dyn Fs, root: &Path, mut homes: BTreeSet<PathB
     })
 }
 
-fn note(keeper: &Keeper, fs: &dyn Fs, journal: &Path) -> Result<()> {
-    let Some(account) = journal::whose(fs, journal)? else { return Ok(()) };
+fn update_witness(keeper: &RaftWitness, fs: &dyn Fs, journal: &Path) -> Result<()> {
+    let Some(account) = journal::account_of(fs, journal)? else { return Ok(()) };
     let known = keeper.read(account)?;
     let mark = match read_tail(fs, journal, account, known.as_ref().map(Witnessed::mark).as_ref()) {
         // Either this home is a copy, or the journal is behind its witness, which is reported when the
@@ -98,7 +105,7 @@ fn note(keeper: &Keeper, fs: &dyn Fs, journal: &Path) -> Result<()> {
         Err(ReadError::Stale { .. } | ReadError::Mismatch { .. }) if known.is_some() => None,
         tail => tail?.mark,
     };
-    let heights = known.map_or_else(Heights::default, |known| known.heights);
+    let heights = known.map_or_else(HighWaterMarks::default, |known| known.heights);
     if let Some(found) = mark.map(|mark| Witnessed::at(mark, heights)).filter(|found| Some(*found) != known) {
         keeper.note(account, found.epoch, found);
     }

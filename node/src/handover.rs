@@ -8,7 +8,7 @@
 //!
 //! Invariants:
 //! - Once the other node may own the bucket, this node starts no work for its accounts.
-//! - A handover that is not ready within [`CAP`] is cancelled, and everything resumes here unaffected.
+//! - A handover that is not ready within [`HANDOVER_TIMEOUT`] is cancelled, and everything resumes here unaffected.
 //! - A bucket stays while one of its accounts is waiting for committed data to appear on the volume. A new
 //!   owner would restart that wait, so each move would delay the alarm.
 //! - A session gets each response from the old owner or the new one, never from both.
@@ -23,49 +23,50 @@ use model::AccountId;
 use tokio::sync::{mpsc, watch};
 
 use crate::asking::Services;
-use crate::balancer::plan::heir;
+use crate::balancer::plan::pick_successor;
 use crate::registry::Account;
-use crate::router::Owner;
+use crate::router::OwnerNode;
 use crate::time;
 
 /// A handover is cancelled if the bucket is not quiescent within this time.
-pub const CAP: Duration = Duration::from_secs(2);
+pub const HANDOVER_TIMEOUT: Duration = Duration::from_secs(2);
 /// A session whose client has not finished sending its command by this time ends with BYE.
 const CLIENTS_WAIT: Duration = Duration::from_millis(1200);
 /// A command that is still running after this time cancels the handover.
 const SESSIONS_WAIT: Duration = Duration::from_millis(1700);
 const _: () = assert!(
-    CLIENTS_WAIT.as_millis() < SESSIONS_WAIT.as_millis() && SESSIONS_WAIT.as_millis() < CAP.as_millis()
+    CLIENTS_WAIT.as_millis() < SESSIONS_WAIT.as_millis()
+        && SESSIONS_WAIT.as_millis() < HANDOVER_TIMEOUT.as_millis()
 );
 /// How long to wait for the local bucket map to show an ownership change.
-pub(crate) const SEEN_WAIT: Duration = Duration::from_secs(2);
+pub(crate) const MAP_UPDATE_WAIT: Duration = Duration::from_secs(2);
 /// Maximum concurrent handovers.
-const AT_ONCE: usize = 64;
+const CONCURRENT_MAX: usize = 64;
 /// Interval between checks for requested handovers if the bucket map does not change.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Time limit for a stopping node to hand over its accounts.
-pub const AWAY_WAIT: Duration = Duration::from_secs(8);
+pub const SHUTDOWN_HANDOVER_WAIT: Duration = Duration::from_secs(8);
 
 /// Whether a handover moved the bucket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Outcome {
+pub enum HandoverOutcome {
     Left,
     Stays,
 }
 
 /// Notifies a session that its account is being handed over.
 #[derive(Clone, Debug)]
-pub struct Leaving {
+pub struct HandoverNotice {
     /// The handover waits until every session has dropped this sender at the end of its command.
     _busy: Option<mpsc::Sender<Infallible>>,
-    outcome: watch::Receiver<Option<Outcome>>,
+    outcome: watch::Receiver<Option<HandoverOutcome>>,
     clients_until: Instant,
 }
 
-impl Leaving {
+impl HandoverNotice {
     /// A notice for an account that has already moved. Nothing waits for the session.
-    pub fn left() -> Self {
-        let (_, outcome) = watch::channel(Some(Outcome::Left));
+    pub fn already_moved() -> Self {
+        let (_, outcome) = watch::channel(Some(HandoverOutcome::Left));
         Self { _busy: None, outcome, clients_until: time::now() + CLIENTS_WAIT }
     }
 
@@ -75,17 +76,17 @@ impl Leaving {
     }
 
     /// Whether the handover has been cancelled.
-    pub fn stays(&self) -> bool {
-        *self.outcome.borrow() == Some(Outcome::Stays)
+    pub fn is_cancelled(&self) -> bool {
+        *self.outcome.borrow() == Some(HandoverOutcome::Stays)
     }
 
     /// Signals that the session is at a command boundary, and waits for the outcome.
-    pub async fn arrive(self) -> Outcome {
+    pub async fn wait_for_outcome(self) -> HandoverOutcome {
         let Self { _busy, mut outcome, .. } = self;
         drop(_busy);
         let known = outcome.wait_for(Option::is_some).await.map(|outcome| *outcome);
         // A closed channel means that the handover task is gone, which ends the attempt.
-        known.ok().flatten().unwrap_or(Outcome::Stays)
+        known.ok().flatten().unwrap_or(HandoverOutcome::Stays)
     }
 }
 
@@ -108,13 +109,13 @@ impl Departures {
     }
 
     /// Waits until the bucket is not being handed over. The bucket map then shows its owner.
-    pub async fn settled(&self, bucket: u16) {
+    pub async fn wait_for_handover(&self, bucket: u16) {
         // This cannot fail, because `self` holds the sender.
         let _ = self.leaving.subscribe().wait_for(|leaving| !leaving.contains(&bucket)).await;
     }
 
     fn begin(&self, bucket: u16) -> bool {
-        let has_room = |leaving: &BTreeSet<u16>| leaving.len() < AT_ONCE;
+        let has_room = |leaving: &BTreeSet<u16>| leaving.len() < CONCURRENT_MAX;
         self.leaving.send_if_modified(|leaving| has_room(leaving) && leaving.insert(bucket))
     }
 
@@ -140,48 +141,48 @@ impl Departures {
 }
 
 /// Starts the handovers requested in the bucket map, until shutdown.
-pub async fn follow(services: Arc<Services>, mut ended: watch::Receiver<bool>) {
+pub async fn run(services: Arc<Services>, mut ended: watch::Receiver<bool>) {
     let mut version = services.router.version();
     let mut freed = services.departures.leaving.subscribe();
     loop {
         version.borrow_and_update();
         freed.borrow_and_update();
-        for (bucket, to) in services.router.to_hand_over() {
+        for (bucket, to) in services.router.pending_handovers() {
             if services.departures.begin(bucket) {
-                tokio::spawn(depart(Arc::clone(&services), bucket, to));
+                tokio::spawn(hand_over_bucket(Arc::clone(&services), bucket, to));
             }
         }
         tokio::select! {
             changed = version.changed() => if changed.is_err() { return },
             _ = freed.changed() => {}
-            () = tokio::time::sleep(LOOK) => {}
+            () = tokio::time::sleep(POLL_INTERVAL) => {}
             _ = ended.wait_for(|ended| *ended) => return,
         }
     }
 }
 
 /// Hands over one bucket, or resumes it on failure. The caller has marked it as leaving.
-async fn depart(services: Arc<Services>, bucket: u16, to: u8) {
+async fn hand_over_bucket(services: Arc<Services>, bucket: u16, to: u8) {
     let begun = time::now();
     let (sender, outcome) = watch::channel(None);
     let (busy, arrived) = mpsc::channel(1);
-    let leaving = Leaving { _busy: Some(busy), outcome, clients_until: begun + CLIENTS_WAIT };
-    let sessions = services.live.leave(bucket, &leaving);
+    let leaving = HandoverNotice { _busy: Some(busy), outcome, clients_until: begun + CLIENTS_WAIT };
+    let sessions = services.live.notify_handover(bucket, &leaving);
     drop(leaving);
-    let left = leave(&services, bucket, arrived, begun).await;
+    let left = quiesce_and_transfer(&services, bucket, arrived, begun).await;
     match &left {
         Ok(accounts) => {
-            services.registry.let_go(bucket);
-            services.router.left(bucket, begun + CAP + SEEN_WAIT).await;
-            sender.send_replace(Some(Outcome::Left));
+            services.registry.release_bucket(bucket);
+            services.router.wait_until_moved(bucket, begun + HANDOVER_TIMEOUT + MAP_UPDATE_WAIT).await;
+            sender.send_replace(Some(HandoverOutcome::Left));
             let ms = millis(begun);
             tracing::info!(bucket, to, accounts, sessions, ms, "accounts have moved to another node");
         }
         Err(why) => {
             tracing::warn!(bucket, to, %why, ms = millis(begun), "handover failed; the accounts stay here");
-            services.router.keep(bucket, time::now() + SEEN_WAIT).await;
-            services.registry.go_on(bucket);
-            sender.send_replace(Some(Outcome::Stays));
+            services.router.cancel_handover(bucket, time::now() + MAP_UPDATE_WAIT).await;
+            services.registry.resume_bucket(bucket);
+            sender.send_replace(Some(HandoverOutcome::Stays));
         }
     }
     services.departures.end(bucket);
@@ -193,7 +194,7 @@ fn millis(begun: Instant) -> u64 {
 
 /// Waits for the bucket's sessions and accounts to pause, then transfers it. Returns the number of accounts
 /// moved.
-async fn leave(
+async fn quiesce_and_transfer(
     services: &Services,
     bucket: u16,
     mut arrived: mpsc::Receiver<Infallible>,
@@ -202,9 +203,11 @@ async fn leave(
     // The channel closes once every notified session has reached a command boundary or ended.
     let arrived = tokio::time::timeout_at((begun + SESSIONS_WAIT).into(), arrived.recv()).await;
     arrived.map_err(|_| "client commands are still running".to_owned())?;
-    let held = tokio::time::timeout_at((begun + CAP).into(), services.registry.hold(bucket)).await;
+    let held =
+        tokio::time::timeout_at((begun + HANDOVER_TIMEOUT).into(), services.registry.pause_bucket(bucket))
+            .await;
     let accounts = held.map_err(|_| "account changes are still in progress".to_owned())?;
-    if services.registry.is_looking(bucket) {
+    if services.registry.is_retrying_open(bucket) {
         return Err("an account is waiting for its last changes to appear on the volume".to_owned());
     }
     services.router.hand_over(bucket).await?;
@@ -213,57 +216,58 @@ async fn leave(
 
 impl Services {
     /// Hands every open account to the other nodes before shutdown, spread by weight. Returns the number of
-    /// buckets that remain. Takes at most [`AWAY_WAIT`].
-    pub async fn give_away(self: &Arc<Self>) -> usize {
+    /// buckets that remain. Takes at most [`SHUTDOWN_HANDOVER_WAIT`].
+    pub async fn hand_over_all(self: &Arc<Self>) -> usize {
         let buckets: Vec<u16> = self.registry.buckets().into_iter().collect();
         self.departures.all.send_replace(true);
-        if self.router.others().is_empty() {
+        if self.router.handover_targets().is_empty() {
             return 0;
         }
-        let away = stream::iter(buckets).for_each_concurrent(AT_ONCE, |bucket| self.send_away(bucket));
+        let away =
+            stream::iter(buckets).for_each_concurrent(CONCURRENT_MAX, |bucket| self.request_handover(bucket));
         // Any remaining buckets become free when this node's coordination session closes.
-        let _ = tokio::time::timeout(AWAY_WAIT, away).await;
+        let _ = tokio::time::timeout(SHUTDOWN_HANDOVER_WAIT, away).await;
         self.registry.buckets().len()
     }
 
     /// Returns a notice for a session that attaches during or after a handover. The handover does not wait
     /// for this session, but the session follows the account.
-    pub fn too_late(self: &Arc<Self>, account: &Arc<Account>) -> Option<Leaving> {
-        if !self.is_on_its_way(account.id) && !account.has_left() {
+    pub fn late_handover_notice(self: &Arc<Self>, account: &Arc<Account>) -> Option<HandoverNotice> {
+        if !self.is_moving_or_remote(account.id) && !account.has_moved() {
             return None;
         }
         let (sender, outcome) = watch::channel(None);
         let (services, account) = (Arc::clone(self), Arc::clone(account));
         tokio::spawn(async move {
-            services.departures.settled(account.id.bucket()).await;
+            services.departures.wait_for_handover(account.id.bucket()).await;
             // The account may have moved away and returned as a new instance.
-            let left = account.has_left() || services.router.owner(account.id) != Owner::Here;
+            let left = account.has_moved() || services.router.owner(account.id) != OwnerNode::Here;
             // The session may have ended.
-            let _ = sender.send(Some(if left { Outcome::Left } else { Outcome::Stays }));
+            let _ = sender.send(Some(if left { HandoverOutcome::Left } else { HandoverOutcome::Stays }));
         });
-        Some(Leaving { _busy: None, outcome, clients_until: time::now() + CLIENTS_WAIT })
+        Some(HandoverNotice { _busy: None, outcome, clients_until: time::now() + CLIENTS_WAIT })
     }
 
     /// Waits for any handover of the account to finish. Call this before starting work for it. A stopping
     /// node first hands the account over, so that the request goes to the new owner.
-    pub async fn settled(&self, account: AccountId) {
+    pub async fn wait_for_handover(&self, account: AccountId) {
         let bucket = account.bucket();
-        if *self.departures.all.borrow() && self.router.owner(account) == Owner::Here {
-            self.send_away(bucket).await;
+        if *self.departures.all.borrow() && self.router.owner(account) == OwnerNode::Here {
+            self.request_handover(bucket).await;
         }
-        self.departures.settled(bucket).await;
+        self.departures.wait_for_handover(bucket).await;
     }
 
     /// Requests the handover of a local bucket to another node and waits for it, with a timeout.
-    async fn send_away(&self, bucket: u16) {
-        let Some(to) = heir(bucket, &self.router.others()) else { return };
-        if let Err(why) = self.router.send_away(bucket, to).await {
+    async fn request_handover(&self, bucket: u16) {
+        let Some(to) = pick_successor(bucket, &self.router.handover_targets()) else { return };
+        if let Err(why) = self.router.request_handover(bucket, to).await {
             tracing::warn!(bucket, to, %why, "cannot start a bucket handover");
             return;
         }
-        let (until, account) = (time::now() + CAP + SEEN_WAIT, any_account(bucket));
+        let (until, account) = (time::now() + HANDOVER_TIMEOUT + MAP_UPDATE_WAIT, any_account(bucket));
         let mut version = self.router.version();
-        while self.router.owner(account) == Owner::Here {
+        while self.router.owner(account) == OwnerNode::Here {
             version.borrow_and_update();
             let changed = tokio::time::timeout_at(until.into(), version.changed()).await;
             if changed.is_err() {
@@ -285,21 +289,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_account_can_be_named_by_its_bucket() {
+    fn any_account_is_in_the_given_bucket() {
         for bucket in [0, 1, 255, 256, 40_000, u16::MAX] {
             assert_eq!(any_account(bucket).bucket(), bucket);
         }
     }
 
     #[tokio::test]
-    async fn whoever_begins_something_waits_while_its_bucket_leaves() {
+    async fn new_work_waits_during_the_handover_of_its_bucket() {
         let departures = Arc::new(Departures::default());
         assert!(departures.begin(7) && !departures.begin(7));
         assert!(departures.is_leaving(7) && !departures.is_leaving(8));
-        departures.settled(8).await;
+        departures.wait_for_handover(8).await;
         let waiting = tokio::spawn({
             let departures = Arc::clone(&departures);
-            async move { departures.settled(7).await }
+            async move { departures.wait_for_handover(7).await }
         });
         tokio::task::yield_now().await;
         assert!(!waiting.is_finished());
@@ -311,12 +315,12 @@ mod tests {
     async fn a_session_that_ends_is_not_waited_for() {
         let (sender, outcome) = watch::channel(None);
         let (busy, mut arrived) = mpsc::channel(1);
-        let leaving = Leaving { _busy: Some(busy), outcome, clients_until: time::now() };
+        let leaving = HandoverNotice { _busy: Some(busy), outcome, clients_until: time::now() };
         let (stays, ends) = (leaving.clone(), leaving.clone());
         drop((leaving, ends));
-        let arriving = tokio::spawn(stays.arrive());
+        let arriving = tokio::spawn(stays.wait_for_outcome());
         assert_eq!(arrived.recv().await, None);
-        sender.send_replace(Some(Outcome::Left));
-        assert_eq!(arriving.await.unwrap(), Outcome::Left);
+        sender.send_replace(Some(HandoverOutcome::Left));
+        assert_eq!(arriving.await.unwrap(), HandoverOutcome::Left);
     }
 }

@@ -15,7 +15,7 @@ use axum::routing::get;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
-use crate::serve::Running;
+use crate::serve::NodeContext;
 use crate::startup::Startup;
 
 /// How long `/readyz` waits for the user databases. Reading a large file takes a second or two.
@@ -23,7 +23,7 @@ const USERS_WAIT: Duration = Duration::from_secs(5);
 
 /// State shared by the handlers.
 #[derive(Clone)]
-struct Shown {
+struct HttpState {
     startup: Startup,
     token: Option<Arc<str>>,
 }
@@ -35,8 +35,8 @@ fn unavailable(why: impl std::fmt::Display) -> Unavailable {
     (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n"))
 }
 
-impl Shown {
-    async fn running(&self) -> Result<Arc<Running>, Unavailable> {
+impl HttpState {
+    async fn running(&self) -> Result<Arc<NodeContext>, Unavailable> {
         self.startup.running(Duration::ZERO).await.map_err(unavailable)
     }
 }
@@ -48,13 +48,13 @@ pub async fn serve(
     token: Option<String>,
     mut end: watch::Receiver<bool>,
 ) {
-    let shown = Shown { startup, token: token.map(Into::into) };
+    let shown = HttpState { startup, token: token.map(Into::into) };
     let router = Router::new()
         .route("/", get(status))
         .route("/metrics", get(metrics))
         .route("/healthz", get(health))
         .route("/readyz", get(ready))
-        .layer(middleware::from_fn_with_state(shown.clone(), admit))
+        .layer(middleware::from_fn_with_state(shown.clone(), authorize))
         .with_state(shown)
         .into_make_service_with_connect_info::<SocketAddr>();
     let ended = async move {
@@ -67,15 +67,16 @@ pub async fn serve(
 }
 
 /// Requires the bearer token if one is configured, and a loopback address otherwise.
-async fn admit(
-    State(shown): State<Shown>,
+async fn authorize(
+    State(shown): State<HttpState>,
     ConnectInfo(remote): ConnectInfo<SocketAddr>,
     request: Request,
     next: Next,
 ) -> Response {
     let given = request.headers().get(header::AUTHORIZATION).and_then(|value| value.to_str().ok());
     let given = given.and_then(|value| value.strip_prefix("Bearer "));
-    let knows = shown.token.as_deref().is_some_and(|token| given.is_some_and(|given| same(given, token)));
+    let knows =
+        shown.token.as_deref().is_some_and(|token| given.is_some_and(|given| constant_time_eq(given, token)));
     if knows || (shown.token.is_none() && remote.ip().to_canonical().is_loopback()) {
         next.run(request).await
     } else {
@@ -84,11 +85,11 @@ async fn admit(
 }
 
 /// Compares two strings without leaking the position of the first difference through timing.
-fn same(a: &str, b: &str) -> bool {
+fn constant_time_eq(a: &str, b: &str) -> bool {
     a.len() == b.len() && a.bytes().zip(b.bytes()).fold(0, |all, (a, b)| all | (a ^ b)) == 0
 }
 
-async fn metrics(State(shown): State<Shown>) -> Result<impl IntoResponse, Unavailable> {
+async fn metrics(State(shown): State<HttpState>) -> Result<impl IntoResponse, Unavailable> {
     let text = shown.running().await?.metrics_text();
     Ok(([(header::CONTENT_TYPE, "application/openmetrics-text; version=1.0.0; charset=utf-8")], text))
 }
@@ -99,7 +100,7 @@ async fn health() -> &'static str {
 }
 
 /// 200 when this node can look users up and acknowledge a change.
-async fn ready(State(shown): State<Shown>) -> Result<&'static str, Unavailable> {
+async fn ready(State(shown): State<HttpState>) -> Result<&'static str, Unavailable> {
     let running = shown.running().await?;
     running.ready().map_err(unavailable)?;
     let users = tokio::time::timeout(USERS_WAIT, running.services.auth.check_readable()).await;
@@ -107,10 +108,10 @@ async fn ready(State(shown): State<Shown>) -> Result<&'static str, Unavailable> 
     Ok("ready\n")
 }
 
-async fn status(State(shown): State<Shown>) -> Result<Html<String>, Unavailable> {
+async fn status(State(shown): State<HttpState>) -> Result<Html<String>, Unavailable> {
     let running = shown.running().await?;
     let rows: String = running
-        .facts()
+        .status_rows()
         .into_iter()
         .map(|(name, value)| format!("<tr><th>{}</th><td>{}</td></tr>", escape(&name), escape(&value)))
         .collect();

@@ -9,25 +9,25 @@ use nfs_compat::{EntryKind, Fs};
 /// Maximum search depth below the mail root.
 const DEPTH_MAX: u32 = 16;
 /// Directories that belong to Roost, a Maildir or the filesystem, and hold no homes.
-const NO_HOMES: [&str; 7] = [".roost", "cur", "new", "tmp", "lost+found", ".snapshot", ".zfs"];
+const SKIPPED_DIRS: [&str; 7] = [".roost", "cur", "new", "tmp", "lost+found", ".snapshot", ".zfs"];
 /// Number of accounts between progress messages.
-pub const SAY_EVERY: u64 = 1000;
+pub const PROGRESS_EVERY: u64 = 1000;
 
 /// Callback that receives a home and its journal directory.
-pub type Visit<'a> = &'a mut dyn FnMut(&Path, &Path) -> Result<()>;
+pub type JournalVisitor<'a> = &'a mut dyn FnMut(&Path, &Path) -> Result<()>;
 
 /// Visits every home with a journal below `root`, in name order.
-pub fn each(fs: &dyn Fs, root: &Path, visit: Visit<'_>) -> Result<()> {
-    look_into(fs, root, DEPTH_MAX, visit)
+pub fn for_each(fs: &dyn Fs, root: &Path, visit: JournalVisitor<'_>) -> Result<()> {
+    scan_dir(fs, root, DEPTH_MAX, visit)
 }
 
 /// The journal directory of a home.
-pub fn of(home: &Path) -> PathBuf {
+pub fn journal_dir(home: &Path) -> PathBuf {
     home.join(".roost").join("j")
 }
 
-fn look_into(fs: &dyn Fs, directory: &Path, depth: u32, visit: Visit<'_>) -> Result<()> {
-    let journal = of(directory);
+fn scan_dir(fs: &dyn Fs, directory: &Path, depth: u32, visit: JournalVisitor<'_>) -> Result<()> {
+    let journal = journal_dir(directory);
     if fs.exists(&journal)? {
         return visit(directory, &journal);
     }
@@ -37,10 +37,10 @@ fn look_into(fs: &dyn Fs, directory: &Path, depth: u32, visit: Visit<'_>) -> Res
     let mut entries = fs.read_dir(directory)?;
     entries.sort_unstable_by(|one, other| one.name.cmp(&other.name));
     for entry in entries {
-        let is_other = NO_HOMES.iter().any(|name| entry.name == *name);
+        let is_other = SKIPPED_DIRS.iter().any(|name| entry.name == *name);
         match entry.kind {
             EntryKind::Directory if !is_other => {
-                look_into(fs, &directory.join(&entry.name), depth - 1, visit)?
+                scan_dir(fs, &directory.join(&entry.name), depth - 1, visit)?
             }
             EntryKind::Directory | EntryKind::File | EntryKind::Other => {}
         }

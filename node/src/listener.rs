@@ -9,28 +9,28 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use nfs_compat::{DiskFs, Fs};
-use session::{Closing, Connection, Doing, Session};
+use session::{CloseReason, Connection, Session, SessionActivity};
 use tokio::net::{TcpListener, UnixListener};
 use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
 use tracing::Instrument;
 
-use crate::asking::{Asking, Services};
-use crate::driver::Conversation;
-use crate::live::Place;
+use crate::asking::{Backend, Services};
+use crate::driver::ClientConnection;
+use crate::live::SessionRegistration;
 use crate::metrics::{ByProtocol, Metrics};
-use crate::protocols::Admit;
-use crate::resume::Resuming;
-use crate::standing::Following;
+use crate::protocols::SessionAdmitter;
+use crate::resume::ResumeContext;
+use crate::standing::ConnectionLease;
 use crate::stream::Stream;
 
 /// Timeout for a TLS handshake.
 const HANDSHAKE: Duration = Duration::from_secs(30);
 /// Delay after a failed `accept`, to give descriptors time to be freed.
-pub(crate) const ACCEPT_AGAIN: Duration = Duration::from_millis(100);
+pub(crate) const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Creates the session for a new connection.
-pub type Begin = Arc<dyn Fn(Connection) -> Box<dyn Session> + Send + Sync>;
+pub type SessionFactory = Arc<dyn Fn(Connection) -> Box<dyn Session> + Send + Sync>;
 
 /// One protocol as this node serves it.
 #[derive(Clone)]
@@ -39,13 +39,13 @@ pub struct Protocol {
     pub name: &'static str,
     /// TLS from the first byte.
     pub implicit_tls: bool,
-    pub begin: Begin,
+    pub begin: SessionFactory,
 }
 
 /// State shared by all listeners.
-pub struct Front {
+pub struct Frontend {
     pub services: Arc<Services>,
-    pub admit: Arc<Admit>,
+    pub admit: Arc<SessionAdmitter>,
     pub acceptor: Option<TlsAcceptor>,
     pub host: Arc<str>,
     pub connections_max: usize,
@@ -60,16 +60,16 @@ pub struct Front {
     pub run: u32,
 }
 
-impl Front {
+impl Frontend {
     /// The context for resuming this connection's session if its account moves to this node.
-    pub fn resuming(&self, connection: Connection, id: String) -> Resuming {
+    pub fn resume_context(&self, connection: Connection, id: String) -> ResumeContext {
         let (services, admit) = (Arc::clone(&self.services), Arc::clone(&self.admit));
-        Resuming { services, admit, connection, id }
+        ResumeContext { services, admit, connection, id }
     }
 }
 
 /// A bound socket.
-pub enum Bound {
+pub enum BoundListener {
     Tcp(TcpListener),
     Unix(UnixListener),
 }
@@ -102,7 +102,7 @@ pub fn bind_unix(path: &Path) -> Result<std::os::unix::net::UnixListener> {
     Ok(listener)
 }
 
-impl Bound {
+impl BoundListener {
     /// The bound TCP address, with port 0 resolved to the assigned port.
     pub fn address(&self) -> Option<SocketAddr> {
         match self {
@@ -128,7 +128,7 @@ impl Bound {
 }
 
 /// Accepts connections until the node stops.
-pub async fn serve(bound: Bound, protocol: Protocol, front: Arc<Front>) {
+pub async fn serve(bound: BoundListener, protocol: Protocol, front: Arc<Frontend>) {
     let mut stopping = front.stopping.clone();
     loop {
         let accepted = tokio::select! {
@@ -136,16 +136,16 @@ pub async fn serve(bound: Bound, protocol: Protocol, front: Arc<Front>) {
             _ = stopping.wait_for(|stopping| *stopping) => return,
         };
         match accepted {
-            Ok((stream, remote)) => begin(stream, remote, &protocol, &front),
+            Ok((stream, remote)) => admit_connection(stream, remote, &protocol, &front),
             Err(error) => {
                 tracing::warn!(protocol = protocol.name, %error, "cannot accept a connection");
-                tokio::time::sleep(ACCEPT_AGAIN).await;
+                tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
             }
         }
     }
 }
 
-fn begin(stream: Stream, remote: IpAddr, protocol: &Protocol, front: &Arc<Front>) {
+fn admit_connection(stream: Stream, remote: IpAddr, protocol: &Protocol, front: &Arc<Frontend>) {
     let label = ByProtocol { protocol: protocol.name };
     // An MTA never logs in and opens many connections. It gets extra capacity, so that clients cannot lock it
     // out.
@@ -154,7 +154,7 @@ fn begin(stream: Stream, remote: IpAddr, protocol: &Protocol, front: &Arc<Front>
     let is_exempt = is_mta || front.services.auth.is_trusted(remote);
     let refusal = if front.open.fetch_add(1, Ordering::AcqRel) >= limit {
         Some("too many connections")
-    } else if !is_exempt && front.services.live.strangers(remote) >= front.unauthenticated_max {
+    } else if !is_exempt && front.services.live.unauthenticated_count(remote) >= front.unauthenticated_max {
         Some("too many connections without a login")
     } else {
         None
@@ -168,10 +168,10 @@ fn begin(stream: Stream, remote: IpAddr, protocol: &Protocol, front: &Arc<Front>
     front.metrics.connections_total.get_or_create(&label).inc();
     front.metrics.connections.get_or_create(&label).inc();
     // Register now, so that the per-address limit also covers the TLS handshake.
-    let place = front.services.live.enter(front.run, protocol.name, remote, protocol.implicit_tls);
+    let place = front.services.live.register(front.run, protocol.name, remote, protocol.implicit_tls);
     let (protocol, front) = (protocol.clone(), Arc::clone(front));
     tokio::spawn(async move {
-        converse(stream, remote, place, &protocol, &front).await;
+        serve_connection(stream, remote, place, &protocol, &front).await;
         front.metrics.connections.get_or_create(&label).dec();
         front.open.fetch_sub(1, Ordering::AcqRel);
     });
@@ -194,7 +194,13 @@ fn refuse(stream: &Stream, protocol: &Protocol, why: &str) {
     };
 }
 
-async fn converse(mut stream: Stream, remote: IpAddr, place: Place, protocol: &Protocol, front: &Arc<Front>) {
+async fn serve_connection(
+    mut stream: Stream,
+    remote: IpAddr,
+    place: SessionRegistration,
+    protocol: &Protocol,
+    front: &Arc<Frontend>,
+) {
     if protocol.implicit_tls {
         let (Some(acceptor), mut stopping) = (&front.acceptor, front.stopping.clone()) else { return };
         let encrypted = tokio::select! {
@@ -208,10 +214,10 @@ async fn converse(mut stream: Stream, remote: IpAddr, place: Place, protocol: &P
     }
     let tls = stream.is_tls();
     let span = tracing::info_span!("session", id = place.id(), protocol = protocol.name);
-    let resuming = front.resuming(connection(front, remote, tls), place.id());
-    let conversation = Conversation {
+    let resuming = front.resume_context(connection(front, remote, tls), place.id());
+    let conversation = ClientConnection {
         session: (protocol.begin)(connection(front, remote, tls)),
-        asking: Asking::new(Arc::clone(&front.services), protocol.name, remote, tls, place.id()),
+        asking: Backend::new(Arc::clone(&front.services), protocol.name, remote, tls, place.id()),
         stream,
         place,
         acceptor: front.acceptor.clone(),
@@ -219,18 +225,18 @@ async fn converse(mut stream: Stream, remote: IpAddr, place: Place, protocol: &P
         output_stall: front.output_stall,
         protocol: protocol.name,
         metrics: Arc::clone(&front.metrics),
-        told: Doing::default(),
+        told: SessionActivity::default(),
         moved: false,
         resuming,
         edge_moves: false,
         leaving: None,
-        standing: Following::new(&front.services.router),
+        standing: ConnectionLease::new(&front.services.router),
     };
     let closing = conversation.run().instrument(span.clone()).await;
     span.in_scope(|| log_end(&closing, remote));
 }
 
-fn connection(front: &Front, remote: IpAddr, tls: bool) -> Connection {
+fn connection(front: &Frontend, remote: IpAddr, tls: bool) -> Connection {
     let auth = &front.services.auth;
     let loopback = remote.is_loopback();
     let mechanisms = |tls| auth.mechanisms(tls, loopback).into_iter().map(str::to_owned).collect();
@@ -245,16 +251,20 @@ fn connection(front: &Front, remote: IpAddr, tls: bool) -> Connection {
     }
 }
 
-pub(crate) fn log_end(closing: &Closing, remote: IpAddr) {
+pub(crate) fn log_end(closing: &CloseReason, remote: IpAddr) {
     match closing {
-        Closing::LoggedOut
-        | Closing::ClientHungUp
-        | Closing::Stopping
-        | Closing::Moved
-        | Closing::Kicked(_) => {
+        CloseReason::LoggedOut
+        | CloseReason::ClientHungUp
+        | CloseReason::Stopping
+        | CloseReason::Moved
+        | CloseReason::Kicked(_) => {
             tracing::debug!(%remote, ?closing, "session ended");
         }
-        Closing::TimedOut(_) | Closing::Misbehaved(_) => tracing::info!(%remote, ?closing, "session ended"),
-        Closing::UnknownFate | Closing::Failed(_) => tracing::warn!(%remote, ?closing, "session ended"),
+        CloseReason::TimedOut(_) | CloseReason::Misbehaved(_) => {
+            tracing::info!(%remote, ?closing, "session ended")
+        }
+        CloseReason::UnknownFate | CloseReason::Failed(_) => {
+            tracing::warn!(%remote, ?closing, "session ended")
+        }
     }
 }

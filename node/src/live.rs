@@ -8,35 +8,35 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use model::AccountId;
 use serde::Serialize;
-use session::Doing;
+use session::SessionActivity;
 use tokio::sync::watch;
 
-use crate::handover::Leaving;
-use crate::router::Owner;
+use crate::handover::HandoverNotice;
+use crate::router::OwnerNode;
 
 /// A signal that a session must end or move.
 #[derive(Clone, Debug, Default)]
-pub enum End {
+pub enum SessionSignal {
     #[default]
     None,
     Kicked(&'static str),
     /// The account has another owner now.
     Moved,
     /// The account is being handed over, and the session can resume at the new owner.
-    Leaving(Leaving),
+    Leaving(HandoverNotice),
 }
 
 /// The other end of a proxied session. Both nodes list the session.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Via {
+pub enum ProxyLink {
     /// The client is connected to `node`, under the id `session`.
     From { node: u8, session: String },
     /// The account is owned by `node`.
     To { node: u8 },
 }
 
-impl std::fmt::Display for Via {
+impl std::fmt::Display for ProxyLink {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::From { node, session } => write!(f, "from node {node} ({session})"),
@@ -47,7 +47,7 @@ impl std::fmt::Display for Via {
 
 /// One session, for `roost who`.
 #[derive(Clone, Debug, Serialize)]
-pub struct Who {
+pub struct LiveSessionInfo {
     pub session: String,
     pub protocol: &'static str,
     pub user: Option<String>,
@@ -57,67 +57,73 @@ pub struct Who {
     pub command: &'static str,
     pub mailbox: Option<String>,
     /// The other end, if the session is proxied.
-    pub via: Option<Via>,
+    pub via: Option<ProxyLink>,
 }
 
 /// The table of live sessions.
 #[derive(Default)]
-pub struct Live {
+pub struct SessionTable {
     next: AtomicU64,
     sessions: Mutex<BTreeMap<u64, Entry>>,
     /// Changed only while `sessions` is locked.
-    counts: Mutex<HashMap<Counted, usize>>,
+    counts: Mutex<HashMap<SessionLimitKey, usize>>,
 }
 
 /// The limit that a session counts against.
 #[derive(PartialEq, Eq, Hash)]
-enum Counted {
+enum SessionLimitKey {
     Address(IpAddr),
     User(String),
 }
 
-impl Counted {
+impl SessionLimitKey {
     /// `None` for LMTP, which never logs in, and for a proxied session, which is counted at the owner.
-    fn of(who: &Who) -> Option<Self> {
+    fn of(who: &LiveSessionInfo) -> Option<Self> {
         match &who.user {
             None => (who.protocol != "lmtp").then_some(Self::Address(who.remote)),
-            Some(user) => (!matches!(who.via, Some(Via::To { .. }))).then(|| Self::User(user.clone())),
+            Some(user) => (!matches!(who.via, Some(ProxyLink::To { .. }))).then(|| Self::User(user.clone())),
         }
     }
 }
 
 struct Entry {
-    who: Who,
-    end: watch::Sender<End>,
+    who: LiveSessionInfo,
+    end: watch::Sender<SessionSignal>,
     /// The account, and its owner when the session began to use it.
-    account: Option<(AccountId, Owner)>,
+    account: Option<(AccountId, OwnerNode)>,
 }
 
 /// A session's entry in the table. Dropping the handle removes the entry.
-pub struct Place {
-    live: Arc<Live>,
+pub struct SessionRegistration {
+    live: Arc<SessionTable>,
     number: u64,
-    pub end: watch::Receiver<End>,
+    pub end: watch::Receiver<SessionSignal>,
 }
 
-impl Live {
+impl SessionTable {
     /// Registers a session. `run` distinguishes this process's session ids from those of other runs.
-    pub fn enter(self: &Arc<Self>, run: u32, protocol: &'static str, remote: IpAddr, tls: bool) -> Place {
-        self.enter_via(run, protocol, remote, tls, None)
-    }
-
-    /// Registers a session that may be proxied from another node.
-    pub fn enter_via(
+    pub fn register(
         self: &Arc<Self>,
         run: u32,
         protocol: &'static str,
         remote: IpAddr,
         tls: bool,
-        via: Option<Via>,
-    ) -> Place {
+    ) -> SessionRegistration {
+        self.register_via(run, protocol, remote, tls, None)
+    }
+
+    /// Registers a session that may be proxied from another node.
+    pub fn register_via(
+        self: &Arc<Self>,
+        run: u32,
+        protocol: &'static str,
+        remote: IpAddr,
+        tls: bool,
+        via: Option<ProxyLink>,
+    ) -> SessionRegistration {
         let number = self.next.fetch_add(1, Ordering::Relaxed);
-        let (sender, end) = watch::channel(End::None);
-        let who = Who {
+        let (sender, end) = watch::channel(SessionSignal::None);
+        let who = LiveSessionInfo {
             session: format!("{run:08x}-{number:x}"),
             protocol,
             user: None,
@@ -129,13 +135,13 @@ impl Live {
             via,
         };
         let mut sessions = self.lock();
-        self.recount(None, Counted::of(&who));
+        self.recount(None, SessionLimitKey::of(&who));
         sessions.insert(number, Entry { who, end: sender, account: None });
         drop(sessions);
-        Place { live: Arc::clone(self), number, end }
+        SessionRegistration { live: Arc::clone(self), number, end }
     }
 
-    pub fn list(&self) -> Vec<Who> {
+    pub fn list(&self) -> Vec<LiveSessionInfo> {
         self.lock().values().map(|entry| entry.who.clone()).collect()
     }
 
@@ -145,18 +151,22 @@ impl Live {
 
     /// The number of a user's sessions that this node serves, across all protocols.
     pub fn count_of(&self, user: &str) -> usize {
-        self.counts().get(&Counted::User(user.to_owned())).copied().unwrap_or(0)
+        self.counts().get(&SessionLimitKey::User(user.to_owned())).copied().unwrap_or(0)
     }
 
     /// Signals the sessions whose account has changed owner, and returns their number. If `may_follow`,
     /// locally served sessions resume at the new owner instead of ending.
-    pub fn end_moved(&self, may_follow: bool, has_moved: impl Fn(AccountId, Owner) -> bool) -> usize {
+    pub fn end_moved(&self, may_follow: bool, has_moved: impl Fn(AccountId, OwnerNode) -> bool) -> usize {
         let sessions = self.lock();
         let moved = |entry: &&Entry| entry.account.is_some_and(|(account, was)| has_moved(account, was));
         let mut count = 0;
         for entry in sessions.values().filter(moved) {
-            let is_here = entry.account.is_some_and(|(_, was)| was == Owner::Here);
-            let end = if may_follow && is_here { End::Leaving(Leaving::left()) } else { End::Moved };
+            let is_here = entry.account.is_some_and(|(_, was)| was == OwnerNode::Here);
+            let end = if may_follow && is_here {
+                SessionSignal::Leaving(HandoverNotice::already_moved())
+            } else {
+                SessionSignal::Moved
+            };
             entry.end.send_replace(end);
             count += 1;
         }
@@ -164,29 +174,31 @@ impl Live {
     }
 
     /// Sends a handover notice to the locally served sessions of a bucket. Returns their number.
-    pub fn leave(&self, bucket: u16, leaving: &Leaving) -> usize {
+    pub fn notify_handover(&self, bucket: u16, leaving: &HandoverNotice) -> usize {
         let sessions = self.lock();
         let theirs = |entry: &&Entry| {
-            entry.account.is_some_and(|(account, owner)| account.bucket() == bucket && owner == Owner::Here)
+            entry
+                .account
+                .is_some_and(|(account, owner)| account.bucket() == bucket && owner == OwnerNode::Here)
         };
         let mut count = 0;
         for entry in sessions.values().filter(theirs) {
-            entry.end.send_replace(End::Leaving(leaving.clone()));
+            entry.end.send_replace(SessionSignal::Leaving(leaving.clone()));
             count += 1;
         }
         count
     }
 
     /// The number of unauthenticated connections from an address, excluding LMTP.
-    pub fn strangers(&self, remote: IpAddr) -> usize {
-        self.counts().get(&Counted::Address(remote)).copied().unwrap_or(0)
+    pub fn unauthenticated_count(&self, remote: IpAddr) -> usize {
+        self.counts().get(&SessionLimitKey::Address(remote)).copied().unwrap_or(0)
     }
 
     /// Ends all authenticated sessions.
     pub fn kick_all(&self, why: &'static str) {
         let sessions = self.lock();
         for entry in sessions.values().filter(|entry| entry.who.user.is_some()) {
-            entry.end.send_replace(End::Kicked(why));
+            entry.end.send_replace(SessionSignal::Kicked(why));
         }
     }
 
@@ -196,22 +208,22 @@ impl Live {
         let theirs = sessions.values().filter(|entry| entry.who.user.as_deref() == Some(user));
         let mut count = 0;
         for entry in theirs {
-            entry.end.send_replace(End::Kicked(why));
+            entry.end.send_replace(SessionSignal::Kicked(why));
             count += 1;
         }
         count
     }
 
     /// Edits a session's entry and updates the limit counters.
-    fn edit(&self, number: u64, change: impl FnOnce(&mut Who)) {
+    fn edit(&self, number: u64, change: impl FnOnce(&mut LiveSessionInfo)) {
         if let Some(entry) = self.lock().get_mut(&number) {
-            let before = Counted::of(&entry.who);
+            let before = SessionLimitKey::of(&entry.who);
             change(&mut entry.who);
-            self.recount(before, Counted::of(&entry.who));
+            self.recount(before, SessionLimitKey::of(&entry.who));
         }
     }
 
-    fn recount(&self, before: Option<Counted>, after: Option<Counted>) {
+    fn recount(&self, before: Option<SessionLimitKey>, after: Option<SessionLimitKey>) {
         if before == after {
             return;
         }
@@ -224,7 +236,7 @@ impl Live {
         }
     }
 
-    fn counts(&self) -> MutexGuard<'_, HashMap<Counted, usize>> {
+    fn counts(&self) -> MutexGuard<'_, HashMap<SessionLimitKey, usize>> {
         self.counts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -233,7 +245,7 @@ impl Live {
     }
 }
 
-impl Place {
+impl SessionRegistration {
     /// The session id used in the log.
     pub fn id(&self) -> String {
         self.live.lock().get(&self.number).map(|entry| entry.who.session.clone()).unwrap_or_default()
@@ -241,13 +253,13 @@ impl Place {
 
     /// Binds the session to an account, so that it is signalled when the owner changes. Clears pending
     /// signals about a previous owner.
-    pub fn bind(&self, account: AccountId, owner: Owner) {
+    pub fn bind(&self, account: AccountId, owner: OwnerNode) {
         if let Some(entry) = self.live.lock().get_mut(&self.number) {
             entry.account = Some((account, owner));
             entry.end.send_if_modified(|end| {
                 // No notice is lost: a session checks for a handover after it binds.
-                if matches!(end, End::Moved | End::Leaving(_)) {
-                    *end = End::None;
+                if matches!(end, SessionSignal::Moved | SessionSignal::Leaving(_)) {
+                    *end = SessionSignal::None;
                 }
                 false
             });
@@ -255,25 +267,25 @@ impl Place {
     }
 
     /// Marks the session as proxied to `node`.
-    pub fn carried(&self, user: String, node: u8) {
+    pub fn mark_proxied(&self, user: String, node: u8) {
         self.live.edit(self.number, |who| {
             who.user = Some(user);
             who.command = "carried";
-            who.via = Some(Via::To { node });
+            who.via = Some(ProxyLink::To { node });
         });
     }
 
     /// Marks the session as served locally, after its account moved to this node.
-    pub fn served_here(&self) {
+    pub fn mark_local(&self) {
         self.live.edit(self.number, |who| {
             who.via = None;
         });
     }
 
     /// Takes the pending signal after `end` has changed. Each signal is returned once.
-    pub fn ending(&mut self) -> End {
+    pub fn take_signal(&mut self) -> SessionSignal {
         self.end.mark_unchanged();
-        let mut told = End::None;
+        let mut told = SessionSignal::None;
         if let Some(entry) = self.live.lock().get(&self.number) {
             entry.end.send_if_modified(|end| {
                 told = std::mem::take(end);
@@ -284,13 +296,13 @@ impl Place {
     }
 
     /// A sender that lets another task signal this session.
-    pub fn ender(&self) -> watch::Sender<End> {
+    pub fn signal_sender(&self) -> watch::Sender<SessionSignal> {
         let ender = self.live.lock().get(&self.number).map(|entry| entry.end.clone());
         // The entry exists for as long as this handle does.
         ender.unwrap_or_default()
     }
 
-    pub fn update(&self, doing: Doing, tls: bool) {
+    pub fn update(&self, doing: SessionActivity, tls: bool) {
         self.live.edit(self.number, |who| {
             who.user = doing.user;
             who.command = doing.command;
@@ -300,9 +312,10 @@ impl Place {
     }
 }
 
-impl Drop for Place {
+impl Drop for SessionRegistration {
     fn drop(&mut self) {
         let mut sessions = self.live.lock();
-        self.live.recount(sessions.remove(&self.number).and_then(|entry| Counted::of(&entry.who)), None);
+        self.live
+            .recount(sessions.remove(&self.number).and_then(|entry| SessionLimitKey::of(&entry.who)), None);
     }
 }

@@ -13,18 +13,18 @@ use std::sync::mpsc;
 use std::time::{Duration, SystemTime};
 
 use config::Config;
-use nfs_compat::probe::{Asked, Finding, Report, Severity, examine};
+use nfs_compat::probe::{Finding, ProbeOptions, Report, Severity, examine};
 use nfs_compat::{DiskFs, Fs, publish};
 
 use crate::{time, volume};
 
 /// The probe's scratch directory, relative to the mail root.
-pub const INSIDE: &str = ".roost/probe";
+pub const PROBE_DIR: &str = ".roost/probe";
 
 /// An error is logged if the volume does not respond within this time.
-const SILENT: Duration = Duration::from_secs(5);
+const UNRESPONSIVE_AFTER: Duration = Duration::from_secs(5);
 /// Interval between probes of a volume that rejects writes.
-const LOOK_AGAIN: Duration = Duration::from_secs(10);
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// File in `state_dir` that holds the path of the mail tree this node has served.
 const SERVED_FILE: &str = "served-volume";
@@ -33,14 +33,14 @@ const SERVED_BYTES_MAX: u64 = 8192;
 /// The findings that prevent startup.
 #[derive(Debug, thiserror::Error)]
 #[error("mail.root or node.state_dir can lose mail: {0}")]
-pub struct Unfit(pub String);
+pub struct UnsafeVolume(pub String);
 
 /// Logs that startup is waiting for the volume, unless the returned guard is dropped in time.
-pub fn tell_if_silent(root: &Path) -> io::Result<mpsc::Sender<()>> {
+pub fn log_if_unresponsive(root: &Path) -> io::Result<mpsc::Sender<()>> {
     let (guard, examined) = mpsc::channel();
     let root = root.to_owned();
     let tell = move || {
-        if examined.recv_timeout(SILENT) == Err(mpsc::RecvTimeoutError::Timeout) {
+        if examined.recv_timeout(UNRESPONSIVE_AFTER) == Err(mpsc::RecvTimeoutError::Timeout) {
             tracing::error!(root = %root.display(), "the mail volume does not answer: this node starts when it does");
         }
     };
@@ -50,11 +50,11 @@ pub fn tell_if_silent(root: &Path) -> io::Result<mpsc::Sender<()>> {
 
 /// Probes the volume and logs the findings. If it is full or read-only, a node that has served it before
 /// starts anyway, so that mail is readable. Any other node waits, because the probe could not complete.
-pub fn examine_at_start(config: &Config, silent: mpsc::Sender<()>) -> Result<(), Unfit> {
+pub fn examine_at_start(config: &Config, silent: mpsc::Sender<()>) -> Result<(), UnsafeVolume> {
     let mut report = report(config);
     drop(silent);
-    tell(config, &report);
-    if only_passes(&report) {
+    log_findings(config, &report);
+    if is_temporarily_refused(&report) {
         if has_served(&DiskFs::new(), config) {
             tracing::error!(
                 "the mail volume takes no writes: mail can be read, but deliveries and changes \
@@ -63,17 +63,17 @@ pub fn examine_at_start(config: &Config, silent: mpsc::Sender<()>) -> Result<(),
             return Ok(());
         }
         tracing::error!("this node has not served the mail volume before, and waits until it takes writes");
-        while only_passes(&report) {
-            std::thread::sleep(LOOK_AGAIN);
+        while is_temporarily_refused(&report) {
+            std::thread::sleep(RETRY_INTERVAL);
             report = self::report(config);
         }
     }
     let refused: Vec<String> = report.refused().map(ToString::to_string).collect();
-    if refused.is_empty() { Ok(()) } else { Err(Unfit(refused.join("\n"))) }
+    if refused.is_empty() { Ok(()) } else { Err(UnsafeVolume(refused.join("\n"))) }
 }
 
 /// Whether the volume is refused only because it is full or read-only.
-fn only_passes(report: &Report) -> bool {
+fn is_temporarily_refused(report: &Report) -> bool {
     report.refused().next().is_some() && report.refused().all(|finding| finding.passes)
 }
 
@@ -81,16 +81,16 @@ fn report(config: &Config) -> Report {
     let fs = DiskFs::new();
     let name = format!("start-{}-{}", config.node.id, std::process::id());
     let mut report = Report::default();
-    report.findings.extend(served_before(&fs, config));
+    report.findings.extend(check_mounted(&fs, config));
     report.findings.extend(state_on_network(config));
     // The probe writes, so skip it if this may be the wrong directory. Warnings do not prevent it.
     if report.refused().next().is_none() {
-        report.findings.extend(look(&fs, &config.mail.root, &name, false).findings);
+        report.findings.extend(run_probe(&fs, &config.mail.root, &name, false).findings);
     }
     report
 }
 
-fn tell(config: &Config, report: &Report) {
+fn log_findings(config: &Config, report: &Report) {
     for finding in &report.findings {
         let (code, root) = (finding.code, config.mail.root.display());
         match finding.severity {
@@ -104,9 +104,9 @@ fn tell(config: &Config, report: &Report) {
 }
 
 /// Runs the volume probe. `roost doctor` uses it too.
-pub fn look(fs: &dyn Fs, root: &Path, name: &str, thorough: bool) -> Report {
+pub fn run_probe(fs: &dyn Fs, root: &Path, name: &str, thorough: bool) -> Report {
     let now = || SystemTime::UNIX_EPOCH + Duration::from_micros(time::unix_us());
-    examine(fs, &Asked { root, inside: Path::new(INSIDE), name, thorough, now: &now })
+    examine(fs, &ProbeOptions { root, inside: Path::new(PROBE_DIR), name, thorough, now: &now })
 }
 
 /// Records in `state_dir` that the mail tree must have a superblock from now on.
@@ -126,7 +126,7 @@ fn has_served(fs: &dyn Fs, config: &Config) -> bool {
     known.is_ok_and(|known| known == config.mail.root.as_os_str().as_encoded_bytes())
 }
 
-fn served_before(fs: &dyn Fs, config: &Config) -> Option<Finding> {
+fn check_mounted(fs: &dyn Fs, config: &Config) -> Option<Finding> {
     let (root, state) = (&config.mail.root, config.node.state_dir.join(SERVED_FILE));
     if !has_served(fs, config) || !matches!(fs.exists(&store::paths::superblock(root)), Ok(false)) {
         return None;

@@ -15,7 +15,7 @@ use crate::metrics::Metrics;
 use crate::time;
 
 /// An [`Fs`] that updates the `roost_fs_*` metrics.
-pub struct Measured {
+pub struct MeteredFs {
     fs: Arc<dyn Fs>,
     /// The value of the `volume` label.
     volume: &'static str,
@@ -33,14 +33,14 @@ fn start_closer(volume: &str) -> io::Result<Closer> {
     Ok(closer)
 }
 
-impl Measured {
+impl MeteredFs {
     pub fn new(fs: Arc<dyn Fs>, volume: &'static str, metrics: Arc<Metrics>) -> io::Result<Self> {
         Ok(Self { fs, volume, metrics, closer: start_closer(volume)? })
     }
 
     fn file(&self, file: Box<dyn File>) -> Box<dyn File> {
         let (metrics, closer) = (Arc::clone(&self.metrics), self.closer.clone());
-        Box::new(MeasuredFile { file: Some(file), volume: self.volume, metrics, closer })
+        Box::new(MeteredFile { file: Some(file), volume: self.volume, metrics, closer })
     }
 
     fn count(&self, operation: &'static str) {
@@ -48,7 +48,7 @@ impl Measured {
     }
 }
 
-impl Fs for Measured {
+impl Fs for MeteredFs {
     fn open(&self, path: &Path) -> Result<Box<dyn File>> {
         self.count("open");
         self.fs.open(path).map(|file| self.file(file))
@@ -118,9 +118,9 @@ impl Fs for Measured {
         self.fs.metadata(path)
     }
 
-    fn directory(&self, path: &Path) -> Result<Metadata> {
+    fn fresh_dir_metadata(&self, path: &Path) -> Result<Metadata> {
         self.count("stat");
-        self.fs.directory(path)
+        self.fs.fresh_dir_metadata(path)
     }
 
     fn space(&self, path: &Path) -> Result<Space> {
@@ -139,7 +139,7 @@ impl Fs for Measured {
     }
 }
 
-struct MeasuredFile {
+struct MeteredFile {
     /// `None` only during `drop`.
     file: Option<Box<dyn File>>,
     volume: &'static str,
@@ -147,13 +147,13 @@ struct MeasuredFile {
     closer: Closer,
 }
 
-impl MeasuredFile {
+impl MeteredFile {
     fn file(&self) -> &dyn File {
         self.file.as_deref().unwrap_or_else(|| unreachable!("the file is taken only in drop"))
     }
 }
 
-impl Drop for MeasuredFile {
+impl Drop for MeteredFile {
     fn drop(&mut self) {
         // Owner and reader threads are outside the runtime and close their files directly.
         if Handle::try_current().is_ok()
@@ -165,7 +165,7 @@ impl Drop for MeasuredFile {
     }
 }
 
-impl File for MeasuredFile {
+impl File for MeteredFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> Result<usize> {
         self.metrics.fs(self.volume, "read", None);
         self.file().read_at(buffer, offset)

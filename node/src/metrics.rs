@@ -12,8 +12,8 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
 
-use crate::site_metrics::SiteMetrics;
-use crate::sites::numbers::SitesMetrics;
+use crate::site_metrics::ClusterMetrics;
+use crate::sites::numbers::ReplicationMetrics;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub struct ByProtocol {
@@ -97,7 +97,7 @@ pub struct Metrics {
     pub raft_leader: Gauge,
     pub raft_commit_seconds: Gauge<f64, AtomicU64>,
     pub lease_remaining_seconds: Gauge<f64, AtomicU64>,
-    pub site: SiteMetrics,
+    pub site: ClusterMetrics,
     pub balancer_buckets: Family<ByKind, Counter>,
     pub balancer_pending: Gauge,
     pub takeovers: Counter,
@@ -112,7 +112,7 @@ pub struct Metrics {
     pub forwarded_sessions_total: Family<ByDirection, Counter>,
     pub router_retries: Family<ByKind, Counter>,
     pub peers_refused: Counter,
-    pub sites: SitesMetrics,
+    pub sites: ReplicationMetrics,
     pub replication_unconfirmed: Counter,
     pub replication_conflicts: Family<ByRow, Counter>,
     pub replication_renumbered: Counter,
@@ -147,7 +147,7 @@ impl Default for Metrics {
             raft_leader: Gauge::default(),
             raft_commit_seconds: Gauge::default(),
             lease_remaining_seconds: Gauge::default(),
-            site: SiteMetrics::default(),
+            site: ClusterMetrics::default(),
             balancer_buckets: Family::default(),
             balancer_pending: Gauge::default(),
             takeovers: Counter::default(),
@@ -162,7 +162,7 @@ impl Default for Metrics {
             forwarded_sessions_total: Family::default(),
             router_retries: Family::default(),
             peers_refused: Counter::default(),
-            sites: SitesMetrics::default(),
+            sites: ReplicationMetrics::default(),
             replication_unconfirmed: Counter::default(),
             replication_conflicts: Family::default(),
             replication_renumbered: Counter::default(),
@@ -207,11 +207,7 @@ impl Metrics {
         registry.register("sessions_received_bytes", "Bytes from clients", self.received_bytes.clone());
         registry.register("sessions_sent_bytes", "Bytes to clients", self.sent_bytes.clone());
         registry.register("accounts_owned", "Accounts open on this node", self.accounts_owned.clone());
-        registry.register(
-            "accounts_takeovers",
-            "Accounts opened under a new epoch",
-            self.takeovers.clone(),
-        );
+        registry.register("accounts_takeovers", "Accounts opened under a new epoch", self.takeovers.clone());
         registry.register(
             "accounts_takeover_seconds",
             "Time to open an account under a new epoch, until its first snapshot",

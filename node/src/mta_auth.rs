@@ -5,7 +5,7 @@
 //! - A user can authenticate for SMTP exactly if they can log in to their mail. One authenticator decides
 //!   both and applies the same penalties for guessing.
 //! - An MTA multiplexes many clients on one connection. They do not block each other, and at most
-//!   [`AT_ONCE_MAX`] are in progress.
+//!   [`EXCHANGES_MAX`] are in progress.
 //! - An MTA need not report a client that disconnects mid-exchange, so the oldest waiting exchange is dropped
 //!   when there are too many.
 
@@ -15,8 +15,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use auth::{Exchange, Facts, Outcome, Progress};
-use codec::dovecot_auth::{self, Auth, Failure, LINE_BYTES_MAX, Request};
+use auth::{LoginContext, LoginOutcome, SaslExchange, SaslProgress};
+use codec::dovecot_auth::{self, Auth, LINE_BYTES_MAX, MtaAuthFailure, Request};
 use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
@@ -24,13 +24,13 @@ use tokio::sync::watch;
 use tracing::Instrument;
 
 use crate::asking::Services;
-use crate::listener::{ACCEPT_AGAIN, Bound};
+use crate::listener::{ACCEPT_RETRY_DELAY, BoundListener};
 use crate::metrics::ByResult;
 use crate::stream::Stream;
 use crate::time;
 
 /// Maximum concurrent exchanges per connection. An SMTP server process uses one.
-const AT_ONCE_MAX: usize = 256;
+const EXCHANGES_MAX: usize = 256;
 /// Cap on the penalty delay. Postfix gives up on a server that is silent for 10 s.
 const DELAY_MAX: Duration = Duration::from_secs(8);
 /// The service name in logs and metrics.
@@ -39,10 +39,10 @@ const SERVICE: &str = "smtp";
 static CONNECTIONS: AtomicU64 = AtomicU64::new(1);
 
 /// A request id and the next state of its exchange. `None` if the mechanism is unavailable.
-type Told = (u32, Option<(Exchange, Progress)>);
+type ExchangeStep = (u32, Option<(SaslExchange, SaslProgress)>);
 
 /// Accepts connections until the node stops.
-pub async fn serve(bound: Bound, services: Arc<Services>, mut stopping: watch::Receiver<bool>) {
+pub async fn serve(bound: BoundListener, services: Arc<Services>, mut stopping: watch::Receiver<bool>) {
     loop {
         let accepted = tokio::select! {
             accepted = bound.accept() => accepted,
@@ -55,7 +55,7 @@ pub async fn serve(bound: Bound, services: Arc<Services>, mut stopping: watch::R
                 let span = tracing::info_span!("mta", number);
                 let conversation = async move {
                     tokio::select! {
-                        ended = converse(stream, &services, number) => {
+                        ended = serve_connection(stream, &services, number) => {
                             if let Err(why) = ended {
                                 tracing::info!("an MTA's connection ended: {why}");
                             }
@@ -67,38 +67,38 @@ pub async fn serve(bound: Bound, services: Arc<Services>, mut stopping: watch::R
             }
             Err(error) => {
                 tracing::warn!(%error, "cannot accept an MTA's connection");
-                tokio::time::sleep(ACCEPT_AGAIN).await;
+                tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
             }
         }
     }
 }
 
-async fn converse(stream: Stream, services: &Arc<Services>, number: u64) -> std::io::Result<()> {
+async fn serve_connection(stream: Stream, services: &Arc<Services>, number: u64) -> std::io::Result<()> {
     let (read, mut write) = tokio::io::split(stream);
     let mut read = BufReader::new(read);
     write.write_all(greeting(services, number).as_bytes()).await?;
-    let mut working: FuturesUnordered<BoxFuture<'static, Told>> = FuturesUnordered::new();
-    let mut waiting: VecDeque<(u32, Exchange)> = VecDeque::new();
+    let mut working: FuturesUnordered<BoxFuture<'static, ExchangeStep>> = FuturesUnordered::new();
+    let mut waiting: VecDeque<(u32, SaslExchange)> = VecDeque::new();
     let mut line = Vec::new();
     let mut minor = 0;
     loop {
         tokio::select! {
             Some((id, told)) = working.next(), if !working.is_empty() => {
                 let answer = match told {
-                    Some((exchange, Progress::Challenge(data))) => {
-                        if waiting.len() >= AT_ONCE_MAX {
+                    Some((exchange, SaslProgress::Challenge(data))) => {
+                        if waiting.len() >= EXCHANGES_MAX {
                             waiting.pop_front();
                         }
                         waiting.push_back((id, exchange));
                         dovecot_auth::challenge(id, &data)
                     }
-                    Some((_, Progress::Finished(checked))) => finished(services, id, checked.outcome),
-                    None => dovecot_auth::fail(id, Failure::Credentials, Some("no such mechanism")),
+                    Some((_, SaslProgress::Finished(checked))) => final_reply(services, id, checked.outcome),
+                    None => dovecot_auth::fail(id, MtaAuthFailure::Credentials, Some("no such mechanism")),
                 };
                 write.write_all(answer.as_bytes()).await?;
             }
             // A partial line stays in `line`, so this branch is cancel-safe.
-            ended = next_line(&mut read, &mut line), if working.len() < AT_ONCE_MAX => {
+            ended = next_line(&mut read, &mut line), if working.len() < EXCHANGES_MAX => {
                 if !ended? {
                     return Ok(());
                 }
@@ -111,14 +111,14 @@ async fn converse(stream: Stream, services: &Arc<Services>, number: u64) -> std:
                         return Err(std::io::Error::other("unsupported protocol version"));
                     }
                     Request::Auth(auth) => working.push(Box::pin(begin(Arc::clone(services), auth))),
-                    Request::Continue { id, response } => match taken(&mut waiting, id) {
-                        Some(exchange) => working.push(Box::pin(go_on(Arc::clone(services), id, exchange, response))),
-                        None => write.write_all(dovecot_auth::fail(id, Failure::Credentials, None).as_bytes()).await?,
+                    Request::Continue { id, response } => match take_exchange(&mut waiting, id) {
+                        Some(exchange) => working.push(Box::pin(continue_exchange(Arc::clone(services), id, exchange, response))),
+                        None => write.write_all(dovecot_auth::fail(id, MtaAuthFailure::Credentials, None).as_bytes()).await?,
                     },
-                    Request::Cancel { id } => drop(taken(&mut waiting, id)),
+                    Request::Cancel { id } => drop(take_exchange(&mut waiting, id)),
                     Request::Undecodable { id } => {
-                        drop(taken(&mut waiting, id));
-                        let answer = dovecot_auth::fail(id, Failure::Credentials, Some("invalid base64 data"));
+                        drop(take_exchange(&mut waiting, id));
+                        let answer = dovecot_auth::fail(id, MtaAuthFailure::Credentials, Some("invalid base64 data"));
                         write.write_all(answer.as_bytes()).await?;
                     }
                 }
@@ -127,7 +127,7 @@ async fn converse(stream: Stream, services: &Arc<Services>, number: u64) -> std:
     }
 }
 
-fn taken(waiting: &mut VecDeque<(u32, Exchange)>, id: u32) -> Option<Exchange> {
+fn take_exchange(waiting: &mut VecDeque<(u32, SaslExchange)>, id: u32) -> Option<SaslExchange> {
     let at = waiting.iter().position(|(waits, _)| *waits == id)?;
     waiting.remove(at).map(|(_, exchange)| exchange)
 }
@@ -153,39 +153,46 @@ fn greeting(services: &Services, number: u64) -> String {
     dovecot_auth::greeting(std::process::id(), number, &rand::random(), &mechanisms)
 }
 
-async fn begin(services: Arc<Services>, auth: Auth) -> Told {
+async fn begin(services: Arc<Services>, auth: Auth) -> ExchangeStep {
     let Auth { id, mechanism, remote, secured, initial } = auth;
     let remote = remote.unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST));
-    let facts = Facts { service: SERVICE, remote, tls: secured };
+    let facts = LoginContext { service: SERVICE, remote, tls: secured };
     let begun = services.auth.begin(&mechanism, initial.as_deref(), facts, time::now()).await;
-    (id, waited(begun).await)
+    (id, apply_delay(begun).await)
 }
 
-async fn go_on(services: Arc<Services>, id: u32, mut exchange: Exchange, response: Vec<u8>) -> Told {
+async fn continue_exchange(
+    services: Arc<Services>,
+    id: u32,
+    mut exchange: SaslExchange,
+    response: Vec<u8>,
+) -> ExchangeStep {
     let progress = services.auth.step(&mut exchange, &response, time::now()).await;
-    (id, waited(Some((exchange, progress))).await)
+    (id, apply_delay(Some((exchange, progress))).await)
 }
 
 /// Applies the client address's penalty delay to a finished exchange.
-async fn waited(told: Option<(Exchange, Progress)>) -> Option<(Exchange, Progress)> {
-    if let Some((_, Progress::Finished(checked))) = &told {
+async fn apply_delay(told: Option<(SaslExchange, SaslProgress)>) -> Option<(SaslExchange, SaslProgress)> {
+    if let Some((_, SaslProgress::Finished(checked))) = &told {
         tokio::time::sleep(checked.delay.min(DELAY_MAX)).await;
     }
     told
 }
 
-fn finished(services: &Services, id: u32, outcome: Outcome) -> String {
+fn final_reply(services: &Services, id: u32, outcome: LoginOutcome) -> String {
     let (result, answer) = match outcome {
-        Outcome::Ok(record) => ("ok", dovecot_auth::ok(id, record.user.as_str())),
-        Outcome::BadCredentials => ("credentials", dovecot_auth::fail(id, Failure::Credentials, None)),
-        Outcome::Disabled => ("disabled", dovecot_auth::fail(id, Failure::Disabled, None)),
-        Outcome::TemporaryFailure(why) => {
-            tracing::warn!(why, "temporary authentication failure for an MTA's client");
-            ("unavailable", dovecot_auth::fail(id, Failure::Temporary, None))
+        LoginOutcome::Ok(record) => ("ok", dovecot_auth::ok(id, record.user.as_str())),
+        LoginOutcome::BadCredentials => {
+            ("credentials", dovecot_auth::fail(id, MtaAuthFailure::Credentials, None))
         }
-        Outcome::PlaintextForbidden => {
+        LoginOutcome::Disabled => ("disabled", dovecot_auth::fail(id, MtaAuthFailure::Disabled, None)),
+        LoginOutcome::TemporaryFailure(why) => {
+            tracing::warn!(why, "temporary authentication failure for an MTA's client");
+            ("unavailable", dovecot_auth::fail(id, MtaAuthFailure::Temporary, None))
+        }
+        LoginOutcome::PlaintextForbidden => {
             let reason = "passwords are not allowed without TLS";
-            ("plaintext", dovecot_auth::fail(id, Failure::Credentials, Some(reason)))
+            ("plaintext", dovecot_auth::fail(id, MtaAuthFailure::Credentials, Some(reason)))
         }
     };
     services.metrics.logins.get_or_create(&ByResult { protocol: SERVICE, result }).inc();

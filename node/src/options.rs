@@ -2,13 +2,13 @@
 
 use std::path::Path;
 
-use account::configured::Configured;
+use account::configured::ConfiguredMailbox;
 use account::setup::Limits;
 use anyhow::Result;
 use config::{Config, MailFormat, Purpose};
 use model::{MailboxName, SpecialUse};
 use nfs_compat::Fs;
-use store::dovecot::Kind;
+use store::dovecot::StoreKind;
 
 use crate::tls;
 
@@ -45,9 +45,9 @@ pub fn limits(config: &Config) -> Limits {
 }
 
 /// Converts `[[mail.mailbox]]`. The names were validated when the configuration was loaded.
-pub fn mailboxes(config: &Config) -> Vec<Configured> {
+pub fn mailboxes(config: &Config) -> Vec<ConfiguredMailbox> {
     let configured = |mailbox: &config::Mailbox| {
-        Some(Configured {
+        Some(ConfiguredMailbox {
             name: MailboxName::new(&mailbox.name).ok()?,
             special_use: mailbox.special_use.map(purpose),
             create: mailbox.create,
@@ -67,25 +67,28 @@ fn purpose(purpose: Purpose) -> SpecialUse {
 }
 
 /// The storage format for new accounts.
-pub fn format(config: &Config) -> Kind {
+pub fn format(config: &Config) -> StoreKind {
     kind(config.mail.format)
 }
 
-pub fn kind(format: MailFormat) -> Kind {
+pub fn kind(format: MailFormat) -> StoreKind {
     match format {
-        MailFormat::Maildir => Kind::Maildir,
-        MailFormat::Mdbox => Kind::Mdbox,
-        MailFormat::Sdbox => Kind::Sdbox,
+        MailFormat::Maildir => StoreKind::Maildir,
+        MailFormat::Mdbox => StoreKind::Mdbox,
+        MailFormat::Sdbox => StoreKind::Sdbox,
     }
 }
 
 pub fn tls(config: &Config, host: &str) -> tls::Options {
     let default = config.tls.certificate.clone().zip(config.tls.key.clone());
     let named = config.tls.sni.0.iter().map(|sni| {
-        (sni.name.clone(), tls::Files { certificate: sni.certificate.clone(), key: sni.key.clone() })
+        (
+            sni.name.clone(),
+            tls::CertificateFiles { certificate: sni.certificate.clone(), key: sni.key.clone() },
+        )
     });
     tls::Options {
-        default: default.map(|(certificate, key)| tls::Files { certificate, key }),
+        default: default.map(|(certificate, key)| tls::CertificateFiles { certificate, key }),
         named: named.collect(),
         tls_1_2: config.tls.min_version == config::TlsVersion::V12,
         own_names: vec![host.to_owned(), "localhost".to_owned(), "127.0.0.1".to_owned(), "::1".to_owned()],

@@ -11,18 +11,18 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use locking::{Bucket, GrantError, Locking, NodeId, Standing, Surplus};
+use locking::{Bucket, GrantError, LeaseState, Locking, NodeId, Surplus};
 use model::AccountId;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
-use crate::router::{Handing, Owner, Owners};
+use crate::router::{HandoverFuture, OwnerNode, OwnershipMap};
 use crate::time;
 
 /// Interval between checks of this node's lease. Its expiry does not change the bucket map.
-const LEASE_LOOK: Duration = Duration::from_millis(100);
+const LEASE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Delay before a failed grant is requested again.
-const ASK_AGAIN: Duration = Duration::from_millis(250);
+const GRANT_RETRY_DELAY: Duration = Duration::from_millis(250);
 
 pub struct BucketOwners {
     locking: Locking,
@@ -34,12 +34,12 @@ pub struct BucketOwners {
 }
 
 impl BucketOwners {
-    pub fn follow(locking: Locking) -> Arc<Self> {
+    pub fn start(locking: Locking) -> Arc<Self> {
         let map = locking.map_changes();
         let version = watch::Sender::new(*map.borrow());
         let owners = Arc::new(Self { locking, runtime: Handle::current(), version, asked: Arc::default() });
-        tokio::spawn(follow(Arc::downgrade(&owners), map));
-        tokio::spawn(tell_standing(owners.locking.standings()));
+        tokio::spawn(watch_ownership(Arc::downgrade(&owners), map));
+        tokio::spawn(log_lease_changes(owners.locking.lease_state_changes()));
         owners
     }
 
@@ -51,7 +51,7 @@ impl BucketOwners {
         self.locking.may_read()
     }
 
-    fn tell(&self, map: u64) {
+    fn notify(&self, map: u64) {
         self.version.send_modify(|version| *version = map.max(*version));
     }
 }
@@ -61,22 +61,22 @@ fn lock(asked: &Mutex<BTreeSet<Bucket>>) -> MutexGuard<'_, BTreeSet<Bucket>> {
 }
 
 /// Notifies subscribers when the bucket map changes and when the lease is lost or regained.
-async fn follow(owners: std::sync::Weak<BucketOwners>, mut map: watch::Receiver<u64>) {
+async fn watch_ownership(owners: std::sync::Weak<BucketOwners>, mut map: watch::Receiver<u64>) {
     let mut held = true;
     loop {
-        match tokio::time::timeout(LEASE_LOOK, map.changed()).await {
+        match tokio::time::timeout(LEASE_POLL_INTERVAL, map.changed()).await {
             Ok(Err(_)) => return,
             Ok(Ok(())) => {
                 let Some(owners) = owners.upgrade() else { return };
                 let index = *map.borrow_and_update();
-                owners.tell(index);
+                owners.notify(index);
             }
             Err(_) => {
                 let Some(owners) = owners.upgrade() else { return };
                 let holds = owners.has_lease();
                 if holds != held {
                     held = holds;
-                    owners.tell(0);
+                    owners.notify(0);
                 }
             }
         }
@@ -84,60 +84,62 @@ async fn follow(owners: std::sync::Weak<BucketOwners>, mut map: watch::Receiver<
 }
 
 /// Logs each change of the lease state and its effect on sessions.
-async fn tell_standing(mut standings: watch::Receiver<Standing>) {
-    let mut before = Standing::Held;
+async fn log_lease_changes(mut standings: watch::Receiver<LeaseState>) {
+    let mut before = LeaseState::Held;
     let mut since = time::now();
     while standings.changed().await.is_ok() {
         let standing = *standings.borrow_and_update();
         let seconds = since.elapsed().as_secs();
         match standing {
-            Standing::Held => {
+            LeaseState::Held => {
                 tracing::info!("this node has regained its lease after {seconds} s and is serving again");
             }
-            Standing::Asking if before == Standing::Held => {
+            LeaseState::Asking if before == LeaseState::Held => {
                 since = time::now();
                 tracing::warn!(
                     "this node has lost touch with its site: service is paused until it knows \
                      whether the other nodes have a leader"
                 );
             }
-            Standing::Asking => {
+            LeaseState::Asking => {
                 tracing::warn!(
                     "this node was stalled: service is paused until it has checked with the other \
                      nodes again"
                 );
             }
-            Standing::Frozen => tracing::warn!(
+            LeaseState::Frozen => tracing::warn!(
                 "READ-ONLY: no reachable node knows a leader, so the site has no majority. \
                  Existing sessions get a warning and can read for at most \
                  cluster.frozen_read_max; changes are refused. Start the other nodes, or repair \
                  the network between them"
             ),
-            Standing::Returning => tracing::warn!(
+            LeaseState::Returning => tracing::warn!(
                 "the site has a leader again after {seconds} s: sessions wait until this node has \
                  a new lease"
             ),
-            Standing::Over if before == Standing::Frozen => tracing::warn!(
+            LeaseState::Over if before == LeaseState::Frozen => tracing::warn!(
                 "read-only is over after {seconds} s: cluster.frozen_read_max has passed. \
                  Sessions are closed, and this node serves no clients until it has a new lease"
             ),
-            Standing::Over => {
-                tracing::warn!("the site continues without this node: it serves no clients until it has a new lease");
+            LeaseState::Over => {
+                tracing::warn!(
+                    "the site continues without this node: it serves no clients until it has a new lease"
+                );
             }
         }
         before = standing;
     }
 }
 
-impl Owners for BucketOwners {
-    fn owner(&self, account: AccountId) -> Owner {
+impl OwnershipMap for BucketOwners {
+    fn owner(&self, account: AccountId) -> OwnerNode {
         if !self.has_lease() {
-            return Owner::Nobody;
+            return OwnerNode::Nobody;
         }
         match self.locking.owner(account.bucket()) {
-            locking::Owner::Here(_) => Owner::Here,
-            locking::Owner::Node(node) => Owner::Node(node.0),
-            locking::Owner::Nobody => Owner::Nobody,
+            locking::BucketOwner::Here(_) => OwnerNode::Here,
+            locking::BucketOwner::Node(node) => OwnerNode::Node(node.0),
+            locking::BucketOwner::Nobody => OwnerNode::Nobody,
         }
     }
 
@@ -145,11 +147,11 @@ impl Owners for BucketOwners {
         self.version.subscribe()
     }
 
-    fn wanted(&self, account: AccountId) {
+    fn request_ownership(&self, account: AccountId) {
         let bucket = account.bucket();
         // A grant needs a lease, and subscribers are notified when that returns. A node that accepts no
         // buckets waits for the leader to assign this one elsewhere.
-        if !self.has_lease() || self.locking.takes_nothing() || !lock(&self.asked).insert(bucket) {
+        if !self.has_lease() || self.locking.has_zero_weight() || !lock(&self.asked).insert(bucket) {
             return;
         }
         let (locking, version, asked) = (self.locking.clone(), self.version.clone(), Arc::clone(&self.asked));
@@ -159,7 +161,7 @@ impl Owners for BucketOwners {
                 && !matches!(error, GrantError::HeldElsewhere(_))
             {
                 tracing::debug!(bucket, %error, "cannot acquire an unowned bucket");
-                tokio::time::sleep(ASK_AGAIN).await;
+                tokio::time::sleep(GRANT_RETRY_DELAY).await;
             }
             lock(&asked).remove(&bucket);
             // Wake the waiters, because a local grant takes effect before the map shows it.
@@ -167,47 +169,47 @@ impl Owners for BucketOwners {
         });
     }
 
-    fn standing(&self) -> Standing {
+    fn lease_state(&self) -> LeaseState {
         #[cfg(feature = "seeded-bugs")]
         if crate::seeded::ignores_leases() {
-            return Standing::Held;
+            return LeaseState::Held;
         }
-        self.locking.standing()
+        self.locking.lease_state()
     }
 
-    fn standings(&self) -> Option<watch::Receiver<Standing>> {
+    fn lease_changes(&self) -> Option<watch::Receiver<LeaseState>> {
         #[cfg(feature = "seeded-bugs")]
         if crate::seeded::ignores_leases() {
             return None;
         }
-        Some(self.locking.standings())
+        Some(self.locking.lease_state_changes())
     }
 
-    fn to_hand_over(&self) -> Vec<(u16, u8)> {
+    fn pending_handovers(&self) -> Vec<(u16, u8)> {
         if !self.has_lease() {
             return Vec::new();
         }
-        self.locking.to_hand_over().into_iter().map(|(bucket, to)| (bucket, to.0)).collect()
+        self.locking.pending_handovers().into_iter().map(|(bucket, to)| (bucket, to.0)).collect()
     }
 
-    fn hand_over(&self, bucket: u16) -> Handing {
+    fn hand_over(&self, bucket: u16) -> HandoverFuture {
         let locking = self.locking.clone();
         Box::pin(async move { locking.hand_over(bucket).await.map_err(|error| error.to_string()) })
     }
 
-    fn keep(&self, bucket: u16) -> Handing {
+    fn cancel_handover(&self, bucket: u16) -> HandoverFuture {
         let locking = self.locking.clone();
         Box::pin(async move { locking.drain(bucket, None).await.map_err(|error| error.to_string()) })
     }
 
-    fn send_away(&self, bucket: u16, to: u8) -> Handing {
+    fn request_handover(&self, bucket: u16, to: u8) -> HandoverFuture {
         let locking = self.locking.clone();
         Box::pin(
             async move { locking.drain(bucket, Some(NodeId(to))).await.map_err(|error| error.to_string()) },
         )
     }
 
-    fn others(&self) -> Vec<(u8, u16)> {
+    fn handover_targets(&self) -> Vec<(u8, u16)> {
         if !self.has_lease() {
             return Vec::new();
         }
@@ -218,14 +220,18 @@ impl Owners for BucketOwners {
         others.map(|node| (node.id.0, node.weight)).collect()
     }
 
-    fn to_give_away(&self) -> Option<Surplus> {
+    fn surplus(&self) -> Option<Surplus> {
         if !self.has_lease() {
             return None;
         }
-        self.locking.to_give_away()
+        self.locking.surplus()
     }
 
-    fn give_away(&self, buckets: Vec<u16>, to: NodeId) -> BoxFuture<'static, Result<BTreeSet<u16>, String>> {
+    fn transfer_buckets(
+        &self,
+        buckets: Vec<u16>,
+        to: NodeId,
+    ) -> BoxFuture<'static, Result<BTreeSet<u16>, String>> {
         let locking = self.locking.clone();
         Box::pin(async move {
             if !locking.may_give_away().await {

@@ -10,22 +10,22 @@
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use account::patience::{FOR, Patience, Verdict};
+use account::patience::{OpenRetry, RETRY_PERIOD, RetryVerdict};
 use account::{OpenError, Owner, Setup, Shortfall};
 
 use crate::metrics::Metrics;
 use crate::time;
 
 /// Attempts per call. A failed attempt revalidates the NFS client cache, which fixes most stale views.
-const LOOKS: usize = 2;
+const ATTEMPTS: usize = 2;
 
 /// The retry state of one account, and the origin of its clock.
-pub struct Opening {
-    patience: Mutex<Patience>,
+pub struct AccountOpener {
+    patience: Mutex<OpenRetry>,
     start: Instant,
 }
 
-impl Default for Opening {
+impl Default for AccountOpener {
     fn default() -> Self {
         Self { patience: Mutex::default(), start: time::now() }
     }
@@ -33,41 +33,41 @@ impl Default for Opening {
 
 /// Why an account is not open.
 #[derive(Debug)]
-pub struct Closed {
+pub struct AccountUnavailable {
     pub reason: String,
     /// True if the reason has already been logged.
     pub is_told: bool,
 }
 
-impl From<String> for Closed {
+impl From<String> for AccountUnavailable {
     fn from(reason: String) -> Self {
         Self { reason, is_told: false }
     }
 }
 
-impl Opening {
+impl AccountOpener {
     /// Opens the account. If it is behind its witness, calls `again` with the delay until the next attempt.
     pub fn open(
         &self,
         setup: &Setup,
         metrics: &Metrics,
         again: impl FnOnce(Duration),
-    ) -> Result<Owner, Closed> {
+    ) -> Result<Owner, AccountUnavailable> {
         let mut patience = self.patience.lock().unwrap_or_else(PoisonError::into_inner);
         let now = || time::now().duration_since(self.start);
-        if !patience.may_look(now()) {
-            return Err(waiting(&patience, &setup.user));
+        if !patience.may_attempt(now()) {
+            return Err(unavailable_error(&patience, &setup.user));
         }
         let mut found = None;
-        for _ in 0..LOOKS {
+        for _ in 0..ATTEMPTS {
             match Owner::open(setup.clone(), time::wall()) {
                 Ok(owner) => {
-                    shown(&setup.user, &mut patience, now(), metrics);
+                    report_opened(&setup.user, &mut patience, now(), metrics);
                     return Ok(owner);
                 }
                 Err(OpenError::Behind(shortfall)) => {
                     if found.is_none() && !patience.is_waiting() {
-                        behind(&setup.user, &shortfall, metrics);
+                        report_stale_view(&setup.user, &shortfall, metrics);
                     }
                     if let Err(error) = shortfall.revalidate(&*setup.fs) {
                         tracing::debug!(user = setup.user, %error, "cannot revalidate cached files with the file server");
@@ -87,38 +87,38 @@ impl Opening {
         }
         if let Some(shortfall) = found {
             let was_lost = patience.is_lost();
-            match patience.fell_short(shortfall.witness, now()) {
-                Verdict::Again(wait) => again(wait),
-                Verdict::Lost if was_lost => {}
-                Verdict::Lost => lost(setup, &shortfall, metrics),
+            match patience.record_shortfall(shortfall.witness, now()) {
+                RetryVerdict::Again(wait) => again(wait),
+                RetryVerdict::Lost if was_lost => {}
+                RetryVerdict::Lost => report_data_loss(setup, &shortfall, metrics),
             }
         }
-        Err(waiting(&patience, &setup.user))
+        Err(unavailable_error(&patience, &setup.user))
     }
 
     /// The time left until the missing changes are declared lost. `None` if the account is not waiting.
-    pub fn left(&self) -> Option<Duration> {
+    pub fn time_left(&self) -> Option<Duration> {
         let patience = self.patience.lock().unwrap_or_else(PoisonError::into_inner);
-        patience.left(time::now().duration_since(self.start))
+        patience.remaining(time::now().duration_since(self.start))
     }
 
     /// Clears the retry state, because the loss was accepted or the account moved to another node.
-    pub fn end(&self, metrics: &Metrics) {
+    pub fn reset(&self, metrics: &Metrics) {
         let mut patience = self.patience.lock().unwrap_or_else(PoisonError::into_inner);
         if patience.is_lost() {
             metrics.durability_offline.dec();
         }
-        patience.satisfied();
+        patience.record_success();
     }
 }
 
-fn waiting(patience: &Patience, user: &str) -> Closed {
+fn unavailable_error(patience: &OpenRetry, user: &str) -> AccountUnavailable {
     let reason = if patience.is_lost() {
         format!("offline (durability): acknowledged changes are missing on the volume. {}", advice(user))
     } else {
         "the volume does not show the account's last changes yet; this node looks again".to_owned()
     };
-    Closed { reason, is_told: true }
+    AccountUnavailable { reason, is_told: true }
 }
 
 /// What an operator can do for an account that is offline.
@@ -130,22 +130,22 @@ fn advice(user: &str) -> String {
     )
 }
 
-fn behind(user: &str, shortfall: &Shortfall, metrics: &Metrics) {
+fn report_stale_view(user: &str, shortfall: &Shortfall, metrics: &Metrics) {
     metrics.stale_views.inc();
-    tracing::warn!(%user, "old view of the volume; retrying for up to {} s: {shortfall}", FOR.as_secs());
+    tracing::warn!(%user, "old view of the volume; retrying for up to {} s: {shortfall}", RETRY_PERIOD.as_secs());
 }
 
-fn shown(user: &str, patience: &mut Patience, now: Duration, metrics: &Metrics) {
+fn report_opened(user: &str, patience: &mut OpenRetry, now: Duration, metrics: &Metrics) {
     if patience.is_lost() {
         metrics.durability_offline.dec();
     }
-    if let Some(since) = patience.satisfied() {
+    if let Some(since) = patience.record_success() {
         let seconds = now.saturating_sub(since).as_secs_f64();
         tracing::warn!(%user, seconds, "the volume shows the account's last changes again: it is open");
     }
 }
 
-fn lost(setup: &Setup, shortfall: &Shortfall, metrics: &Metrics) {
+fn report_data_loss(setup: &Setup, shortfall: &Shortfall, metrics: &Metrics) {
     metrics.durability_offline.inc();
     tracing::error!(
         user = setup.user,

@@ -20,7 +20,7 @@ use nfs_compat::publish::publish_new;
 use rpc::PeerIdentity;
 use rpc::passage;
 use rpc::peer::{self, Channels, HANDSHAKES_MAX, PeerStream, Routes};
-use rpc::pki::{self, Pair};
+use rpc::pki::{self, CertificateAndKey};
 use rpc::tls::{NodeTls, Pems};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, mpsc, watch};
@@ -29,7 +29,7 @@ use tokio::task::JoinHandle;
 use crate::admin;
 use crate::key_files::KeyFiles;
 use crate::metrics::Metrics;
-use crate::receive::Door;
+use crate::receive::ProxyHandler;
 use crate::router::unknown_node;
 use crate::{sites, time};
 
@@ -37,9 +37,9 @@ use crate::{sites, time};
 const DIRECTORY: &str = "pki";
 const CA: &str = "ca";
 /// Delay after a failed `accept`, to give descriptors time to be freed.
-const ACCEPT_AGAIN: Duration = Duration::from_millis(100);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Minimum interval between log lines with the same refusal reason.
-const REFUSAL_AGAIN: Duration = Duration::from_secs(60);
+const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// Maximum connections that have completed the handshake and wait to be served.
 const WAITING_MAX: usize = 16;
 
@@ -55,7 +55,7 @@ pub fn tls(config: &Config, fs: &dyn Fs, keys: &KeyFiles) -> Result<NodeTls> {
     let tls = &config.cluster.tls;
     let files = match (&tls.ca, &tls.certificate, &tls.key) {
         (Some(ca), Some(certificate), Some(key)) => (ca.clone(), certificate.clone(), key.clone()),
-        (None, None, None) => own_files(fs, &config.node.state_dir.join(DIRECTORY), &identity)?,
+        (None, None, None) => generated_files(fs, &config.node.state_dir.join(DIRECTORY), &identity)?,
         _ => anyhow::bail!(
             "[cluster.tls] takes ca, certificate and key together; `roost cluster pki` makes them"
         ),
@@ -71,7 +71,7 @@ pub fn tls(config: &Config, fs: &dyn Fs, keys: &KeyFiles) -> Result<NodeTls> {
         node = node.trusting(&site.name, theirs.as_ref().unwrap_or(&ca))?;
     }
     if let Some(revoked) = &tls.revoked {
-        node = node.refusing(&read(fs, keys, revoked)?).context("cluster.tls.revoked")?;
+        node = node.revoking(&read(fs, keys, revoked)?).context("cluster.tls.revoked")?;
     }
     Ok(node)
 }
@@ -87,7 +87,7 @@ pub fn renewed(config: &Config, fs: &dyn Fs, keys: &KeyFiles, in_use: &NodeTls) 
         new == own,
         "cluster.tls.certificate is for {new}, and this is {own} until it is restarted"
     );
-    Ok((!in_use.is_as(&renewed)).then_some(renewed))
+    Ok((!in_use.same_config(&renewed)).then_some(renewed))
 }
 
 /// Channels to the members of this site. After one lease without a connection, they tunnel through other
@@ -95,19 +95,19 @@ pub fn renewed(config: &Config, fs: &dyn Fs, keys: &KeyFiles, in_use: &NodeTls) 
 /// reach it.
 pub fn channels(tls: NodeTls, config: &Config) -> Channels {
     let members = config.cluster.member.0.iter().map(|member| (member.id, member.peer.clone()));
-    Channels::new(tls, &config.cluster.site, members).through_others_after(config.cluster.lease)
+    Channels::new(tls, &config.cluster.site, members).tunnel_after(config.cluster.lease)
 }
 
 /// The RPC handlers at `listen.peer`. They accept calls during startup and reply that the node is not ready.
 #[derive(Default)]
-pub struct Doors {
-    pub relay: Arc<Door>,
-    pub admin: Arc<admin::Door>,
-    pub coordination: Arc<locking::Door>,
-    pub replication: Arc<sites::take::Door>,
+pub struct PeerHandlers {
+    pub relay: Arc<ProxyHandler>,
+    pub admin: Arc<admin::ForwardedCommandHandler>,
+    pub coordination: Arc<locking::PeerHandler>,
+    pub replication: Arc<sites::take::ReplicationHandler>,
 }
 
-impl Doors {
+impl PeerHandlers {
     /// Serves peers until `ended`, including tunnels to the nodes in `channels`. Returns the listening
     /// address and a task that finishes once the address is released.
     pub fn serve(
@@ -126,7 +126,7 @@ impl Doors {
         let news = rpc::replication::service(site, Arc::clone(&self.replication));
         let routes =
             routes(site, &self.relay).add_service(coordination).add_service(commands).add_service(news);
-        let handshakes = Handshakes {
+        let handshakes = PeerAcceptor {
             tls: tls.clone(),
             channels: channels.clone(),
             metrics: Arc::clone(metrics),
@@ -144,7 +144,7 @@ impl Doors {
 
 /// The coordination service's view of the other nodes, or `None` for a single node. It has its own channels,
 /// so that mail traffic never delays an election.
-pub fn site(tls: &NodeTls, config: &Config, doors: &Doors) -> Option<locking::Site> {
+pub fn site(tls: &NodeTls, config: &Config, doors: &PeerHandlers) -> Option<locking::SitePeers> {
     let members: BTreeMap<u8, String> =
         config.cluster.member.0.iter().map(|member| (member.id, member.peer.clone())).collect();
     if members.len() < 2 {
@@ -158,12 +158,16 @@ pub fn site(tls: &NodeTls, config: &Config, doors: &Doors) -> Option<locking::Si
         channels.to(node).ok_or_else(|| unknown_node(node))
     };
     let peers = grpc::GrpcPeers::new(&config.cluster.site, config.node.id, others, Box::new(dial));
-    Some(locking::Site { members, peers, door: Arc::clone(&doors.coordination) })
+    Some(locking::SitePeers { members, peers, door: Arc::clone(&doors.coordination) })
 }
 
 /// Returns the paths of the generated CA, certificate and key, creating them if needed. A renamed node gets a
 /// new certificate.
-fn own_files(fs: &dyn Fs, directory: &Path, identity: &PeerIdentity) -> Result<(PathBuf, PathBuf, PathBuf)> {
+fn generated_files(
+    fs: &dyn Fs,
+    directory: &Path,
+    identity: &PeerIdentity,
+) -> Result<(PathBuf, PathBuf, PathBuf)> {
     fs.create_dir_all(directory)?;
     let name = format!("{}-{}", identity.site, identity.node);
     let (ca, ca_key) = paths(directory, CA);
@@ -173,7 +177,7 @@ fn own_files(fs: &dyn Fs, directory: &Path, identity: &PeerIdentity) -> Result<(
     }
     if !fs.exists(&certificate)? {
         let keys = KeyFiles::default();
-        let ca = Pair { certificate: read(fs, &keys, &ca)?, key: read(fs, &keys, &ca_key)? };
+        let ca = CertificateAndKey { certificate: read(fs, &keys, &ca)?, key: read(fs, &keys, &ca_key)? };
         write(fs, directory, &name, &pki::issue(&ca, identity, &[])?)?;
     }
     Ok((ca, certificate, key))
@@ -184,7 +188,7 @@ fn paths(directory: &Path, name: &str) -> (PathBuf, PathBuf) {
 }
 
 /// Writes the key and then the certificate. Overwrites a key that a crash left without its certificate.
-fn write(fs: &dyn Fs, directory: &Path, name: &str, pair: &Pair) -> Result<()> {
+fn write(fs: &dyn Fs, directory: &Path, name: &str, pair: &CertificateAndKey) -> Result<()> {
     nfs_compat::publish::publish(fs, directory, &format!("{name}.key"), pair.key.as_bytes())?;
     publish_new(fs, directory, &format!("{name}.pem"), pair.certificate.as_bytes())?;
     Ok(())
@@ -196,14 +200,14 @@ fn read(fs: &dyn Fs, keys: &KeyFiles, path: &Path) -> Result<String> {
 }
 
 /// Routes with the relay service. More can be added with `Routes::add_service`.
-pub fn routes(site: &str, door: &Arc<Door>) -> Routes {
+pub fn routes(site: &str, door: &Arc<ProxyHandler>) -> Routes {
     Routes::new(rpc::relay::service(site, Arc::clone(door)))
 }
 
 /// Serves these services to peers until `ended`.
 async fn serve(
     listener: TcpListener,
-    handshakes: Handshakes,
+    handshakes: PeerAcceptor,
     routes: Routes,
     ended: watch::Receiver<bool>,
 ) -> Result<()> {
@@ -227,7 +231,7 @@ async fn serve(
     Ok(())
 }
 
-async fn accept(listener: &TcpListener, handshakes: &Handshakes, sender: &mpsc::Sender<PeerStream>) {
+async fn accept(listener: &TcpListener, handshakes: &PeerAcceptor, sender: &mpsc::Sender<PeerStream>) {
     let permits = Arc::new(Semaphore::new(HANDSHAKES_MAX));
     loop {
         let Ok(permit) = Arc::clone(&permits).acquire_owned().await else { return };
@@ -235,10 +239,10 @@ async fn accept(listener: &TcpListener, handshakes: &Handshakes, sender: &mpsc::
             Ok((stream, _)) => {
                 let (handshakes, sender) = (handshakes.clone(), sender.clone());
                 tokio::spawn(async move {
-                    let shaken = handshakes.shake(stream).await;
+                    let shaken = handshakes.handshake(stream).await;
                     drop(permit);
                     match shaken {
-                        Some(stream) if stream.wants_passage() => handshakes.let_through(stream).await,
+                        Some(stream) if stream.wants_tunnel() => handshakes.serve_tunnel(stream).await,
                         // Sending fails only if the node has stopped.
                         Some(stream) => _ = sender.send(stream).await,
                         None => {}
@@ -247,7 +251,7 @@ async fn accept(listener: &TcpListener, handshakes: &Handshakes, sender: &mpsc::
             }
             Err(error) => {
                 tracing::warn!(%error, "cannot accept a connection from another node");
-                tokio::time::sleep(ACCEPT_AGAIN).await;
+                tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
             }
         }
     }
@@ -255,7 +259,7 @@ async fn accept(listener: &TcpListener, handshakes: &Handshakes, sender: &mpsc::
 
 /// Authenticates incoming peer connections.
 #[derive(Clone)]
-struct Handshakes {
+struct PeerAcceptor {
     tls: NodeTls,
     channels: Channels,
     metrics: Arc<Metrics>,
@@ -263,8 +267,8 @@ struct Handshakes {
     refused: Arc<Mutex<Option<(String, Instant)>>>,
 }
 
-impl Handshakes {
-    async fn shake(&self, stream: TcpStream) -> Option<PeerStream> {
+impl PeerAcceptor {
+    async fn handshake(&self, stream: TcpStream) -> Option<PeerStream> {
         let remote = stream.peer_addr().map_or_else(|_| "unknown".to_owned(), |remote| remote.to_string());
         match peer::accept(&self.tls.acceptor(), stream).await {
             Ok(stream) => {
@@ -273,26 +277,27 @@ impl Handshakes {
             }
             Err(why) => {
                 self.metrics.peers_refused.inc();
-                self.tell_of_refusal(&remote, why.to_string());
+                self.log_refusal(&remote, why.to_string());
                 None
             }
         }
     }
 
     /// Logs a refusal, suppressing repeats. A refused peer retries twice a second.
-    fn tell_of_refusal(&self, remote: &str, why: String) {
+    fn log_refusal(&self, remote: &str, why: String) {
         let mut refused = self.refused.lock().unwrap_or_else(PoisonError::into_inner);
-        let said = refused.as_ref().is_some_and(|(said, at)| *said == why && at.elapsed() < REFUSAL_AGAIN);
+        let said =
+            refused.as_ref().is_some_and(|(said, at)| *said == why && at.elapsed() < REFUSAL_LOG_INTERVAL);
         if !said {
             tracing::warn!(%remote, "connection at listen.peer refused: {why}");
             *refused = Some((why, time::now()));
         }
     }
 
-    async fn let_through(&self, stream: PeerStream) {
+    async fn serve_tunnel(&self, stream: PeerStream) {
         let peer = stream.identity().clone();
         tracing::info!(%peer, "tunnelling a peer's connection to a node that it cannot reach");
-        if let Err(error) = passage::let_through(stream, &self.channels).await {
+        if let Err(error) = passage::serve_tunnel(stream, &self.channels).await {
             tracing::debug!(%peer, %error, "a tunnel closed with an error");
         }
     }

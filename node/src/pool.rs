@@ -198,19 +198,19 @@ mod tests {
 
     use super::*;
 
-    struct Tell(&'static str, mpsc::Sender<&'static str>);
+    struct NamedJob(&'static str, mpsc::Sender<&'static str>);
 
-    impl Job for Tell {
+    impl Job for NamedJob {
         fn run(self: Arc<Self>) {
             self.1.send(self.0).unwrap();
         }
     }
 
     #[test]
-    fn a_job_for_later_runs_in_its_time_and_keeps_no_thread_from_others() {
+    fn a_delayed_job_runs_when_due_without_occupying_a_thread() {
         let pool = Pool::start("test", 1).unwrap();
         let (told, ran) = mpsc::channel();
-        let job = |name| Arc::new(Tell(name, told.clone()));
+        let job = |name| Arc::new(NamedJob(name, told.clone()));
         pool.queue_after(Duration::from_millis(60), job("second"));
         pool.queue_after(Duration::from_millis(30), job("first"));
         pool.queue_after(Duration::from_secs(3600), job("never"));
@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn there_are_as_many_threads_as_are_needed_at_once_and_never_more_than_may_be() {
+    fn the_pool_grows_on_demand_up_to_its_limit() {
         let pool = Pool::start("test", 3).unwrap();
         let barrier = Arc::new(std::sync::Barrier::new(3));
         let meet = |_| {
@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn a_panic_costs_its_answer_and_no_thread() {
+    fn a_panicking_job_fails_its_caller_but_keeps_the_thread() {
         let pool = Pool::start("test", 1).unwrap();
         let (lost, kept) = (pool.once(|| panic!("planted")), pool.once(|| 7));
         assert!(lost.blocking_recv().is_err() && kept.blocking_recv() == Ok(7));

@@ -51,7 +51,7 @@ pub fn look_up(setting: &str) -> Result<RunAs> {
 
 impl RunAs {
     /// Makes this user the owner of a directory that is empty and owned by root, as a newly created one is.
-    pub fn own(self, directory: &Path) -> Result<()> {
+    pub fn chown_if_new(self, directory: &Path) -> Result<()> {
         let fs = DiskFs::new();
         if fs.read_dir(directory)?.is_empty() && owner(directory)? == 0 {
             chown(directory, Some(self.uid), Some(self.gid))
@@ -61,14 +61,14 @@ impl RunAs {
     }
 
     /// Makes this user the owner of a file or directory that root has just created.
-    pub fn give(self, path: &Path) -> Result<()> {
+    pub fn chown(self, path: &Path) -> Result<()> {
         chown(path, Some(self.uid), Some(self.gid))
             .with_context(|| format!("cannot give {} to node.run_as", path.display()))
     }
 
     /// Permanently switches all threads to this user. The user's supplementary groups, such as `ssl-cert`,
     /// apply.
-    pub fn become_it(self) -> Result<()> {
+    pub fn drop_privileges(self) -> Result<()> {
         let user = User::from_uid(self.uid)?.context("the user of node.run_as is gone")?;
         initgroups(&CString::new(user.name)?, self.gid).context("cannot give up root's groups")?;
         setgid(self.gid).context("cannot give up root's group")?;
@@ -80,7 +80,10 @@ impl RunAs {
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "`Fs` does not expose file owners, because no mail store needs them")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "`Fs` does not expose file owners, because no mail store needs them"
+)]
 fn owner(path: &Path) -> Result<u32> {
     Ok(std::fs::metadata(path).with_context(|| format!("cannot stat {}", path.display()))?.uid())
 }

@@ -2,17 +2,17 @@
 
 use std::sync::Arc;
 
-use codec::imap::Names;
+use codec::imap::MailboxNaming;
 use config::{Config, DeliveryHeader};
 use model::{MailboxName, SiteId};
-use session::blob::{Blob, BlobRefused, Protocol};
+use session::blob::{Protocol, ResumeError, SessionExport};
 use session::imap::{self, Imap, Sharing};
 use session::lmtp::{self, Lmtp};
 use session::managesieve::{self, ManageSieve};
 use session::pop3::{self, Pop3};
 use session::{Connection, LoggedIn, PendingLogin, Session, Timeouts};
 
-use crate::listener::{Begin, Protocol as Served};
+use crate::listener::{Protocol as Served, SessionFactory};
 use crate::sites::standby::Standby;
 use crate::time;
 
@@ -30,22 +30,22 @@ pub fn protocol(key: &'static str, config: &Config, standby: &Arc<Standby>) -> S
 
 /// Creates sessions for clients that have already authenticated, or were already being served, at another
 /// node.
-pub struct Admit {
+pub struct SessionAdmitter {
     imap: ImapOptions,
     pop3: pop3::Options,
     managesieve: managesieve::Options,
 }
 
 /// Builds the options for the protocols that can be proxied to this node.
-pub fn admit(config: &Config, standby: &Arc<Standby>) -> Admit {
-    Admit {
+pub fn admit(config: &Config, standby: &Arc<Standby>) -> SessionAdmitter {
+    SessionAdmitter {
         imap: imap_options(config, standby),
         pop3: pop3_options(config),
         managesieve: managesieve_options(config),
     }
 }
 
-impl Admit {
+impl SessionAdmitter {
     /// Creates a session that starts by replying to the client's pending login.
     pub fn begin(
         &self,
@@ -56,18 +56,18 @@ impl Admit {
         match login {
             PendingLogin::Imap { tag } => {
                 let (now, unix_s) = (time::now(), time::unix_s());
-                Box::new(Imap::admitted(connection, self.imap.now(), now, unix_s, logged_in, tag))
+                Box::new(Imap::handed_over(connection, self.imap.current(), now, unix_s, logged_in, tag))
             }
             PendingLogin::Visitor(visitor) => {
                 let (now, unix_s, visitor) = (time::now(), time::unix_s(), visitor.clone());
-                Box::new(Imap::visited(connection, self.imap.now(), now, unix_s, logged_in, visitor))
+                Box::new(Imap::for_guest(connection, self.imap.current(), now, unix_s, logged_in, visitor))
             }
             PendingLogin::Pop3 => {
-                Box::new(Pop3::admitted(time::now(), connection, self.pop3.clone(), logged_in))
+                Box::new(Pop3::handed_over(time::now(), connection, self.pop3.clone(), logged_in))
             }
             PendingLogin::ManageSieve { final_data } => {
                 let logged_in = LoggedIn { final_data: final_data.clone(), ..logged_in };
-                Box::new(ManageSieve::admitted(time::now(), connection, self.managesieve, logged_in))
+                Box::new(ManageSieve::handed_over(time::now(), connection, self.managesieve, logged_in))
             }
         }
     }
@@ -77,12 +77,12 @@ impl Admit {
         &self,
         connection: Connection,
         logged_in: LoggedIn,
-        blob: &Blob,
-    ) -> Result<Box<dyn Session>, BlobRefused> {
+        blob: &SessionExport,
+    ) -> Result<Box<dyn Session>, ResumeError> {
         Ok(match blob.protocol()? {
             Protocol::Imap => {
                 let (now, unix_s) = (time::now(), time::unix_s());
-                Box::new(Imap::resumed(connection, self.imap.now(), now, unix_s, logged_in, blob)?)
+                Box::new(Imap::resumed(connection, self.imap.current(), now, unix_s, logged_in, blob)?)
             }
             Protocol::Pop3 => {
                 Box::new(Pop3::resumed(time::now(), connection, self.pop3.clone(), logged_in, blob)?)
@@ -107,7 +107,7 @@ struct ImapOptions {
 }
 
 impl ImapOptions {
-    fn now(&self) -> imap::Options {
+    fn current(&self) -> imap::Options {
         imap::Options { reads_only: self.standby.reason().is_some(), ..self.all.clone() }
     }
 }
@@ -131,12 +131,12 @@ fn imap_options(config: &Config, standby: &Arc<Standby>) -> ImapOptions {
 }
 
 /// How mailbox names are represented in IMAP, for clients and between nodes.
-pub fn names(config: &Config) -> Names {
+pub fn names(config: &Config) -> MailboxNaming {
     let separator = match config.quirks.imap_separator {
         config::Separator::Slash => '/',
         config::Separator::Dot => '.',
     };
-    Names { separator, below_inbox: config.quirks.imap_below_inbox, ..Names::default() }
+    MailboxNaming { separator, below_inbox: config.quirks.imap_below_inbox, ..MailboxNaming::default() }
 }
 
 pub fn sharing(acl: &config::Acl) -> Option<Arc<Sharing>> {
@@ -144,10 +144,10 @@ pub fn sharing(acl: &config::Acl) -> Option<Arc<Sharing>> {
     Some(Arc::new(Sharing { prefix, public: acl.public.clone() }))
 }
 
-fn imap(config: &Config, standby: &Arc<Standby>) -> Begin {
+fn imap(config: &Config, standby: &Arc<Standby>) -> SessionFactory {
     let options = imap_options(config, standby);
     Arc::new(move |connection: Connection| -> Box<dyn Session> {
-        Box::new(Imap::new(connection, options.now(), time::now(), time::unix_s()))
+        Box::new(Imap::new(connection, options.current(), time::now(), time::unix_s()))
     })
 }
 
@@ -161,7 +161,7 @@ fn pop3_options(config: &Config) -> pop3::Options {
     }
 }
 
-fn pop3(config: &Config) -> Begin {
+fn pop3(config: &Config) -> SessionFactory {
     let options = pop3_options(config);
     Arc::new(move |connection: Connection| -> Box<dyn Session> {
         Box::new(Pop3::new(time::now(), connection, options.clone()))
@@ -176,14 +176,14 @@ fn managesieve_options(config: &Config) -> managesieve::Options {
     }
 }
 
-fn managesieve(config: &Config) -> Begin {
+fn managesieve(config: &Config) -> SessionFactory {
     let options = managesieve_options(config);
     Arc::new(move |connection: Connection| -> Box<dyn Session> {
         Box::new(ManageSieve::new(time::now(), connection, options))
     })
 }
 
-fn lmtp(config: &Config) -> Begin {
+fn lmtp(config: &Config) -> SessionFactory {
     let adds = |field| config.lmtp.headers.contains(&field);
     let options = lmtp::Options {
         message_bytes_max: config.limits.message_size.0,

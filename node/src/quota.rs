@@ -13,15 +13,15 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use account::Refused;
-use account::allowance::{Allowance, Amount, Quota, Share};
+use account::allowance::{MailboxAllowance, Quota, QuotaAmount, QuotaLimits};
 use config::Config;
 use model::MailboxName;
 use session::refused::LmtpReply;
 use store::dovecot::MaildirQuota;
 
-use crate::filter::Untaken;
+use crate::filter::DeliveryError;
 use crate::registry::Account;
-use rule::{Limit, Number, Rule};
+use rule::{Limit, QuotaValue, Rule};
 
 /// Optional prefix of user database fields.
 const PREFIX: &str = "userdb_";
@@ -38,8 +38,8 @@ pub struct Quotas {
 
 /// One account's limits.
 #[derive(Default)]
-pub struct OwnQuota {
-    pub allowance: Arc<Allowance>,
+pub struct AccountQuota {
+    pub allowance: Arc<QuotaLimits>,
     /// The rule errors that were last logged.
     told: Mutex<Vec<String>>,
 }
@@ -59,8 +59,8 @@ impl Quotas {
     /// for use.
     pub fn apply(&self, account: &Account, user: &str, fields: &BTreeMap<String, String>) {
         let former = account.snapshot().and_then(|snapshot| snapshot.metadata.former.quota());
-        let (own, (quota, mistakes)) = (&account.quota, self.of(fields, former));
-        if *own.allowance.now() != quota {
+        let (own, (quota, mistakes)) = (&account.quota, self.resolve(fields, former));
+        if *own.allowance.current() != quota {
             own.allowance.set(quota);
         }
         let mut told = own.told.lock().unwrap_or_else(PoisonError::into_inner);
@@ -73,14 +73,18 @@ impl Quotas {
     }
 
     /// Returns a user's quota and the errors in their rules.
-    fn of(&self, fields: &BTreeMap<String, String>, former: Option<MaildirQuota>) -> (Quota, Vec<String>) {
+    fn resolve(
+        &self,
+        fields: &BTreeMap<String, String>,
+        former: Option<MaildirQuota>,
+    ) -> (Quota, Vec<String>) {
         let (mut quota, mut mistakes) = (self.all.clone(), Vec::new());
         if let Some(former) = former.filter(|_| !quota.is_limited()) {
             (quota.bytes, quota.messages) = (limit(former.bytes), limit(former.messages));
         }
         let mut shares: BTreeMap<MailboxName, Vec<Limit>> = BTreeMap::new();
-        for (key, text) in written(fields) {
-            match Rule::read(&key, text) {
+        for (key, text) in quota_fields(fields) {
+            match Rule::parse(&key, text) {
                 Ok(Rule { mailbox: Some(mailbox), limits }) => {
                     shares.entry(mailbox).or_default().extend(limits)
                 }
@@ -95,13 +99,13 @@ impl Quotas {
     }
 
     /// Turns an over-quota error into a temporary failure if `full_tempfail` is set.
-    pub fn worded(&self, why: Untaken) -> Untaken {
+    pub fn apply_tempfail(&self, why: DeliveryError) -> DeliveryError {
         match why {
-            Untaken::Refused(Refused::OverQuota { .. }) if self.full_tempfail => {
+            DeliveryError::Refused(Refused::OverQuota { .. }) if self.full_tempfail => {
                 let text = "Quota exceeded, try again later".to_owned();
-                Untaken::Told(LmtpReply { code: 452, enhanced: "4.2.2", text })
+                DeliveryError::Told(LmtpReply { code: 452, enhanced: "4.2.2", text })
             }
-            why @ (Untaken::Refused(_) | Untaken::Told(_)) => why,
+            why @ (DeliveryError::Refused(_) | DeliveryError::Told(_)) => why,
         }
     }
 }
@@ -117,7 +121,7 @@ fn percent(of: u64, percent: u64) -> u64 {
 }
 
 /// A user's quota fields, in the order in which they apply.
-fn written(fields: &BTreeMap<String, String>) -> Vec<(String, &str)> {
+fn quota_fields(fields: &BTreeMap<String, String>) -> Vec<(String, &str)> {
     let field = |key: String| {
         let text = fields.get(&format!("{PREFIX}{key}")).or_else(|| fields.get(&key))?;
         Some((key, text.as_str()))
@@ -131,28 +135,28 @@ fn written(fields: &BTreeMap<String, String>) -> Vec<(String, &str)> {
 
 fn limit_all(quota: &mut Quota, of: &Limit) {
     match of {
-        Limit::Bytes(number) => quota.bytes = limit(number.of(quota.bytes)),
-        Limit::Messages(number) => quota.messages = limit(number.of(quota.messages)),
+        Limit::Bytes(number) => quota.bytes = limit(number.resolve(quota.bytes)),
+        Limit::Messages(number) => quota.messages = limit(number.resolve(quota.messages)),
         Limit::Ignored => (quota.bytes, quota.messages) = (None, None),
     }
 }
 
 /// A mailbox's extra allowance on top of the account's limits.
-fn share(quota: &Quota, name: MailboxName, limits: &[Limit]) -> (MailboxName, Share) {
-    let mut more = Amount::default();
+fn share(quota: &Quota, name: MailboxName, limits: &[Limit]) -> (MailboxName, MailboxAllowance) {
+    let mut more = QuotaAmount::default();
     for limit in limits {
         match limit {
-            Limit::Bytes(number) => more.bytes = number.of(quota.bytes),
-            Limit::Messages(number) => more.messages = number.of(quota.messages),
-            Limit::Ignored => return (name, Share::Uncounted),
+            Limit::Bytes(number) => more.bytes = number.resolve(quota.bytes),
+            Limit::Messages(number) => more.messages = number.resolve(quota.messages),
+            Limit::Ignored => return (name, MailboxAllowance::Uncounted),
         }
     }
-    (name, Share::More(more))
+    (name, MailboxAllowance::More(more))
 }
 
-impl Number {
+impl QuotaValue {
     /// Returns the absolute value, or the percentage of `limit`.
-    fn of(self, limit: Option<u64>) -> u64 {
+    fn resolve(self, limit: Option<u64>) -> u64 {
         match self {
             Self::Plain(number) => number,
             Self::Percent(part) => limit.map_or(0, |limit| percent(limit, part)),
@@ -174,13 +178,13 @@ mod tests {
     }
 
     fn limits(text: &[(&str, &str)]) -> (Option<u64>, Option<u64>) {
-        let (quota, mistakes) = quotas().of(&fields(text), None);
+        let (quota, mistakes) = quotas().resolve(&fields(text), None);
         assert_eq!(mistakes, Vec::<String>::new());
         (quota.bytes, quota.messages)
     }
 
     #[test]
-    fn a_users_own_rules_come_before_what_is_configured_for_all() {
+    fn user_rules_override_the_configured_defaults() {
         assert_eq!(limits(&[]), (Some(1000), None));
         assert_eq!(limits(&[("userdb_quota_rule", "*:storage=1G")]), (Some(1 << 30), None));
         assert_eq!(limits(&[("quota_rule", "*:bytes=5k:messages=10")]), (Some(5120), Some(10)));
@@ -197,9 +201,9 @@ mod tests {
     }
 
     #[test]
-    fn what_maildirsize_said_counts_where_nothing_else_is_said() {
+    fn maildirsize_applies_only_without_other_limits() {
         let limits = |quotas: &Quotas, text| {
-            let (quota, _) = quotas.of(&fields(text), Some(MaildirQuota { bytes: 70, messages: 0 }));
+            let (quota, _) = quotas.resolve(&fields(text), Some(MaildirQuota { bytes: 70, messages: 0 }));
             (quota.bytes, quota.messages)
         };
         let unlimited = Quotas { all: Quota::default(), ..quotas() };
@@ -209,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn rules_for_a_mailbox_give_it_more_room_or_leave_it_out() {
+    fn mailbox_rules_add_an_allowance_or_exempt_the_mailbox() {
         let rules = [
             ("quota_rule", "Trash:storage=+10%%"),
             ("quota_rule2", "*:storage=100M"),
@@ -217,17 +221,17 @@ mod tests {
             ("quota_rule4", "Sent:bytes=+5"),
             ("quota_rule5", "Sent:messages=+2"),
         ];
-        let (quota, mistakes) = quotas().of(&fields(&rules), None);
+        let (quota, mistakes) = quotas().resolve(&fields(&rules), None);
         let share = |name| quota.mailboxes[&MailboxName::new(name).unwrap()];
         assert_eq!(mistakes, Vec::<String>::new());
-        assert_eq!(share("Trash"), Share::More(Amount { bytes: 10 << 20, messages: 0 }));
-        assert_eq!(share("Spam"), Share::Uncounted);
-        assert_eq!(share("Sent"), Share::More(Amount { bytes: 5, messages: 2 }));
+        assert_eq!(share("Trash"), MailboxAllowance::More(QuotaAmount { bytes: 10 << 20, messages: 0 }));
+        assert_eq!(share("Spam"), MailboxAllowance::Uncounted);
+        assert_eq!(share("Sent"), MailboxAllowance::More(QuotaAmount { bytes: 5, messages: 2 }));
         assert_eq!((quota.bytes, quota.grace_bytes), (Some(100 << 20), 10 << 20));
     }
 
     #[test]
-    fn a_rule_that_cannot_be_read_is_named_and_changes_nothing() {
+    fn an_invalid_rule_is_reported_and_ignored() {
         for text in [
             "",
             "*",
@@ -244,7 +248,7 @@ mod tests {
             "Trash:storage=-10%",
             "a//b:ignore",
         ] {
-            let (quota, mistakes) = quotas().of(&fields(&[("quota_rule", text)]), None);
+            let (quota, mistakes) = quotas().resolve(&fields(&[("quota_rule", text)]), None);
             assert_eq!((quota.bytes, quota.messages), (Some(1000), None), "{text}");
             assert!(quota.mailboxes.is_empty(), "{text}");
             assert!(mistakes.len() == 1 && mistakes[0].starts_with("quota_rule="), "{text}: {mistakes:?}");
@@ -252,12 +256,13 @@ mod tests {
     }
 
     #[test]
-    fn a_full_account_is_a_passing_trouble_if_the_operator_says_so() {
-        let over = || Untaken::Refused(Refused::OverQuota { what: "bytes", used: 1, limit: 1, more: 1 });
-        let code = |quotas: &Quotas| quotas.worded(over()).reply().code;
+    fn full_tempfail_makes_over_quota_a_temporary_failure() {
+        let over =
+            || DeliveryError::Refused(Refused::OverQuota { what: "bytes", used: 1, limit: 1, more: 1 });
+        let code = |quotas: &Quotas| quotas.apply_tempfail(over()).reply().code;
         assert_eq!(code(&quotas()), 552);
         let patient = Quotas { full_tempfail: true, ..quotas() };
         assert_eq!(code(&patient), 452);
-        assert_eq!(patient.worded(Untaken::Refused(Refused::Deposed)).reply().code, 451);
+        assert_eq!(patient.apply_tempfail(DeliveryError::Refused(Refused::Deposed)).reply().code, 451);
     }
 }

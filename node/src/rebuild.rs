@@ -11,25 +11,25 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use account::tenure::{Heights, Volume, Witnessed};
+use account::tenure::{HighWaterMarks, Volume, Witnessed};
 use anyhow::{Context, Result, bail};
 use config::Config;
 use journal::{Mark, ReadError, read_tail};
-use locking::Founding;
+use locking::RebuiltState;
 use model::{AccountId, Epoch};
 use nfs_compat::lock::DirectoryLock;
 use nfs_compat::{DiskFs, Fs};
 
-use crate::journals::{self, SAY_EVERY};
-use crate::peer::{self, Doors};
+use crate::journals::{self, PROGRESS_EVERY};
+use crate::peer::{self, PeerHandlers};
 use crate::{bind, privileges, tenure, volume};
 
 /// Longer than a host caches the state of a network filesystem.
-const QUIET: Duration = Duration::from_secs(65);
+const CACHE_EXPIRY_WAIT: Duration = Duration::from_secs(65);
 
 /// The result of a rebuild.
 #[derive(Debug, Default)]
-pub struct Rebuilt {
+pub struct ClusterRebuildReport {
     pub incarnation: u32,
     pub accounts: u64,
     /// Accounts without a record in their journal.
@@ -41,11 +41,11 @@ pub struct Rebuilt {
 }
 
 /// Runs the rebuild and passes progress messages to `say`.
-pub fn run(config: &Config, say: &mut dyn FnMut(String)) -> Result<Rebuilt> {
+pub fn run(config: &Config, say: &mut dyn FnMut(String)) -> Result<ClusterRebuildReport> {
     let run_as = privileges::run_as(config.node.run_as.as_deref())?;
     bind::prepare_directories(config, run_as)?;
     if let Some(run_as) = run_as {
-        run_as.become_it()?;
+        run_as.drop_privileges()?;
     }
     let _lock = DirectoryLock::acquire(&config.node.state_dir).context("stop this node first")?;
     let fs: Arc<dyn Fs> = Arc::new(DiskFs::new());
@@ -54,7 +54,7 @@ pub fn run(config: &Config, say: &mut dyn FnMut(String)) -> Result<Rebuilt> {
         bail!("{} was never served: start the nodes, there is nothing to rebuild", root.display());
     };
     let state_dir = config.node.state_dir.join("raft");
-    if let Some(what) = Founding::in_the_way(&fs, &state_dir)? {
+    if let Some(what) = RebuiltState::check_existing_state(&fs, &state_dir)? {
         bail!(
             "this node still has its coordination state ({what}): start it. Only if that state is \
              lost or unusable on all nodes, move {} away and run this again",
@@ -62,19 +62,19 @@ pub fn run(config: &Config, say: &mut dyn FnMut(String)) -> Result<Rebuilt> {
         );
     }
     let incarnation = block.incarnation.checked_add(1).context("the volume's incarnations are used up")?;
-    let mut founding = Founding::new(config.replication.slot, incarnation, config.cluster.groups);
-    let others = nobody_runs(config, &fs, &founding)?;
+    let mut founding = RebuiltState::new(config.replication.slot, incarnation, config.cluster.groups);
+    let others = ensure_others_stopped(config, &fs, &founding)?;
     volume::write(&*fs, root, &volume::Superblock { incarnation, ..block })?;
     say(format!("incarnation {incarnation}: what older nodes still hold is refused from now on"));
 
     if volume::is_on_network(root)? {
-        say(format!("waiting {} s for what other hosts have not written yet", QUIET.as_secs()));
-        std::thread::sleep(QUIET);
+        say(format!("waiting {} s for what other hosts have not written yet", CACHE_EXPIRY_WAIT.as_secs()));
+        std::thread::sleep(CACHE_EXPIRY_WAIT);
     }
     let kind = volume::kind(root, others.len() + 1)?;
-    let mut rebuilt = Rebuilt { incarnation, others, ..Rebuilt::default() };
+    let mut rebuilt = ClusterRebuildReport { incarnation, others, ..ClusterRebuildReport::default() };
     let mut scan = Scan { fs: &*fs, kind, founding: &mut founding, rebuilt: &mut rebuilt, say };
-    journals::each(&*fs, root, &mut |home, journal| scan.take(home, journal))?;
+    journals::for_each(&*fs, root, &mut |home, journal| scan.add_account(home, journal))?;
     let mut voters = rebuilt.others.clone();
     voters.push(config.node.id);
     voters.sort_unstable();
@@ -83,14 +83,14 @@ pub fn run(config: &Config, say: &mut dyn FnMut(String)) -> Result<Rebuilt> {
 }
 
 /// Returns the ids of the other members. Fails if any of them responds.
-fn nobody_runs(config: &Config, fs: &Arc<dyn Fs>, founding: &Founding) -> Result<Vec<u8>> {
+fn ensure_others_stopped(config: &Config, fs: &Arc<dyn Fs>, founding: &RebuiltState) -> Result<Vec<u8>> {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     let others: Vec<u8> =
         config.cluster.member.0.iter().map(|member| member.id).filter(|id| *id != config.node.id).collect();
     let answering = runtime.block_on(async {
         let tls = peer::tls(config, &**fs, &crate::key_files::KeyFiles::default())?;
-        let Some(site) = peer::site(&tls, config, &Doors::default()) else { return Ok(Vec::new()) };
-        anyhow::Ok(founding.who_answers(&site.peers, &others).await)
+        let Some(site) = peer::site(&tls, config, &PeerHandlers::default()) else { return Ok(Vec::new()) };
+        anyhow::Ok(founding.reachable_nodes(&site.peers, &others).await)
     })?;
     if let Some(node) = answering.first() {
         bail!(
@@ -105,18 +105,18 @@ fn nobody_runs(config: &Config, fs: &Arc<dyn Fs>, founding: &Founding) -> Result
 struct Scan<'a> {
     fs: &'a dyn Fs,
     kind: Volume,
-    founding: &'a mut Founding,
-    rebuilt: &'a mut Rebuilt,
+    founding: &'a mut RebuiltState,
+    rebuilt: &'a mut ClusterRebuildReport,
     say: &'a mut dyn FnMut(String),
 }
 
 impl Scan<'_> {
-    fn take(&mut self, home: &Path, journal: &Path) -> Result<()> {
+    fn add_account(&mut self, home: &Path, journal: &Path) -> Result<()> {
         self.rebuilt.accounts += 1;
-        if self.rebuilt.accounts.is_multiple_of(SAY_EVERY) {
+        if self.rebuilt.accounts.is_multiple_of(PROGRESS_EVERY) {
             (self.say)(format!("{} accounts", self.rebuilt.accounts));
         }
-        match journal::whose(self.fs, journal) {
+        match journal::account_of(self.fs, journal) {
             Ok(Some(account)) => self.witness(home, journal, account),
             Ok(None) => {
                 self.rebuilt.empty += 1;
@@ -136,7 +136,7 @@ impl Scan<'_> {
     fn witness(&mut self, home: &Path, journal: &Path, account: AccountId) -> Result<()> {
         match read_tail(self.fs, journal, account, None) {
             Ok(tail) => match tail.mark {
-                Some(mark) => self.remember(account, &mark),
+                Some(mark) => self.record_witness(account, &mark),
                 None => {
                     self.rebuilt.empty += 1;
                     Ok(())
@@ -146,7 +146,7 @@ impl Scan<'_> {
                 self.skip(home, error.to_string());
                 match self.kind {
                     // Without a witness, the account would open as if it had never been written.
-                    Volume::Shared => self.remember(account, &beyond_reach(&error)),
+                    Volume::Shared => self.record_witness(account, &unreachable_mark(&error)),
                     // The owner recovers what is readable and reports the loss.
                     Volume::Private => Ok(()),
                 }
@@ -154,9 +154,9 @@ impl Scan<'_> {
         }
     }
 
-    fn remember(&mut self, account: AccountId, mark: &Mark) -> Result<()> {
+    fn record_witness(&mut self, account: AccountId, mark: &Mark) -> Result<()> {
         // The high-water marks come from the journal and are stored with the next witness.
-        let value = tenure::value(&Witnessed::at(*mark, Heights::default()));
+        let value = tenure::value(&Witnessed::at(*mark, HighWaterMarks::default()));
         let value = value.context("a witness is too long")?;
         let (bucket, subkey) = tenure::key(account);
         self.founding.witness(bucket, &subkey, value, mark.lsn, mark.epoch);
@@ -165,7 +165,7 @@ impl Scan<'_> {
 }
 
 /// A mark that no journal can satisfy, so that opening the account reports missing changes.
-fn beyond_reach(error: &ReadError) -> Mark {
+fn unreachable_mark(error: &ReadError) -> Mark {
     let (segment, lsn) = match error {
         ReadError::Garbled(garbled) => {
             let last = garbled.before.iter().chain(&garbled.after).map(|entry| entry.lsn).max();

@@ -15,42 +15,43 @@ use account::door::{Append, NewMessage};
 use auth::UserRecord;
 use codec::imap::Tag;
 use futures::stream::{self, StreamExt};
-use model::rights::Who;
+use model::rights::AclPrincipal;
 use model::{ContentId, DeliveryKey, MailboxName};
 use rpc::PeerIdentity;
 use rpc::relay::{
-    self, Declined, EndWish, Envelope, Handler, Login, Message, Open, Outcome, Recipient, Reply, Serve,
+    self, Declined, Envelope, Handler, Login, Message, Outcome, Recipient, RelayEndRequest, RelayOpen, Reply,
+    Serve,
 };
-use session::blob::Blob;
-use session::{Connection, Doing, LoggedIn, LoginFailed, PendingLogin, refused};
+use session::blob::SessionExport;
+use session::{Connection, LoggedIn, LoginFailed, PendingLogin, SessionActivity, refused};
 use store::spool::Spooled;
 use tokio::sync::{mpsc, watch};
 use tracing::Instrument;
 
-use crate::asking::Asking;
-use crate::driver::Conversation;
-use crate::filter::Untaken;
-use crate::listener::{Front, log_end};
-use crate::live::{End, Via};
+use crate::asking::Backend;
+use crate::driver::ClientConnection;
+use crate::filter::DeliveryError;
+use crate::listener::{Frontend, log_end};
+use crate::live::{ProxyLink, SessionSignal};
 use crate::metrics::ByDirection;
 use crate::registry::Account;
-use crate::resume::{Resumed, Resuming, protocol_name};
-use crate::router::Owner;
-use crate::standing::Following;
+use crate::resume::{ResumeContext, ResumedSession, protocol_name};
+use crate::router::OwnerNode;
+use crate::standing::ConnectionLease;
 use crate::stream::Stream;
 use crate::users::account_id;
-use crate::visits::Near;
+use crate::visits::LocalSharedSession;
 
 /// Maximum recipients of one message that are stored concurrently.
 const DELIVERIES_AT_ONCE: usize = 32;
 
 /// The relay RPC handler. Until startup completes, it returns a temporary error.
 #[derive(Default)]
-pub struct Door(OnceLock<Arc<Receiving>>);
+pub struct ProxyHandler(OnceLock<Arc<ProxyServer>>);
 
 /// Serves proxied requests once the node is running.
-pub struct Receiving {
-    pub front: Arc<Front>,
+pub struct ProxyServer {
+    pub front: Arc<Frontend>,
     /// True once the sessions proxied from other nodes must end.
     pub closing: watch::Receiver<bool>,
     pub message_bytes_max: u64,
@@ -64,44 +65,44 @@ pub struct Receiving {
 struct Admitted {
     /// The node that holds the client's connection.
     edge: u8,
-    open: Open,
+    open: RelayOpen,
     protocol: &'static str,
-    admitted: Resumed,
+    admitted: ResumedSession,
 }
 
 /// How a session begins here.
-enum Beginning {
+enum SessionStart {
     Login(PendingLogin),
-    Resumed(Blob),
+    Resumed(SessionExport),
 }
 
-impl Door {
+impl ProxyHandler {
     /// Starts serving requests.
-    pub fn open(&self, receiving: Arc<Receiving>) {
+    pub fn open(&self, receiving: Arc<ProxyServer>) {
         // Only the first call has an effect.
         let _ = self.0.set(receiving);
     }
 
-    fn receiving(&self) -> Result<Arc<Receiving>, String> {
+    fn server(&self) -> Result<Arc<ProxyServer>, String> {
         self.0.get().cloned().ok_or_else(|| "this node is starting".into())
     }
 }
 
-impl Handler for Door {
-    async fn admit(&self, edge: PeerIdentity, open: Open) -> Result<Serve, Declined> {
-        self.receiving().map_err(Declined::Unavailable)?.admit(edge, open).await
+impl Handler for ProxyHandler {
+    async fn admit(&self, edge: PeerIdentity, open: RelayOpen) -> Result<Serve, Declined> {
+        self.server().map_err(Declined::Unavailable)?.admit(edge, open).await
     }
 
     async fn deliver(&self, edge: PeerIdentity, envelope: Envelope) -> Result<Vec<Outcome>, String> {
-        self.receiving()?.deliver(&edge, envelope).await
+        self.server()?.deliver(&edge, envelope).await
     }
 }
 
-impl Receiving {
-    async fn admit(self: Arc<Self>, edge: PeerIdentity, open: Open) -> Result<Serve, Declined> {
+impl ProxyServer {
+    async fn admit(self: Arc<Self>, edge: PeerIdentity, open: RelayOpen) -> Result<Serve, Declined> {
         let services = &self.front.services;
-        let (protocol, beginning) = beginning(&open.login)?;
-        let record = self.record(&open.user).await.map_err(Declined::Unavailable)?;
+        let (protocol, beginning) = session_start(&open.login)?;
+        let record = self.lookup_user(&open.user).await.map_err(Declined::Unavailable)?;
         // Check ownership before shutdown. A stopping node that has handed the account over knows the new
         // owner, and the edge may not.
         if let Some(version) = self.not_owner(&record, open.known).await {
@@ -115,15 +116,15 @@ impl Receiving {
             services.open_for(&record, &open.login).await.map_err(|failed| match failed {
                 LoginFailed::TooManySessions => Declined::TooManySessions,
                 // A handover has just started.
-                LoginFailed::Unavailable(_) if services.is_on_its_way(id) => {
-                    Declined::NotOwner(services.router.known())
+                LoginFailed::Unavailable(_) if services.is_moving_or_remote(id) => {
+                    Declined::NotOwner(services.router.current_version())
                 }
                 LoginFailed::Unavailable(why) => Declined::Unavailable(why),
                 other @ (LoginFailed::Credentials
                 | LoginFailed::MechanismUnavailable
                 | LoginFailed::PlaintextForbidden) => Declined::Unavailable(format!("{other:?}")),
             })?;
-        let admitted = self.admitted(&open, account, user, beginning)?;
+        let admitted = self.build_session(&open, account, user, beginning)?;
         let admitted = Admitted { edge: edge.node, open, protocol, admitted };
         Ok(Box::new(move |pipe| {
             Box::pin(async move {
@@ -131,7 +132,7 @@ impl Receiving {
                 let metrics = &self.front.metrics;
                 metrics.forwarded_sessions.get_or_create(&by).inc();
                 metrics.forwarded_sessions_total.get_or_create(&by).inc();
-                let wishes = pipe.wishes();
+                let wishes = pipe.end_requests();
                 self.serve(admitted, Stream::Carried(Box::new(pipe)), wishes).await;
                 metrics.forwarded_sessions.get_or_create(&by).dec();
             })
@@ -139,10 +140,10 @@ impl Receiving {
     }
 
     /// Serves shared-mailbox sessions that originate on this node, until shutdown.
-    pub async fn serve_near(self: Arc<Self>, mut near: mpsc::UnboundedReceiver<Near>) {
-        while let Some(Near { open, account, user, stream }) = near.recv().await {
-            let admitted = beginning(&open.login).and_then(|(protocol, beginning)| {
-                Ok((protocol, self.admitted(&open, account, user, beginning)?))
+    pub async fn serve_local_shared(self: Arc<Self>, mut near: mpsc::UnboundedReceiver<LocalSharedSession>) {
+        while let Some(LocalSharedSession { open, account, user, stream }) = near.recv().await {
+            let admitted = session_start(&open.login).and_then(|(protocol, beginning)| {
+                Ok((protocol, self.build_session(&open, account, user, beginning)?))
             });
             let (protocol, admitted) = match admitted {
                 Ok(admitted) => admitted,
@@ -158,28 +159,32 @@ impl Receiving {
     }
 
     /// Looks up a user whom the edge has authenticated. The user must exist in this node's database too.
-    async fn record(&self, user: &str) -> Result<UserRecord, String> {
+    async fn lookup_user(&self, user: &str) -> Result<UserRecord, String> {
         let found = self.front.services.auth.lookup(user).await.map_err(|error| error.to_string())?;
         found.ok_or_else(|| format!("there is no user {user} here: the user databases of the nodes differ"))
     }
 
     /// Creates or resumes the session and its backend.
-    fn admitted(
+    fn build_session(
         &self,
-        open: &Open,
+        open: &RelayOpen,
         account: Arc<Account>,
         user: String,
-        beginning: Beginning,
-    ) -> Result<Resumed, Declined> {
+        beginning: SessionStart,
+    ) -> Result<ResumedSession, Declined> {
         let front = &self.front;
         let connection = connection(front, open.remote, open.tls);
         let services = Arc::clone(&front.services);
         let login = match beginning {
-            Beginning::Login(login) => login,
-            Beginning::Resumed(blob) => {
-                let resuming =
-                    Resuming { services, admit: Arc::clone(&front.admit), connection, id: String::new() };
-                let resumed = resuming.go_on(account, user, &blob);
+            SessionStart::Login(login) => login,
+            SessionStart::Resumed(blob) => {
+                let resuming = ResumeContext {
+                    services,
+                    admit: Arc::clone(&front.admit),
+                    connection,
+                    id: String::new(),
+                };
+                let resumed = resuming.resume(account, user, &blob);
                 return resumed
                     .inspect_err(|why| tracing::warn!(why, "cannot resume a session on this node"))
                     .map_err(Declined::Unavailable);
@@ -200,33 +205,38 @@ impl Receiving {
         let logged_in = LoggedIn { user: user.clone(), snapshot, final_data: None };
         let protocol = login_protocol(&login);
         let mut asking =
-            Asking::admitted(services, protocol, open.remote, open.tls, account, user, String::new());
+            Backend::admitted(services, protocol, open.remote, open.tls, account, user, String::new());
         asking.guest = guest;
-        Ok(Resumed { session: front.admit.begin(connection, logged_in, &login), asking })
+        Ok(ResumedSession { session: front.admit.begin(connection, logged_in, &login), asking })
     }
 
     /// Returns the local ownership version if this node does not own the account, even after catching up to
     /// the edge's version `known`.
     async fn not_owner(&self, record: &UserRecord, known: u64) -> Option<u64> {
         let (services, id) = (&self.front.services, account_id(&record.account));
-        services.settled(id).await;
-        if services.router.owner(id) != Owner::Here {
-            services.router.learn(known).await;
+        services.wait_for_handover(id).await;
+        if services.router.owner(id) != OwnerNode::Here {
+            services.router.catch_up(known).await;
         }
-        let version = services.router.known();
-        (services.router.owner(id) != Owner::Here).then_some(version)
+        let version = services.router.current_version();
+        (services.router.owner(id) != OwnerNode::Here).then_some(version)
     }
 
-    async fn serve(&self, admitted: Admitted, stream: Stream, wishes: watch::Receiver<Option<EndWish>>) {
-        let Admitted { edge, open, protocol, admitted: Resumed { session, asking } } = admitted;
+    async fn serve(
+        &self,
+        admitted: Admitted,
+        stream: Stream,
+        wishes: watch::Receiver<Option<RelayEndRequest>>,
+    ) {
+        let Admitted { edge, open, protocol, admitted: ResumedSession { session, asking } } = admitted;
         let front = &self.front;
         let (remote, tls) = (open.remote, open.tls);
-        let via = Via::From { node: edge, session: open.session.clone() };
-        let place = front.services.live.enter_via(front.run, protocol, remote, tls, Some(via));
+        let via = ProxyLink::From { node: edge, session: open.session.clone() };
+        let place = front.services.live.register_via(front.run, protocol, remote, tls, Some(via));
         let span = tracing::info_span!("session", id = place.id(), protocol, edge, at_edge = open.session);
         let (stop, stopping) = watch::channel(false);
-        let ender = place.ender();
-        let conversation = Conversation {
+        let ender = place.signal_sender();
+        let conversation = ClientConnection {
             session,
             asking,
             stream,
@@ -236,17 +246,17 @@ impl Receiving {
             output_stall: front.output_stall,
             protocol,
             metrics: Arc::clone(&front.metrics),
-            told: Doing::default(),
+            told: SessionActivity::default(),
             moved: false,
-            resuming: front.resuming(connection(front, remote, tls), String::new()),
+            resuming: front.resume_context(connection(front, remote, tls), String::new()),
             edge_moves: open.moves,
             leaving: None,
-            standing: Following::new(&front.services.router),
+            standing: ConnectionLease::new(&front.services.router),
         };
         async {
             tokio::select! {
                 closing = conversation.run() => log_end(&closing, remote),
-                () = follow(wishes, self.closing.clone(), stop, ender) => {}
+                () = forward_signals(wishes, self.closing.clone(), stop, ender) => {}
             }
         }
         .instrument(span)
@@ -286,8 +296,8 @@ impl Receiving {
     }
 
     async fn find(&self, recipient: &Recipient, known: u64) -> Result<UserRecord, Outcome> {
-        let unavailable = |why| told(&refused::lmtp(&Refused::Unavailable(why)));
-        let record = self.record(&recipient.user).await.map_err(unavailable)?;
+        let unavailable = |why| refused_outcome(&refused::lmtp(&Refused::Unavailable(why)));
+        let record = self.lookup_user(&recipient.user).await.map_err(unavailable)?;
         match self.not_owner(&record, known).await {
             None => Ok(record),
             Some(version) => Err(Outcome::NotOwner(version)),
@@ -301,7 +311,8 @@ impl Receiving {
             return Err("the message is larger than limits.message_size of the node that owns the account: set the same limits on all nodes".into());
         }
         let content = ContentId::from_bytes(*content);
-        let mut spooled = self.front.services.spool.of_other(edge.node, name, *size, *wire_size, content);
+        let mut spooled =
+            self.front.services.spool.on_other_node(edge.node, name, *size, *wire_size, content);
         (spooled.prefix_size, spooled.received) = (*prefix_size, ContentId::from_bytes(*received));
         Ok(spooled)
     }
@@ -315,7 +326,7 @@ impl Receiving {
     ) -> Outcome {
         let mailbox = match MailboxName::new(&recipient.mailbox) {
             Ok(mailbox) => mailbox,
-            Err(error) => return told(&refused::lmtp(&Refused::BadName(error))),
+            Err(error) => return refused_outcome(&refused::lmtp(&Refused::BadName(error))),
         };
         let append = Append {
             mailbox,
@@ -325,26 +336,26 @@ impl Receiving {
         };
         match self.front.services.store(record, append, envelope.as_ref()).await {
             Ok(()) => Outcome::Stored,
-            Err(Untaken::Told(reply)) => told(&reply),
-            Err(Untaken::Refused(Refused::Unknown)) => Outcome::Unknown,
+            Err(DeliveryError::Told(reply)) => refused_outcome(&reply),
+            Err(DeliveryError::Refused(Refused::Unknown)) => Outcome::Unknown,
             // Ownership was lost, and the request was not applied.
-            Err(Untaken::Refused(Refused::Deposed)) => {
+            Err(DeliveryError::Refused(Refused::Deposed)) => {
                 Outcome::NotOwner(*self.front.services.router.version().borrow())
             }
-            Err(Untaken::Refused(Refused::NotStored(why))) => {
+            Err(DeliveryError::Refused(Refused::NotStored(why))) => {
                 tracing::error!(
                     user = record.user.as_str(),
                     "a message from the spool of another node was not stored; mail.root must be one tree on all nodes \
                      of the site: {why}"
                 );
-                told(&refused::lmtp(&Refused::NotStored(why)))
+                refused_outcome(&refused::lmtp(&Refused::NotStored(why)))
             }
-            Err(Untaken::Refused(why)) => told(&refused::lmtp(&why)),
+            Err(DeliveryError::Refused(why)) => refused_outcome(&refused::lmtp(&why)),
         }
     }
 }
 
-fn beginning(login: &Login) -> Result<(&'static str, Beginning), Declined> {
+fn session_start(login: &Login) -> Result<(&'static str, SessionStart), Declined> {
     let refused = |why: String| Declined::Unavailable(why);
     let login = match login {
         Login::Imap { tag } => {
@@ -355,23 +366,24 @@ fn beginning(login: &Login) -> Result<(&'static str, Beginning), Declined> {
         Login::ManageSieve { final_data } => {
             PendingLogin::ManageSieve { final_data: final_data.as_ref().map(|data| data.to_vec()) }
         }
-        Login::Visitor(visitor) => PendingLogin::Visitor(visited(visitor)?),
+        Login::Visitor(visitor) => PendingLogin::Visitor(convert_visitor(visitor)?),
         Login::Resumed { blob } => {
-            let read = Blob::read(blob.clone()).and_then(|blob| Ok((protocol_name(blob.protocol()?), blob)));
+            let read = SessionExport::read(blob.clone())
+                .and_then(|blob| Ok((protocol_name(blob.protocol()?), blob)));
             let (protocol, blob) = read.map_err(|error| refused(error.to_string()))?;
-            return Ok((protocol, Beginning::Resumed(blob)));
+            return Ok((protocol, SessionStart::Resumed(blob)));
         }
     };
-    Ok((login_protocol(&login), Beginning::Login(login)))
+    Ok((login_protocol(&login), SessionStart::Login(login)))
 }
 
-fn visited(visitor: &relay::Visitor) -> Result<session::Visitor, Declined> {
-    let relay::Visitor { user, groups, root, condstore, qresync, subscribed } = visitor;
+fn convert_visitor(visitor: &relay::SharedLogin) -> Result<session::GuestLogin, Declined> {
+    let relay::SharedLogin { user, groups, root, condstore, qresync, subscribed } = visitor;
     let root = if root.is_empty() { None } else { Some(MailboxName::new(root)) };
     let root = root.transpose().map_err(|error| Declined::Unavailable(error.to_string()))?;
-    let who = Who { user: user.clone(), groups: groups.clone() };
+    let who = AclPrincipal { user: user.clone(), groups: groups.clone() };
     let subscribed = subscribed.iter().filter_map(|name| MailboxName::new(name).ok()).collect();
-    Ok(session::Visitor { who, root, condstore: *condstore, qresync: *qresync, subscribed })
+    Ok(session::GuestLogin { who, root, condstore: *condstore, qresync: *qresync, subscribed })
 }
 
 fn login_protocol(login: &PendingLogin) -> &'static str {
@@ -382,12 +394,12 @@ fn login_protocol(login: &PendingLogin) -> &'static str {
     }
 }
 
-fn told(reply: &refused::LmtpReply) -> Outcome {
+fn refused_outcome(reply: &refused::LmtpReply) -> Outcome {
     let text = reply.text.chars().take(200).collect();
     Outcome::Refused(Reply { code: reply.code, enhanced: reply.enhanced.to_owned(), text })
 }
 
-fn connection(front: &Front, remote: IpAddr, tls: bool) -> Connection {
+fn connection(front: &Frontend, remote: IpAddr, tls: bool) -> Connection {
     Connection {
         remote,
         tls,
@@ -401,18 +413,20 @@ fn connection(front: &Front, remote: IpAddr, tls: bool) -> Connection {
 }
 
 /// Forwards the edge's end requests and this node's shutdown to the session. Never returns.
-async fn follow(
-    mut wishes: watch::Receiver<Option<EndWish>>,
+async fn forward_signals(
+    mut wishes: watch::Receiver<Option<RelayEndRequest>>,
     mut node: watch::Receiver<bool>,
     stop: watch::Sender<bool>,
-    end: watch::Sender<End>,
+    end: watch::Sender<SessionSignal>,
 ) {
     let edge = async {
         while wishes.changed().await.is_ok() {
             let wish = *wishes.borrow_and_update();
             match wish {
-                Some(EndWish::Kicked) => drop(end.send_replace(End::Kicked("ended by the operator"))),
-                Some(EndWish::Stopping) => drop(stop.send_replace(true)),
+                Some(RelayEndRequest::Kicked) => {
+                    drop(end.send_replace(SessionSignal::Kicked("ended by the operator")))
+                }
+                Some(RelayEndRequest::Stopping) => drop(stop.send_replace(true)),
                 None => {}
             }
         }

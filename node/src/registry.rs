@@ -33,39 +33,39 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
-use account::configured::Configured;
+use account::configured::ConfiguredMailbox;
 use account::reader::Reader;
-use account::tenure::{Tenure, Volume, Witness};
-use account::verify::Check;
+use account::tenure::{Fencing, Volume, Witness};
+use account::verify::BodyVerifier;
 use account::{Limits, Now, Owner, Setup};
-use account::{Refused, Request, Snapshot, door::Done};
+use account::{Refused, Request, Snapshot, door::AccountResponse};
 use futures::StreamExt as _;
-use locking::Prospect;
+use locking::QuorumStatus;
 use model::{AccountId, Epoch, SiteId};
 use nfs_compat::Fs;
-use store::dovecot::Kind;
+use store::dovecot::StoreKind;
 use store::format;
 use tokio::sync::{oneshot, watch};
 
-use crate::accounts::directory::Directory;
+use crate::accounts::directory::AccountDirectory;
 use crate::caches;
 use crate::descriptors::AccountSlots;
-use crate::filter::Turns;
+use crate::filter::SieveLocks;
 use crate::metrics::Metrics;
-use crate::patience::{Closed, Opening};
+use crate::patience::{AccountOpener, AccountUnavailable};
 use crate::pool::{Job, Pool};
-use crate::quota::OwnQuota;
-use crate::sites::Sites;
+use crate::quota::AccountQuota;
+use crate::sites::Replicator;
 use crate::sites::standby::Standby;
 use crate::takeovers::{TakeOver, TakeOvers};
 use crate::time;
-use crate::users::Place;
-use crate::volume_threads::VolumeThreads;
-use crate::volume_watch::{SUSPENDED, VolumeWatch};
-use crate::watched::Watched;
-use suspended::is_look;
-use times::Times;
-use wishes::is_wish;
+use crate::users::AccountLocation;
+use crate::volume_threads::IoPool;
+use crate::volume_watch::{SUSPENDED, VolumeMonitor};
+use crate::watched::AccountActivity;
+use suspended::is_rescan;
+use times::AccountTimers;
+use wishes::is_user_change;
 
 /// Maximum requests per commit. They share one sync.
 const BATCH_MAX: usize = 256;
@@ -73,22 +73,22 @@ const BATCH_MAX: usize = 256;
 /// Accounts that a stopping node closes at the same time.
 const CLOSING_MAX: usize = 64;
 
-type Answer = oneshot::Sender<Result<Done, Refused>>;
+type ReplySender = oneshot::Sender<Result<AccountResponse, Refused>>;
 
 /// Settings and handles shared by all accounts on this node.
-pub struct Shared {
+pub struct RegistryContext {
     pub fs: Arc<dyn Fs>,
     pub site: SiteId,
-    pub sites: Arc<Sites>,
+    pub sites: Arc<Replicator>,
     pub standby: Arc<Standby>,
     pub node: u8,
     pub volume: Volume,
     pub witness: Arc<dyn Witness>,
-    pub tenures: Arc<dyn Tenures>,
+    pub tenures: Arc<dyn EpochSource>,
     pub limits: Limits,
-    pub configured: Vec<Configured>,
+    pub configured: Vec<ConfiguredMailbox>,
     /// The storage format for new accounts.
-    pub format: Kind,
+    pub format: StoreKind,
     pub location: Option<config::MailLocation>,
     /// Directory that records which account owns each store outside a home.
     pub claims: PathBuf,
@@ -99,25 +99,25 @@ pub struct Shared {
     pub observe_us: u64,
     pub metrics: Arc<Metrics>,
     pub takeovers: TakeOvers,
-    pub watch: Arc<VolumeWatch>,
-    pub threads: Arc<VolumeThreads>,
-    pub directory: Arc<Directory>,
+    pub watch: Arc<VolumeMonitor>,
+    pub threads: Arc<IoPool>,
+    pub directory: Arc<AccountDirectory>,
     pub slots: AccountSlots,
 }
 
 /// Provides the epoch under which this node may own an account. Methods block unless noted.
-pub trait Tenures: Send + Sync {
+pub trait EpochSource: Send + Sync {
     fn epoch(&self, account: AccountId) -> Result<Epoch, String>;
 
     /// Releases the epoch, so that an unanswered proposal made under it cannot be accepted after the witness
     /// has been read again (L-CM3). Blocking.
-    fn give_back(&self, account: AccountId);
+    fn release(&self, account: AccountId);
 
     /// Removes the witness of an account that is deleted. Blocking.
     fn forget(&self, account: AccountId, epoch: Epoch) -> Result<(), String>;
 
     /// Whether a change started now is likely to commit. Does not block.
-    fn prospect(&self, account: AccountId) -> Prospect;
+    fn quorum_status(&self, account: AccountId) -> QuorumStatus;
 
     /// Whether this node still holds `epoch`. Does not block.
     fn holds(&self, account: AccountId, epoch: Epoch) -> bool;
@@ -125,7 +125,7 @@ pub trait Tenures: Send + Sync {
 
 /// All open accounts.
 pub struct Registry {
-    shared: Arc<Shared>,
+    shared: Arc<RegistryContext>,
     pool: Arc<Pool>,
     open: Mutex<Accounts>,
     /// Held while an account is closed to be reopened under another name or home.
@@ -146,10 +146,10 @@ struct Accounts {
 pub struct Account {
     pub id: AccountId,
     pub user: String,
-    place: Place,
+    place: AccountLocation,
     /// The permit to keep files open between batches.
     slot: Mutex<Option<tokio::sync::OwnedSemaphorePermit>>,
-    shared: Arc<Shared>,
+    shared: Arc<RegistryContext>,
     pool: Weak<Pool>,
     this: Weak<Account>,
     queue: Mutex<Queue>,
@@ -165,24 +165,24 @@ pub struct Account {
     /// Held during an import from another server.
     pub importing: tokio::sync::Mutex<()>,
     /// Serializes deliveries that depend on the Sieve history.
-    pub filtering: Turns,
-    pub watched: Arc<Watched>,
-    pub quota: OwnQuota,
+    pub filtering: SieveLocks,
+    pub watched: Arc<AccountActivity>,
+    pub quota: AccountQuota,
     /// The number of messages, which is also updated while the account is opening.
     pub messages: Arc<AtomicU64>,
-    times: Times,
-    opening: Opening,
+    times: AccountTimers,
+    opening: AccountOpener,
     /// The state of the rollback check against the peer sites.
-    past: past::Heard,
+    past: past::RollbackCheck,
 }
 
 #[derive(Default)]
 struct Queue {
-    waiting: Vec<(Request, Answer)>,
+    waiting: Vec<(Request, ReplySender)>,
     /// Callers waiting for the account to open.
     opening: Vec<oneshot::Sender<Result<Arc<Snapshot>, String>>>,
-    verifying: Vec<oneshot::Sender<Check>>,
-    losing: Vec<losses::Wish>,
+    verifying: Vec<oneshot::Sender<BodyVerifier>>,
+    losing: Vec<losses::LossRequest>,
     tick: bool,
     /// Open the account even though no request needs it.
     reopen: bool,
@@ -199,7 +199,7 @@ struct Queue {
 }
 
 impl Registry {
-    pub fn new(shared: Shared, pool: Arc<Pool>) -> Arc<Self> {
+    pub fn new(shared: RegistryContext, pool: Arc<Pool>) -> Arc<Self> {
         let shared = Arc::new(shared);
         let (open, renaming, changing, stopping) = Default::default();
         Arc::new(Self { shared, pool, open, renaming, changing, stopping })
@@ -210,7 +210,7 @@ impl Registry {
     }
 
     /// Returns the account's entry, creating it if needed. Does not open the account.
-    pub fn get(&self, id: AccountId, user: &str, place: Place) -> Result<Arc<Account>, String> {
+    pub fn get(&self, id: AccountId, user: &str, place: AccountLocation) -> Result<Arc<Account>, String> {
         if self.stopping.load(Ordering::Acquire) {
             return Err("this node is stopping".into());
         }
@@ -271,20 +271,20 @@ impl Registry {
         });
         tokio::select! {
             () = close => true,
-            () = self.shared.watch.suspension() => false,
+            () = self.shared.watch.wait_suspended() => false,
         }
     }
 }
 
 impl Accounts {
-    fn of(&self, bucket: u16) -> Vec<Arc<Account>> {
+    fn in_bucket(&self, bucket: u16) -> Vec<Arc<Account>> {
         self.open.values().filter(|account| account.id.bucket() == bucket).cloned().collect()
     }
 }
 
 impl Account {
     /// Creates the entry for an account that is not open yet.
-    fn closed(registry: &Registry, id: AccountId, user: &str, place: Place) -> Arc<Self> {
+    fn closed(registry: &Registry, id: AccountId, user: &str, place: AccountLocation) -> Arc<Self> {
         Arc::new_cyclic(|this| Self {
             id,
             user: user.to_owned(),
@@ -302,23 +302,23 @@ impl Account {
             messages: Arc::default(),
             maildrop: Arc::default(),
             importing: tokio::sync::Mutex::default(),
-            filtering: Turns::default(),
+            filtering: SieveLocks::default(),
             watched: Arc::default(),
-            quota: OwnQuota::default(),
-            times: Times::default(),
-            opening: Opening::default(),
-            past: past::Heard::of_new(&registry.shared.sites, user),
+            quota: AccountQuota::default(),
+            times: AccountTimers::default(),
+            opening: AccountOpener::default(),
+            past: past::RollbackCheck::new(&registry.shared.sites, user),
         })
     }
 
     /// Whether the account has moved to another node. If it returns, it gets a new `Account`.
-    pub fn has_left(&self) -> bool {
+    pub fn has_moved(&self) -> bool {
         lock(&self.queue).left
     }
 
     /// Refuses the queued requests and drops the owner. The last snapshot remains for the sessions that
     /// follow the account.
-    fn leave(&self) {
+    fn mark_moved(&self) {
         let (waiting, opening) = {
             let mut queue = lock(&self.queue);
             (queue.closed, queue.left, queue.held) = (true, true, true);
@@ -332,7 +332,7 @@ impl Account {
             let _ = sender.send(Err("the account has moved to another node".into()));
         }
         // The next owner does the pending write-back and detects any missing changes.
-        self.opening.end(&self.shared.metrics);
+        self.opening.reset(&self.shared.metrics);
         *lock(&self.owner) = None;
         *lock(&self.slot) = None;
         *lock(&self.reader) = None;
@@ -353,31 +353,31 @@ impl Account {
     }
 
     /// Sends a request to the owner. A successful reply means that the change is durable.
-    pub async fn ask(&self, request: Request) -> Result<Done, Refused> {
+    pub async fn request(&self, request: Request) -> Result<AccountResponse, Refused> {
         let watch = &self.shared.watch;
-        let looks = is_look(&request);
-        if is_wish(&request)
+        let looks = is_rescan(&request);
+        if is_user_change(&request)
             && let Some(why) = self.shared.standby.reason()
         {
             return Err(Refused::Unavailable(why.into()));
         }
         if watch.is_suspended() {
-            return self.without_volume(looks);
+            return self.reply_while_suspended(looks);
         }
-        if let Some(answer) = self.without_prospect(&request).await {
+        if let Some(answer) = self.wait_for_quorum(&request).await {
             return answer;
         }
-        self.settle_past(&request).await;
+        self.wait_for_rollback_check(&request).await;
         self.make_stable(&request).await;
         // The volume may have been suspended during those waits.
         if watch.is_suspended() {
-            return self.without_volume(looks);
+            return self.reply_while_suspended(looks);
         }
         let adds = request.added().is_some() || matches!(request, Request::Copy { .. });
         if adds && let Some(why) = self.shared.sites.refusal(&self.user) {
             return Err(Refused::Unavailable(why));
         }
-        let waits = numbered::is_waited_for(&request);
+        let waits = numbered::waits_for_uids(&request);
         let (sender, answer) = oneshot::channel();
         if !self.schedule(|queue| queue.waiting.push((request, sender))) {
             let left = lock(&self.queue).left;
@@ -391,29 +391,29 @@ impl Account {
             biased;
             // The channel closes only if the owner died with the request, so the outcome is unknown.
             answer = answer => match answer.unwrap_or(Err(Refused::Unknown)) {
-                Ok(done) if adds && !self.is_elsewhere(&done).await => Err(Refused::Unknown),
-                Ok(done) if waits => Ok(self.numbered(done).await),
+                Ok(done) if adds && !self.wait_for_peer_ack(&done).await => Err(Refused::Unknown),
+                Ok(done) if waits => Ok(self.wait_for_uids(done).await),
                 answer => {
                     if matches!(answer, Err(Refused::NotStored(_) | Refused::NoSpace(_))) {
-                        watch.doubt();
+                        watch.report_write_failure();
                     }
                     answer
                 }
             },
-            () = watch.suspension(), if looks => self.without_volume(looks),
-            () = watch.abandonment() => Err(Refused::Unknown),
+            () = watch.wait_suspended(), if looks => self.reply_while_suspended(looks),
+            () = watch.wait_abandoned() => Err(Refused::Unknown),
         }
     }
 
     /// In the semi-synchronous modes, waits for a peer site to acknowledge the new messages. Returns `false`
     /// only if the mode is `semi-require` and no peer acknowledged them in time.
-    async fn is_elsewhere(&self, done: &Done) -> bool {
-        self.shared.sites.confirmed(self.id, &self.user, done).await
+    async fn wait_for_peer_ack(&self, done: &AccountResponse) -> bool {
+        self.shared.sites.wait_for_ack(self.id, &self.user, done).await
     }
 
     /// Compares the files with the journal and index. The caller reads the message bodies afterwards, so that
     /// the owner is not blocked.
-    pub async fn verify(&self) -> Result<Check, String> {
+    pub async fn verify(&self) -> Result<BodyVerifier, String> {
         if self.shared.watch.is_suspended() {
             return Err(SUSPENDED.into());
         }
@@ -426,9 +426,9 @@ impl Account {
 
     /// Opens the account if needed and returns its snapshot. The error is for the operator and says what to
     /// do.
-    pub async fn opened(&self) -> Result<Arc<Snapshot>, String> {
+    pub async fn ensure_open(&self) -> Result<Arc<Snapshot>, String> {
         // A new caller must not get the snapshot of a fenced owner.
-        if let Some(snapshot) = self.snapshot().filter(|_| self.may_be_shown()) {
+        if let Some(snapshot) = self.snapshot().filter(|_| self.may_serve()) {
             return Ok(snapshot);
         }
         let watch = &self.shared.watch;
@@ -440,7 +440,7 @@ impl Account {
         tokio::select! {
             biased;
             opened = opened => opened.unwrap_or_else(|_| Err("the account was closed".into())),
-            () = watch.suspension() => Err(SUSPENDED.into()),
+            () = watch.wait_suspended() => Err(SUSPENDED.into()),
         }
     }
 
@@ -462,23 +462,23 @@ impl Account {
         true
     }
 
-    fn open_owner(&self) -> Result<Option<Box<Owner>>, Closed> {
+    fn open_owner(&self) -> Result<Option<Box<Owner>>, AccountUnavailable> {
         let began = time::now();
         let open =
-            |setup: &Setup| self.opening.open(setup, &self.shared.metrics, |wait| self.look_again(wait));
+            |setup: &Setup| self.opening.open(setup, &self.shared.metrics, |wait| self.schedule_reopen(wait));
         let mut setup = self.setup()?;
         let mut owner = open(&setup)?;
-        if self.has_missed_its_store(&setup.home, &mut owner) {
+        if self.should_switch_store(&setup.home, &mut owner) {
             drop(owner);
-            self.begin_again(&setup)?;
+            self.reinitialize(&setup)?;
             setup = self.setup()?;
             owner = open(&setup)?;
         }
-        Ok(Some(self.begin(owner, setup.tenure.epoch, began)))
+        Ok(Some(self.activate(owner, setup.tenure.epoch, began)))
     }
 
     /// Builds the owner's setup, under the epoch with which this node holds the account's bucket.
-    fn setup(&self) -> Result<Setup, Closed> {
+    fn setup(&self) -> Result<Setup, AccountUnavailable> {
         let shared = &self.shared;
         let fs = Arc::clone(&shared.fs);
         let told = |error: &dyn std::fmt::Display| error.to_string();
@@ -487,15 +487,15 @@ impl Account {
         let witness = Arc::clone(&shared.witness);
         #[cfg(feature = "seeded-bugs")]
         let witness = crate::seeded::volume::witness(&witness, &fs, &home)?;
-        let tenure = Tenure { epoch, volume: shared.volume, watched: shared.watch.clone(), witness };
+        let tenure = Fencing { epoch, volume: shared.volume, watched: shared.watch.clone(), witness };
         let format = format::of_account(&fs, &home, shared.format, epoch).map_err(|error| told(&error))?;
-        self.links.store(format.links(), Ordering::Relaxed);
+        self.links.store(format.links_files(), Ordering::Relaxed);
         let (cache, spilling) = caches::of_account(&fs, &shared.caches, self.id);
         Ok(Setup {
             account: self.id,
             user: self.user.clone(),
             site: shared.site,
-            sites: shared.sites.of_user(&self.user),
+            sites: shared.sites.peers_of(&self.user),
             past: Arc::clone(&self.past.known),
             node: shared.node,
             home,
@@ -512,16 +512,16 @@ impl Account {
     }
 
     /// Publishes a newly opened owner to readers and replication, and records the takeover.
-    fn begin(&self, owner: Owner, epoch: Epoch, began: Instant) -> Box<Owner> {
+    fn activate(&self, owner: Owner, epoch: Epoch, began: Instant) -> Box<Owner> {
         let shared = &self.shared;
         let now_us = time::unix_us();
         self.times.opened(now_us, began.elapsed());
         self.epoch.store(epoch.get(), Ordering::Relaxed);
         *lock(&self.reader) = Some(owner.reader());
         self.publish(&owner);
-        shared.sites.opened(&self.user);
+        shared.sites.on_account_opened(&self.user);
         let takeover = TakeOver { account: self.id, epoch, unix_s: time::unix_s(), took: began.elapsed() };
-        if shared.takeovers.opened(takeover) {
+        if shared.takeovers.record(takeover) {
             shared.metrics.takeovers.inc();
             shared.metrics.takeover_seconds.observe(takeover.took.as_secs_f64());
         }
@@ -529,7 +529,7 @@ impl Account {
     }
 
     /// Schedules an attempt to open the account after `wait`, even if no request needs it.
-    fn look_again(&self, wait: Duration) {
+    fn schedule_reopen(&self, wait: Duration) {
         if let Some(pool) = self.pool.upgrade() {
             pool.queue_after(wait, Arc::new(Reopen(self.this.clone())));
         }
@@ -543,15 +543,15 @@ impl Account {
             changed
         });
         if let Some(this) = self.this.upgrade().filter(|_| is_new) {
-            self.shared.sites.news(&this);
+            self.shared.sites.notify_changed(&this);
         }
     }
 
-    fn commit(&self, owner: &mut Owner, waiting: Vec<(Request, Answer)>) {
+    fn commit(&self, owner: &mut Owner, waiting: Vec<(Request, ReplySender)>) {
         self.times.used_us.store(time::unix_us(), Ordering::Relaxed);
         let (requests, senders): (Vec<_>, Vec<_>) = waiting.into_iter().unzip();
         let answers = owner.commit(now(), requests);
-        self.number(owner);
+        self.assign_fallback_uids(owner);
         self.publish(owner);
         for (answer, sender) in answers.into_iter().zip(senders) {
             // The session may have ended.
@@ -562,7 +562,7 @@ impl Account {
     /// Runs background work, and rescans selected mailboxes for external changes. Other mailboxes are
     /// rescanned on request.
     fn tick(&self, owner: &mut Owner) {
-        if self.look_is_due(time::unix_us()) {
+        if self.rescan_is_due(time::unix_us()) {
             self.times.looked_us.store(time::unix_us(), Ordering::Relaxed);
             let snapshot = owner.snapshot();
             let selected = self.watched.selected();
@@ -573,7 +573,7 @@ impl Account {
                 tracing::warn!(user = %self.user, %refused, "cannot rescan a mailbox for external changes");
             }
         }
-        self.number(owner);
+        self.assign_fallback_uids(owner);
         owner.tick(now());
     }
 }

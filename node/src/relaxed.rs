@@ -10,26 +10,26 @@ use std::time::SystemTime;
 use nfs_compat::{DirEntry, File, Fs, Metadata, Result, Space};
 
 /// An [`Fs`] whose syncs do nothing.
-pub struct Relaxed(Arc<dyn Fs>);
+pub struct NoSyncFs(Arc<dyn Fs>);
 
-impl Relaxed {
+impl NoSyncFs {
     pub fn new(fs: Arc<dyn Fs>) -> Self {
         tracing::warn!("mail.durability is relaxed: acknowledged mail may be lost if the machine fails");
         Self(fs)
     }
 }
 
-impl Fs for Relaxed {
+impl Fs for NoSyncFs {
     fn open(&self, path: &Path) -> Result<Box<dyn File>> {
         self.0.open(path)
     }
 
     fn open_write(&self, path: &Path) -> Result<Box<dyn File>> {
-        Ok(Box::new(RelaxedFile(self.0.open_write(path)?)))
+        Ok(Box::new(NoSyncFile(self.0.open_write(path)?)))
     }
 
     fn create(&self, path: &Path) -> Result<Box<dyn File>> {
-        Ok(Box::new(RelaxedFile(self.0.create(path)?)))
+        Ok(Box::new(NoSyncFile(self.0.create(path)?)))
     }
 
     fn link(&self, from: &Path, to: &Path) -> Result<()> {
@@ -64,8 +64,8 @@ impl Fs for Relaxed {
         self.0.metadata(path)
     }
 
-    fn directory(&self, path: &Path) -> Result<Metadata> {
-        self.0.directory(path)
+    fn fresh_dir_metadata(&self, path: &Path) -> Result<Metadata> {
+        self.0.fresh_dir_metadata(path)
     }
 
     fn space(&self, path: &Path) -> Result<Space> {
@@ -81,9 +81,9 @@ impl Fs for Relaxed {
     }
 }
 
-struct RelaxedFile(Box<dyn File>);
+struct NoSyncFile(Box<dyn File>);
 
-impl File for RelaxedFile {
+impl File for NoSyncFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> Result<usize> {
         self.0.read_at(buffer, offset)
     }

@@ -14,7 +14,7 @@ use config::{Config, LogLevel};
 
 use crate::cli::logging;
 use crate::peer;
-use crate::serve::{Running, load_config};
+use crate::serve::{NodeContext, load_config};
 
 /// The keys that changed in a reload.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -27,7 +27,7 @@ pub struct Reloaded {
 static LEVEL: Mutex<Option<LogLevel>> = Mutex::new(None);
 
 /// Reloads the configuration and logs the result.
-pub fn reload(running: &Arc<Running>) {
+pub fn reload(running: &Arc<NodeContext>) {
     match apply(running) {
         Ok(reloaded) => {
             tracing::info!(applied = ?reloaded.applied, "configuration read again");
@@ -44,7 +44,7 @@ pub fn reload(running: &Arc<Running>) {
 }
 
 /// Reloads the configuration. Fails with the errors in the file.
-pub fn apply(running: &Running) -> Result<Reloaded, Vec<String>> {
+pub fn apply(running: &NodeContext) -> Result<Reloaded, Vec<String>> {
     let new = load_config(&running.config_file)?;
     let renewed = peer::renewed(&new, &*running.fs, &running.keys, &running.node_tls);
     let renewed = renewed.map_err(|error| vec![format!("{error:#}")])?;
@@ -59,7 +59,7 @@ pub fn apply(running: &Running) -> Result<Reloaded, Vec<String>> {
         tracing::info!(target: logging::AUDIT, "reloaded the certificates between nodes and the revocation list");
         reloaded.applied.push("cluster.tls".to_owned());
     }
-    running.sites.limit(&new.replication.site.0);
+    running.sites.set_bandwidth(&new.replication.site.0);
     reloaded.needs_restart = changed(&running.config, &new);
     let is_limit = |key: &String| key.starts_with("replication.site[") && key.ends_with("bandwidth");
     reloaded.applied.extend(reloaded.needs_restart.extract_if(.., |key| is_limit(key)));

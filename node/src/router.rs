@@ -13,14 +13,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
-use locking::{NodeId, Standing, Surplus};
+use locking::{LeaseState, NodeId, Surplus};
 use model::AccountId;
 use rpc::peer::{Channel, Channels};
-use rpc::relay::{self, CarryError, Declined, Open, Pipe};
+use rpc::relay::{self, Declined, Pipe, RelayOpen, RelayOpenError};
 use tokio::sync::watch;
 
 use crate::handover::any_account;
-use crate::live::Live;
+use crate::live::SessionTable;
 use crate::metrics::{ByKind, Metrics};
 use crate::time;
 
@@ -32,15 +32,15 @@ pub const NOT_OWNER_MAX: u32 = 3;
 /// Time limit for an owner to accept a session, which may include opening the account.
 pub const ADMIT_WAIT: Duration = Duration::from_secs(10);
 /// Delay before an unreachable owner is retried, unless ownership changes first.
-pub const LOOK_AGAIN: Duration = Duration::from_millis(250);
+pub const RETRY_DELAY: Duration = Duration::from_millis(250);
 /// Minimum interval between scans for sessions whose account has moved.
-const BURST: Duration = Duration::from_millis(100);
+const DEBOUNCE: Duration = Duration::from_millis(100);
 /// Maximum wait to catch up with another node's ownership version.
-const LEARN_WAIT: Duration = Duration::from_secs(2);
+const CATCH_UP_WAIT: Duration = Duration::from_secs(2);
 
 /// The owner of an account, as far as this node knows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Owner {
+pub enum OwnerNode {
     Here,
     Node(u8),
     /// The owner has died or there never was one, and no node has been granted the bucket yet.
@@ -48,9 +48,9 @@ pub enum Owner {
 }
 
 /// The source of account ownership.
-pub trait Owners: Send + Sync + 'static {
+pub trait OwnershipMap: Send + Sync + 'static {
     /// The account's current owner. Does not block.
-    fn owner(&self, account: AccountId) -> Owner;
+    fn owner(&self, account: AccountId) -> OwnerNode;
 
     /// This node's position in the ownership history that all nodes share. The receiver is notified whenever
     /// a result of [`owner`](Self::owner) may have changed.
@@ -58,95 +58,95 @@ pub trait Owners: Send + Sync + 'static {
 
     /// Hints that this node needs an unowned account. This may influence which node gets it, but guarantees
     /// nothing.
-    fn wanted(&self, account: AccountId);
+    fn request_ownership(&self, account: AccountId);
 
     /// The local buckets that are to be handed over, each with its target node.
-    fn to_hand_over(&self) -> Vec<(u16, u8)> {
+    fn pending_handovers(&self) -> Vec<(u16, u8)> {
         Vec::new()
     }
 
     /// Completes a pending handover. The bucket's accounts must be paused, with no work in progress.
-    fn hand_over(&self, _bucket: u16) -> Handing {
-        Box::pin(std::future::ready(Err(NOTHING_TO_GIVE.to_owned())))
+    fn hand_over(&self, _bucket: u16) -> HandoverFuture {
+        Box::pin(std::future::ready(Err(NO_HANDOVERS.to_owned())))
     }
 
     /// Cancels a pending handover.
-    fn keep(&self, _bucket: u16) -> Handing {
-        Box::pin(std::future::ready(Err(NOTHING_TO_GIVE.to_owned())))
+    fn cancel_handover(&self, _bucket: u16) -> HandoverFuture {
+        Box::pin(std::future::ready(Err(NO_HANDOVERS.to_owned())))
     }
 
     /// Requests the handover of a local bucket to another node.
-    fn send_away(&self, _bucket: u16, _to: u8) -> Handing {
-        Box::pin(std::future::ready(Err(NOTHING_TO_GIVE.to_owned())))
+    fn request_handover(&self, _bucket: u16, _to: u8) -> HandoverFuture {
+        Box::pin(std::future::ready(Err(NO_HANDOVERS.to_owned())))
     }
 
     /// The other nodes that can accept buckets, with their weights.
-    fn others(&self) -> Vec<(u8, u16)> {
+    fn handover_targets(&self) -> Vec<(u8, u16)> {
         Vec::new()
     }
 
     /// The buckets that this node may transfer in bulk.
-    fn to_give_away(&self) -> Option<Surplus> {
+    fn surplus(&self) -> Option<Surplus> {
         None
     }
 
     /// Transfers idle buckets to another node in bulk. Returns those that moved.
-    fn give_away(
+    fn transfer_buckets(
         &self,
         _buckets: Vec<u16>,
         _to: NodeId,
     ) -> BoxFuture<'static, Result<BTreeSet<u16>, String>> {
-        Box::pin(std::future::ready(Err(NOTHING_TO_GIVE.to_owned())))
+        Box::pin(std::future::ready(Err(NO_HANDOVERS.to_owned())))
     }
 
     /// The lease state, which decides what this node may serve. Does not block.
-    fn standing(&self) -> Standing {
-        Standing::Held
+    fn lease_state(&self) -> LeaseState {
+        LeaseState::Held
     }
 
-    /// Subscribes to changes of [`standing`](Self::standing). `None` if it never changes.
-    fn standings(&self) -> Option<watch::Receiver<Standing>> {
+    /// Subscribes to changes of [`lease_state`](Self::lease_state). `None` if it never changes.
+    fn lease_changes(&self) -> Option<watch::Receiver<LeaseState>> {
         None
     }
 }
 
 /// The result of a handover operation. The error is meant for the log.
-pub type Handing = BoxFuture<'static, Result<(), String>>;
+pub type HandoverFuture = BoxFuture<'static, Result<(), String>>;
 
-const NOTHING_TO_GIVE: &str = "this node does not support handovers";
+const NO_HANDOVERS: &str = "this node does not support handovers";
 
 /// Ownership in a single-node site, where every account is local.
-pub struct AllHere {
+pub struct SingleNodeOwnership {
     version: watch::Sender<u64>,
 }
 
-impl Default for AllHere {
+impl Default for SingleNodeOwnership {
     fn default() -> Self {
         Self { version: watch::Sender::new(0) }
     }
 }
 
-impl Owners for AllHere {
-    fn owner(&self, _account: AccountId) -> Owner {
-        Owner::Here
+impl OwnershipMap for SingleNodeOwnership {
+    fn owner(&self, _account: AccountId) -> OwnerNode {
+        OwnerNode::Here
     }
 
     fn version(&self) -> watch::Receiver<u64> {
         self.version.subscribe()
     }
 
-    fn wanted(&self, _account: AccountId) {}
+    fn request_ownership(&self, _account: AccountId) {}
 }
 
 /// The node that serves an account.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Place {
+pub enum AccountRoute {
     Here,
     Node(u8),
 }
 
 /// The result of opening a session at the account's owner.
-pub enum Carried {
+pub enum Proxied {
     /// The account has moved to this node in the meantime.
     Here,
     To(u8, Pipe),
@@ -154,7 +154,7 @@ pub enum Carried {
 
 /// Why no node accepted a session. The session was not started.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum NotCarried {
+pub enum RoutingError {
     #[error("the user has too many sessions")]
     TooManySessions,
     #[error("{0}")]
@@ -164,7 +164,7 @@ pub enum NotCarried {
 /// Looks up owners and connects to them. Cheap to clone.
 #[derive(Clone)]
 pub struct Router {
-    owners: Arc<dyn Owners>,
+    owners: Arc<dyn OwnershipMap>,
     /// `None` if the node has no peers.
     channels: Option<Channels>,
     metrics: Arc<Metrics>,
@@ -173,7 +173,7 @@ pub struct Router {
 }
 
 impl Router {
-    pub fn new(owners: Arc<dyn Owners>, channels: Option<Channels>, metrics: Arc<Metrics>) -> Self {
+    pub fn new(owners: Arc<dyn OwnershipMap>, channels: Option<Channels>, metrics: Arc<Metrics>) -> Self {
         Self { owners, channels, metrics, closed: watch::Sender::new(false) }
     }
 
@@ -183,13 +183,13 @@ impl Router {
         self.closed.send_replace(true);
     }
 
-    pub fn owner(&self, account: AccountId) -> Owner {
+    pub fn owner(&self, account: AccountId) -> OwnerNode {
         self.owners.owner(account)
     }
 
     /// Hints that this node needs an unowned account.
-    pub fn want(&self, account: AccountId) {
-        self.owners.wanted(account);
+    pub fn request_ownership(&self, account: AccountId) {
+        self.owners.request_ownership(account);
     }
 
     pub fn version(&self) -> watch::Receiver<u64> {
@@ -197,19 +197,19 @@ impl Router {
     }
 
     /// Updates a node's address. An empty address is ignored.
-    pub fn learn_address(&self, node: u8, address: &str) {
+    pub fn update_address(&self, node: u8, address: &str) {
         if let Some(channels) = self.channels.as_ref().filter(|_| !address.is_empty()) {
             channels.set_address(node, address.to_owned());
         }
     }
 
     /// The ownership version that this node has applied.
-    pub fn known(&self) -> u64 {
+    pub fn current_version(&self) -> u64 {
         *self.owners.version().borrow()
     }
 
-    pub fn to_hand_over(&self) -> Vec<(u16, u8)> {
-        self.owners.to_hand_over()
+    pub fn pending_handovers(&self) -> Vec<(u16, u8)> {
+        self.owners.pending_handovers()
     }
 
     pub async fn hand_over(&self, bucket: u16) -> Result<(), String> {
@@ -217,57 +217,59 @@ impl Router {
     }
 
     /// Cancels a handover and waits until the local map shows the cancellation.
-    pub async fn keep(&self, bucket: u16, until: Instant) {
-        if let Err(why) = self.owners.keep(bucket).await {
+    pub async fn cancel_handover(&self, bucket: u16, until: Instant) {
+        if let Err(why) = self.owners.cancel_handover(bucket).await {
             tracing::debug!(bucket, %why, "cannot cancel a bucket handover");
         }
         let mut version = self.owners.version();
-        while self.owners.to_hand_over().iter().any(|(wanted, _)| *wanted == bucket) {
+        while self.owners.pending_handovers().iter().any(|(wanted, _)| *wanted == bucket) {
             if !self.wait(&mut version, until).await {
                 return;
             }
         }
     }
 
-    pub async fn send_away(&self, bucket: u16, to: u8) -> Result<(), String> {
-        self.owners.send_away(bucket, to).await
+    pub async fn request_handover(&self, bucket: u16, to: u8) -> Result<(), String> {
+        self.owners.request_handover(bucket, to).await
     }
 
-    pub fn others(&self) -> Vec<(u8, u16)> {
-        self.owners.others()
+    pub fn handover_targets(&self) -> Vec<(u8, u16)> {
+        self.owners.handover_targets()
     }
 
-    pub fn to_give_away(&self) -> Option<Surplus> {
-        self.owners.to_give_away()
+    pub fn surplus(&self) -> Option<Surplus> {
+        self.owners.surplus()
     }
 
-    pub async fn give_away(&self, buckets: Vec<u16>, to: NodeId) -> Result<BTreeSet<u16>, String> {
-        self.owners.give_away(buckets, to).await
+    pub async fn transfer_buckets(&self, buckets: Vec<u16>, to: NodeId) -> Result<BTreeSet<u16>, String> {
+        self.owners.transfer_buckets(buckets, to).await
     }
 
-    pub fn standing(&self) -> Standing {
-        self.owners.standing()
+    pub fn lease_state(&self) -> LeaseState {
+        self.owners.lease_state()
     }
 
-    pub fn standings(&self) -> Option<watch::Receiver<Standing>> {
-        self.owners.standings()
+    pub fn lease_changes(&self) -> Option<watch::Receiver<LeaseState>> {
+        self.owners.lease_changes()
     }
 
     /// Whether the account's owner differs from `was`. Having no owner is not a move while the lease state is
     /// undecided or the site has no quorum, so sessions stay.
-    pub fn has_moved(&self, account: AccountId, was: Owner) -> bool {
+    pub fn has_moved(&self, account: AccountId, was: OwnerNode) -> bool {
         let owner = self.owners.owner(account);
-        // Read the lease state after the owner, because the owner becomes `Nobody` as soon as the lease ends.
-        owner != was && (owner != Owner::Nobody || !self.standing().keeps_sessions())
+        // Read the lease state after the owner, because the owner becomes `StubEnvironment` as soon as the lease ends.
+        owner != was && (owner != OwnerNode::Nobody || !self.lease_state().keeps_sessions())
     }
 
     /// Waits until the local map shows that another node owns the bucket.
-    pub async fn left(&self, bucket: u16, until: Instant) {
+    pub async fn wait_until_moved(&self, bucket: u16, until: Instant) {
         let account = any_account(bucket);
         let mut version = self.owners.version();
-        while !matches!(self.owners.owner(account), Owner::Node(_)) {
+        while !matches!(self.owners.owner(account), OwnerNode::Node(_)) {
             version.borrow_and_update();
-            if matches!(self.owners.owner(account), Owner::Node(_)) || !self.wait(&mut version, until).await {
+            if matches!(self.owners.owner(account), OwnerNode::Node(_))
+                || !self.wait(&mut version, until).await
+            {
                 return;
             }
         }
@@ -278,37 +280,43 @@ impl Router {
     }
 
     /// Waits for the account to have an owner.
-    pub async fn place(&self, account: AccountId, until: Instant) -> Result<Place, NotCarried> {
+    pub async fn wait_for_owner(
+        &self,
+        account: AccountId,
+        until: Instant,
+    ) -> Result<AccountRoute, RoutingError> {
         let mut version = self.owners.version();
         loop {
             version.borrow_and_update();
             match self.owners.owner(account) {
-                Owner::Here => return Ok(Place::Here),
-                Owner::Node(node) => return Ok(Place::Node(node)),
-                Owner::Nobody => self.owners.wanted(account),
+                OwnerNode::Here => return Ok(AccountRoute::Here),
+                OwnerNode::Node(node) => return Ok(AccountRoute::Node(node)),
+                OwnerNode::Nobody => self.owners.request_ownership(account),
             }
             if !self.wait(&mut version, until).await {
-                return Err(NotCarried::Unavailable("no node owns the account now".into()));
+                return Err(RoutingError::Unavailable("no node owns the account now".into()));
             }
         }
     }
 
     /// Opens a session at the account's owner, retrying if ownership changes.
-    pub async fn carry(&self, account: AccountId, open: &Open) -> Result<Carried, NotCarried> {
+    pub async fn proxy(&self, account: AccountId, open: &RelayOpen) -> Result<Proxied, RoutingError> {
         let until = time::now() + OWNER_WAIT;
         let (mut not_owners, mut last) = (0, None);
         loop {
-            let Place::Node(node) = self.place(account, until).await? else { return Ok(Carried::Here) };
+            let AccountRoute::Node(node) = self.wait_for_owner(account, until).await? else {
+                return Ok(Proxied::Here);
+            };
             let tried = match self.channel(node) {
                 Some(channel) => {
-                    let open = Open { known: self.known(), ..open.clone() };
-                    relay::carry(channel, &open, ADMIT_WAIT).await
+                    let open = RelayOpen { known: self.current_version(), ..open.clone() };
+                    relay::proxy_session(channel, &open, ADMIT_WAIT).await
                 }
-                None => Err(CarryError::Unreachable(unknown_node(node))),
+                None => Err(RelayOpenError::Unreachable(unknown_node(node))),
             };
             match tried {
-                Ok(pipe) => return Ok(Carried::To(node, pipe)),
-                Err(CarryError::Declined(Declined::NotOwner(version))) => {
+                Ok(pipe) => return Ok(Proxied::To(node, pipe)),
+                Err(RelayOpenError::Declined(Declined::NotOwner(version))) => {
                     // A refusal from a different node means that the account moved again, so restart the
                     // count.
                     not_owners = if last.replace(node) == Some(node) { not_owners + 1 } else { 1 };
@@ -316,29 +324,31 @@ impl Router {
                     if not_owners > NOT_OWNER_MAX || time::now() >= until {
                         let why =
                             format!("node {node} does not own the account, though it seems so from here");
-                        return Err(NotCarried::Unavailable(why));
+                        return Err(RoutingError::Unavailable(why));
                     }
-                    self.learn(version).await;
+                    self.catch_up(version).await;
                     // The local map still names the same node, so an immediate retry would fail again.
-                    if self.owners.owner(account) == Owner::Node(node) {
-                        self.look_again(until).await;
+                    if self.owners.owner(account) == OwnerNode::Node(node) {
+                        self.wait_to_retry(until).await;
                     }
                 }
-                Err(CarryError::Declined(Declined::TooManySessions)) => {
-                    return Err(NotCarried::TooManySessions);
+                Err(RelayOpenError::Declined(Declined::TooManySessions)) => {
+                    return Err(RoutingError::TooManySessions);
                 }
-                Err(CarryError::Declined(Declined::Unavailable(why))) => {
-                    return Err(NotCarried::Unavailable(format!("node {node}: {why}")));
+                Err(RelayOpenError::Declined(Declined::Unavailable(why))) => {
+                    return Err(RoutingError::Unavailable(format!("node {node}: {why}")));
                 }
-                Err(CarryError::Refused(why)) => {
+                Err(RelayOpenError::Refused(why)) => {
                     tracing::error!(node, "the owning node refused a proxied session: {why}");
-                    return Err(NotCarried::Unavailable(why));
+                    return Err(RoutingError::Unavailable(why));
                 }
-                Err(CarryError::Unreachable(why)) => {
+                Err(RelayOpenError::Unreachable(why)) => {
                     tracing::warn!(node, "a session's owner cannot be reached; will retry: {why}");
                     self.count_retry("unreachable");
-                    if !self.look_again(until).await {
-                        return Err(NotCarried::Unavailable(format!("node {node} cannot be reached: {why}")));
+                    if !self.wait_to_retry(until).await {
+                        return Err(RoutingError::Unavailable(format!(
+                            "node {node} cannot be reached: {why}"
+                        )));
                     }
                 }
             }
@@ -346,19 +356,19 @@ impl Router {
     }
 
     /// Waits, with a timeout, until this node has applied the ownership `version` that another node reported.
-    pub async fn learn(&self, version: u64) {
+    pub async fn catch_up(&self, version: u64) {
         let mut known = self.owners.version();
         let learnt = known.wait_for(|known| *known >= version);
         // The caller looks up the owner again even after a timeout.
-        let _ = tokio::time::timeout(LEARN_WAIT, learnt).await;
+        let _ = tokio::time::timeout(CATCH_UP_WAIT, learnt).await;
     }
 
     /// Waits for the retry delay or an ownership change. Returns false once `until` has passed or the router
     /// is closed.
-    pub async fn look_again(&self, until: Instant) -> bool {
+    pub async fn wait_to_retry(&self, until: Instant) -> bool {
         let mut version = self.owners.version();
         version.borrow_and_update();
-        let heard = self.wait(&mut version, until.min(time::now() + LOOK_AGAIN)).await;
+        let heard = self.wait(&mut version, until.min(time::now() + RETRY_DELAY)).await;
         heard || (!*self.closed.borrow() && time::now() < until)
     }
 
@@ -377,12 +387,12 @@ impl Router {
 }
 
 /// Signals the sessions whose account changes owner, for the life of the node.
-pub async fn end_moved(router: Router, live: Arc<Live>) {
-    let (mut version, mut standings) = (router.version(), router.standings());
+pub async fn end_moved(router: Router, live: Arc<SessionTable>) {
+    let (mut version, mut standings) = (router.version(), router.lease_changes());
     loop {
         // Scan before the first wait too, or changes from before the subscription would be missed.
         version.borrow_and_update();
-        let may_follow = router.standing() == Standing::Held;
+        let may_follow = router.lease_state() == LeaseState::Held;
         let moved = live.end_moved(may_follow, |account, was| router.has_moved(account, was));
         if moved > 0 {
             tracing::info!(
@@ -391,16 +401,16 @@ pub async fn end_moved(router: Router, live: Arc<Live>) {
             );
         }
         // Ownership changes in bursts, so let one scan cover many changes.
-        tokio::time::sleep(BURST).await;
+        tokio::time::sleep(DEBOUNCE).await;
         tokio::select! {
             known = version.changed() => if known.is_err() { return },
-            () = changed(standings.as_mut()) => {}
+            () = lease_changed(standings.as_mut()) => {}
         }
     }
 }
 
 /// Waits for the lease state to change. Never completes if the channel is absent or closed.
-pub async fn changed(standings: Option<&mut watch::Receiver<Standing>>) {
+pub async fn lease_changed(standings: Option<&mut watch::Receiver<LeaseState>>) {
     let Some(standings) = standings else { return std::future::pending().await };
     if standings.changed().await.is_err() {
         std::future::pending::<()>().await;
@@ -420,35 +430,35 @@ mod tests {
     use super::*;
 
     /// Ownership set by the test. Unlisted accounts are local.
-    struct Told {
-        owners: Mutex<BTreeMap<AccountId, Owner>>,
+    struct FakeOwnership {
+        owners: Mutex<BTreeMap<AccountId, OwnerNode>>,
         version: watch::Sender<u64>,
         wanted: Mutex<Vec<AccountId>>,
     }
 
-    impl Default for Told {
+    impl Default for FakeOwnership {
         fn default() -> Self {
             Self { owners: Mutex::default(), version: watch::Sender::new(1), wanted: Mutex::default() }
         }
     }
 
-    impl Told {
-        fn set(&self, account: AccountId, owner: Owner) {
+    impl FakeOwnership {
+        fn set(&self, account: AccountId, owner: OwnerNode) {
             self.owners.lock().unwrap().insert(account, owner);
             self.version.send_modify(|version| *version += 1);
         }
     }
 
-    impl Owners for Told {
-        fn owner(&self, account: AccountId) -> Owner {
-            self.owners.lock().unwrap().get(&account).copied().unwrap_or(Owner::Here)
+    impl OwnershipMap for FakeOwnership {
+        fn owner(&self, account: AccountId) -> OwnerNode {
+            self.owners.lock().unwrap().get(&account).copied().unwrap_or(OwnerNode::Here)
         }
 
         fn version(&self) -> watch::Receiver<u64> {
             self.version.subscribe()
         }
 
-        fn wanted(&self, account: AccountId) {
+        fn request_ownership(&self, account: AccountId) {
             self.wanted.lock().unwrap().push(account);
         }
     }
@@ -458,52 +468,56 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn nobody_waits_for_an_owner_at_a_node_that_hears_of_none_any_more() {
-        let told = Arc::new(Told::default());
+    async fn closing_the_router_ends_waits_for_an_owner() {
+        let told = Arc::new(FakeOwnership::default());
         let router = Router::new(told.clone(), None, Metrics::new());
         let ada = account("ada");
-        told.set(ada, Owner::Nobody);
+        told.set(ada, OwnerNode::Nobody);
         let later = time::now() + Duration::from_secs(600);
-        let (place, ()) = tokio::join!(router.place(ada, later), async {
+        let (place, ()) = tokio::join!(router.wait_for_owner(ada, later), async {
             tokio::task::yield_now().await;
             router.close();
         });
-        assert!(matches!(place, Err(NotCarried::Unavailable(_))));
-        assert!(!router.look_again(later).await);
-        told.set(ada, Owner::Node(2));
-        assert_eq!(router.place(ada, later).await, Ok(Place::Node(2)), "what is known is known");
+        assert!(matches!(place, Err(RoutingError::Unavailable(_))));
+        assert!(!router.wait_to_retry(later).await);
+        told.set(ada, OwnerNode::Node(2));
+        assert_eq!(
+            router.wait_for_owner(ada, later).await,
+            Ok(AccountRoute::Node(2)),
+            "what is known is known"
+        );
         assert!(time::now() < later - Duration::from_secs(500));
     }
 
     #[tokio::test]
-    async fn an_account_without_an_owner_is_waited_for_and_not_for_ever() {
-        let told = Arc::new(Told::default());
+    async fn waiting_for_an_owner_ends_at_a_grant_or_the_deadline() {
+        let told = Arc::new(FakeOwnership::default());
         let router = Router::new(told.clone(), None, Metrics::new());
         let ada = account("ada");
-        told.set(ada, Owner::Nobody);
+        told.set(ada, OwnerNode::Nobody);
         let soon = time::now() + Duration::from_millis(50);
-        assert!(router.place(ada, soon).await.is_err());
+        assert!(router.wait_for_owner(ada, soon).await.is_err());
         assert_eq!(*told.wanted.lock().unwrap(), [ada]);
         let later = time::now() + Duration::from_secs(10);
-        let (place, ()) = tokio::join!(router.place(ada, later), async {
+        let (place, ()) = tokio::join!(router.wait_for_owner(ada, later), async {
             tokio::time::sleep(Duration::from_millis(20)).await;
-            told.set(ada, Owner::Node(3));
+            told.set(ada, OwnerNode::Node(3));
         });
-        assert_eq!(place, Ok(Place::Node(3)));
-        assert_eq!(router.place(account("grace"), soon).await, Ok(Place::Here));
+        assert_eq!(place, Ok(AccountRoute::Node(3)));
+        assert_eq!(router.wait_for_owner(account("grace"), soon).await, Ok(AccountRoute::Here));
     }
 
     #[tokio::test]
-    async fn sessions_whose_account_moved_before_anybody_watched_are_told_too() {
-        let told = Arc::new(Told::default());
+    async fn sessions_whose_account_moved_before_the_watcher_started_are_signalled() {
+        let told = Arc::new(FakeOwnership::default());
         let router = Router::new(told.clone(), None, Metrics::new());
-        let live = Arc::new(Live::default());
-        let mut place = live.enter(1, "imap", [127, 0, 0, 1].into(), false);
-        place.bind(account("ada"), Owner::Node(2));
-        told.set(account("ada"), Owner::Nobody);
+        let live = Arc::new(SessionTable::default());
+        let mut place = live.register(1, "imap", [127, 0, 0, 1].into(), false);
+        place.bind(account("ada"), OwnerNode::Node(2));
+        told.set(account("ada"), OwnerNode::Nobody);
         let watching = tokio::spawn(end_moved(router, Arc::clone(&live)));
         tokio::time::timeout(Duration::from_secs(10), place.end.changed()).await.unwrap().unwrap();
-        assert!(matches!(place.ending(), crate::live::End::Moved));
+        assert!(matches!(place.take_signal(), crate::live::SessionSignal::Moved));
         watching.abort();
     }
 }

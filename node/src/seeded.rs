@@ -92,18 +92,18 @@ pub fn ignores_leases() -> bool {
 }
 
 /// The encoded witness that was last written or read for each account.
-type Last<const N: usize> = HashMap<AccountId, [u8; N]>;
+type LastWitnesses<const N: usize> = HashMap<AccountId, [u8; N]>;
 
 /// Implements `uid-reuse` by storing the previous witness after the current one.
-pub struct Before<const N: usize>(Mutex<Last<N>>);
+pub struct PreviousWitnesses<const N: usize>(Mutex<LastWitnesses<N>>);
 
-impl<const N: usize> Default for Before<N> {
+impl<const N: usize> Default for PreviousWitnesses<N> {
     fn default() -> Self {
         Self(Mutex::default())
     }
 }
 
-impl<const N: usize> Before<N> {
+impl<const N: usize> PreviousWitnesses<N> {
     /// The bytes to store: `value`, followed by the previous witness if the bug is planted.
     pub fn write(&self, account: AccountId, value: [u8; N]) -> Vec<u8> {
         let mut bytes = value.to_vec();

@@ -22,41 +22,41 @@ use model::SiteId;
 use nfs_compat::lock::DirectoryLock;
 use nfs_compat::{DiskFs, Fs};
 use rpc::tls::NodeTls;
-use store::dovecot::Kind;
+use store::dovecot::StoreKind;
 use store::spool::Spool;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-use crate::accounts::directory::{self, Directory};
+use crate::accounts::directory::{self, AccountDirectory};
 use crate::asking::Services;
 use crate::ballast::Ballast;
-use crate::bind::{self, Sockets, Unserved};
+use crate::bind::{self, Sockets, StdListener};
 use crate::descriptors::{self, FileLimit};
 use crate::filter::Filter;
 use crate::handover::Departures;
 use crate::key_files::KeyFiles;
-use crate::listener::{self, Front};
-use crate::live::Live;
-use crate::measured::Measured;
+use crate::listener::{self, Frontend};
+use crate::live::SessionTable;
+use crate::measured::MeteredFs;
 use crate::metrics::Metrics;
 use crate::owners::BucketOwners;
-use crate::peer::Doors;
+use crate::peer::PeerHandlers;
 use crate::pool::Pool;
 use crate::quota::Quotas;
-use crate::receive::Receiving;
-use crate::registry::{Registry, Shared};
-use crate::relaxed::Relaxed;
-use crate::router::{AllHere, Owners, Router};
-use crate::sites::Sites;
+use crate::receive::ProxyServer;
+use crate::registry::{Registry, RegistryContext};
+use crate::relaxed::NoSyncFs;
+use crate::router::{OwnershipMap, Router, SingleNodeOwnership};
+use crate::sites::Replicator;
 use crate::sites::standby::{self, Standby};
-use crate::sites::take::Taking;
+use crate::sites::take::ChangeReceiver;
 use crate::takeovers::TakeOvers;
-use crate::tenure::Keeper;
+use crate::tenure::RaftWitness;
 use crate::users::Homes;
-use crate::visits::NearDoor;
-use crate::volume_threads::VolumeThreads;
-use crate::volume_watch::{Looker, VolumeWatch};
+use crate::visits::LocalSharedQueue;
+use crate::volume_threads::IoPool;
+use crate::volume_watch::{VolumeMonitor, VolumeProber};
 use crate::{
     balancer, caches, emptying, handover, mail_volume, mta_auth, options, peer, privileges, protocols,
     router, site_log, startup, stranded, time, tls, volume, volume_watch,
@@ -65,10 +65,10 @@ use crate::{
 /// Interval between checks for accounts with background work.
 const TICK: Duration = Duration::from_secs(1);
 /// Interval between checks for remaining sessions while draining.
-const DRAIN_LOOK: Duration = Duration::from_millis(20);
+const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Delay between attempts to write the superblock to an unwritable volume.
-const SUPERBLOCK_AGAIN: Duration = Duration::from_secs(5);
+const SUPERBLOCK_RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// Grace period for admin commands that are running at shutdown.
 const COMMANDS_WAIT: Duration = Duration::from_secs(1);
@@ -77,7 +77,7 @@ const COMMANDS_WAIT: Duration = Duration::from_secs(1);
 const MAJORITY_WAIT: Duration = Duration::from_secs(3);
 
 /// The shared state of a running node.
-pub struct Running {
+pub struct NodeContext {
     pub name: String,
     pub config: Config,
     pub config_file: PathBuf,
@@ -88,8 +88,8 @@ pub struct Running {
     pub node_tls: NodeTls,
     pub keys: Arc<KeyFiles>,
     pub fs: Arc<dyn Fs>,
-    pub volume: Arc<VolumeWatch>,
-    pub sites: Arc<Sites>,
+    pub volume: Arc<VolumeMonitor>,
+    pub sites: Arc<Replicator>,
     /// True in a multi-node site whose ownership is managed by the coordination service.
     pub balances: bool,
     pub started_unix_s: i64,
@@ -116,11 +116,11 @@ pub fn run(config: Config, config_file: PathBuf) -> Result<()> {
     let hangup = runtime.block_on(async { signal(SignalKind::hangup()) })?;
     descriptors::raise_limit();
     let run_as = privileges::run_as(config.node.run_as.as_deref()).map_err(Misconfigured::of)?;
-    let silent = mail_volume::tell_if_silent(&config.mail.root)?;
+    let silent = mail_volume::log_if_unresponsive(&config.mail.root)?;
     bind::prepare_directories(&config, run_as)?;
     let sockets = Sockets::bind(&config, run_as)?;
     if let Some(run_as) = run_as {
-        run_as.become_it()?;
+        run_as.drop_privileges()?;
     }
     sockets.keys.log_unreadable(&DiskFs::new());
     if let Some((what, change)) = FileLimit::current().shortage(config.limits.connections) {
@@ -140,10 +140,10 @@ async fn serve(config: Config, config_file: PathBuf, sockets: Sockets, hangup: S
     let node = Node::start(config, config_file, sockets, Ownership::OfMembers).await?;
     // Install the signal handlers first, because a supervisor may stop the node as soon as it is ready.
     let ended = {
-        let mut end = std::pin::pin!(listen_for_the_end(&node.running, hangup));
+        let mut end = std::pin::pin!(wait_for_shutdown(&node.running, hangup));
         tokio::select! {
             ended = &mut end => ended,
-            () = announce(&node.running, &node.addresses) => end.await,
+            () = announce_ready(&node.running, &node.addresses) => end.await,
         }
     };
     tracing::info!(
@@ -162,32 +162,32 @@ pub enum Ownership {
     /// The coordination service of the configured members. A single node owns everything.
     OfMembers,
     /// A caller-supplied source, which overrides this node's own coordination service.
-    Told(Arc<dyn Owners>),
+    Told(Arc<dyn OwnershipMap>),
 }
 
 impl Ownership {
-    fn site(&self, tls: &NodeTls, config: &Config, doors: &Doors) -> Option<locking::Site> {
+    fn site(&self, tls: &NodeTls, config: &Config, doors: &PeerHandlers) -> Option<locking::SitePeers> {
         match self {
             Self::OfMembers => peer::site(tls, config, doors),
             Self::Told(_) => None,
         }
     }
 
-    fn owners(self, config: &Config, locking: &Locking) -> Arc<dyn Owners> {
+    fn owners(self, config: &Config, locking: &Locking) -> Arc<dyn OwnershipMap> {
         #[cfg(feature = "seeded-bugs")]
         if crate::seeded::has(crate::seeded::Bug::TrustOExcl) {
-            return crate::seeded::claims::Claims::new(config);
+            return crate::seeded::claims::ClaimFileOwnership::new(config);
         }
         match self {
             Self::Told(owners) => owners,
-            Self::OfMembers if config.cluster.member.0.len() > 1 => BucketOwners::follow(locking.clone()),
-            Self::OfMembers => Arc::new(AllHere::default()),
+            Self::OfMembers if config.cluster.member.0.len() > 1 => BucketOwners::start(locking.clone()),
+            Self::OfMembers => Arc::new(SingleNodeOwnership::default()),
         }
     }
 }
 
 /// Signals for the successive phases of shutdown.
-struct Phases {
+struct ShutdownPhases {
     stopping: watch::Receiver<bool>,
     closing: watch::Receiver<bool>,
     ended: watch::Receiver<bool>,
@@ -195,7 +195,7 @@ struct Phases {
 
 /// A running node and the handles that stop it.
 pub struct Node {
-    pub running: Arc<Running>,
+    pub running: Arc<NodeContext>,
     /// The listening address of each protocol.
     pub addresses: Vec<(String, SocketAddr)>,
     stop: watch::Sender<bool>,
@@ -229,12 +229,12 @@ impl Node {
         ownership: Ownership,
     ) -> Result<Self> {
         let metrics = Metrics::new();
-        let measured = |volume| Measured::new(Arc::clone(&disk), volume, Arc::clone(&metrics));
+        let measured = |volume| MeteredFs::new(Arc::clone(&disk), volume, Arc::clone(&metrics));
         let own: Arc<dyn Fs> = Arc::new(measured("state")?);
         let measured: Arc<dyn Fs> = Arc::new(measured("mail")?);
         let fs: Arc<dyn Fs> = match config.mail.durability {
             config::Durability::Fsync => measured,
-            config::Durability::Relaxed => Arc::new(Relaxed::new(measured)),
+            config::Durability::Relaxed => Arc::new(NoSyncFs::new(measured)),
         };
         let (stop, stopping) = watch::channel(false);
         let (close, closing) = watch::channel(false);
@@ -245,12 +245,12 @@ impl Node {
         let certificates = options::tls(&config, &options::node_name(&config));
         let acceptor =
             tls::acceptor(&certificates, Arc::clone(&fs), Arc::clone(&keys)).map_err(Misconfigured::of)?;
-        let startup::Early { started, http_addresses, commands } =
+        let startup::EarlyListeners { started, http_addresses, commands } =
             startup::listen(&config, admin, http, &ended)?;
         // The peer listener must be up before the coordination service starts, because that needs an
         // election.
-        let sites = Sites::new(&config, &disk, &node_tls, Arc::clone(&metrics))?;
-        let (doors, channels) = (Doors::default(), peer::channels(node_tls.clone(), &config));
+        let sites = Replicator::new(&config, &disk, &node_tls, Arc::clone(&metrics))?;
+        let (doors, channels) = (PeerHandlers::default(), peer::channels(node_tls.clone(), &config));
         let peers =
             peers.map(|socket| doors.serve(socket, &config, (&node_tls, &channels), &metrics, &ended));
         let (peer_address, peers) = peers.transpose()?.unzip();
@@ -268,7 +268,7 @@ impl Node {
             &pool,
         )?);
         crate::growing::prepare(&running).await?;
-        let phases = Phases { stopping, closing, ended };
+        let phases = ShutdownPhases { stopping, closing, ended };
         let mut addresses =
             listen(&running, Listeners { protocols, sasl, acceptor, counts }, &doors, &phases)?;
         started.send_replace(Some(Arc::clone(&running)));
@@ -280,8 +280,8 @@ impl Node {
     /// Stops the node once running commands have finished and everything is durable and written back.
     pub async fn stop(self) -> Result<()> {
         self.stop.send_replace(true);
-        self.running.locking.begin_to_leave();
-        self.give_away().await;
+        self.running.locking.decline_leadership();
+        self.hand_over_accounts().await;
         self.close.send_replace(true);
         drain(&self.running).await;
         let closed = self.running.services.registry.stop().await;
@@ -309,17 +309,20 @@ impl Node {
 impl Node {
     /// Hands open accounts to other nodes if a quorum can record it. Without a quorum nothing can be
     /// acknowledged either, so all waits are ended.
-    async fn give_away(&self) {
+    async fn hand_over_accounts(&self) {
         let voter = self.running.locking.voter();
-        let confirmed = tokio::time::timeout(MAJORITY_WAIT, voter.confirm()).await;
+        let confirmed = tokio::time::timeout(MAJORITY_WAIT, voter.read_barrier()).await;
         if !matches!(confirmed, Ok(Ok(()))) {
             tracing::warn!("no majority of the site answers: this node stops without handing anything over");
             voter.shutdown().await;
             return self.running.services.router.close();
         }
-        let left = self.running.services.give_away().await;
+        let left = self.running.services.hand_over_all().await;
         if left > 0 {
-            tracing::info!(left, "some buckets were not handed over; other nodes can take them once this node has stopped");
+            tracing::info!(
+                left,
+                "some buckets were not handed over; other nodes can take them once this node has stopped"
+            );
         }
     }
 }
@@ -327,7 +330,7 @@ impl Node {
 /// Whether deliveries only append to files. If each delivery creates a file, the filesystem batches syncs
 /// better by itself.
 fn wants_group_commit(config: &Config) -> bool {
-    options::format(config) == Kind::Mdbox
+    options::format(config) == StoreKind::Mdbox
 }
 
 fn disk(config: &Config) -> Result<DiskFs> {
@@ -341,7 +344,11 @@ fn workers(config: &Config) -> usize {
     (std::thread::available_parallelism().map_or(2, usize::from) * 8).max(least)
 }
 
-async fn start_locking(config: &Config, fs: &Arc<dyn Fs>, peers: Option<locking::Site>) -> Result<Locking> {
+async fn start_locking(
+    config: &Config,
+    fs: &Arc<dyn Fs>,
+    peers: Option<locking::SitePeers>,
+) -> Result<Locking> {
     let site = &config.cluster.site;
     let block = volume::read(&**fs, &config.mail.root, site)?;
     let floor = block.as_ref().map_or(0, |block| block.incarnation);
@@ -351,7 +358,8 @@ async fn start_locking(config: &Config, fs: &Arc<dyn Fs>, peers: Option<locking:
         locking::Options::new(directory, Arc::clone(fs), config.node.id, config.replication.slot, floor);
     options.weight = config.node.weight;
     options.groups = config.cluster.groups;
-    options.lease = locking::Length::new(config.cluster.lease).context("cluster.lease is out of bounds")?;
+    options.lease =
+        locking::LeaseLength::new(config.cluster.lease).context("cluster.lease is out of bounds")?;
     if let Some(site) = &peers {
         tracing::info!(members = site.members.len(), "waiting for a majority of the site");
     }
@@ -385,7 +393,7 @@ async fn write_superblock(fs: &dyn Fs, config: &Config, block: &volume::Superblo
         if !std::mem::replace(&mut is_told, true) {
             tracing::error!("{error:#}: this node starts when the mail volume takes writes");
         }
-        tokio::time::sleep(SUPERBLOCK_AGAIN).await;
+        tokio::time::sleep(SUPERBLOCK_RETRY_DELAY).await;
     }
 }
 
@@ -394,24 +402,24 @@ fn assemble(
     config_file: PathBuf,
     metrics: Arc<Metrics>,
     fs: Arc<dyn Fs>,
-    (locking, node_tls, keys, sites): (Locking, NodeTls, Arc<KeyFiles>, Arc<Sites>),
+    (locking, node_tls, keys, sites): (Locking, NodeTls, Arc<KeyFiles>, Arc<Replicator>),
     (router, balances): (Router, bool),
     pool: &Arc<Pool>,
-) -> Result<Running> {
+) -> Result<NodeContext> {
     let started_us = time::unix_us();
-    let watch = Arc::<VolumeWatch>::default();
+    let watch = Arc::<VolumeMonitor>::default();
     let secret = options::decoy_secret(&*fs, &config.node.state_dir)?;
-    let directory = Arc::new(Directory::open(&config, Arc::clone(&fs), Arc::clone(&watch))?);
+    let directory = Arc::new(AccountDirectory::open(&config, Arc::clone(&fs), Arc::clone(&watch))?);
     let auth = Authenticator::new(config.auth.options(secret), Arc::clone(&fs), directory.clone())?;
-    let keeper = Arc::new(Keeper::new(locking.clone(), tokio::runtime::Handle::current()));
+    let keeper = Arc::new(RaftWitness::new(locking.clone(), tokio::runtime::Handle::current()));
     let mut spool = Spool::open(Arc::clone(&fs), &config.mail.root, config.node.id, started_us);
     let remover = spool.remover();
     std::thread::Builder::new().name("spool".to_owned()).spawn(move || remover.run())?;
     let caches = config.node.state_dir.join("cache");
     fs.create_dir_all(&caches)?;
-    let threads = Arc::new(VolumeThreads::start(Arc::clone(&watch))?);
+    let threads = Arc::new(IoPool::start(Arc::clone(&watch))?);
     let standby = Arc::new(Standby::new(&config, &fs));
-    let shared = Shared {
+    let shared = RegistryContext {
         fs: Arc::clone(&fs),
         site: SiteId::new(config.replication.slot).context("replication.slot is above 15")?,
         sites: Arc::clone(&sites),
@@ -441,7 +449,7 @@ fn assemble(
         threads,
         homes: Homes::new(config.mail.root.clone(), config.mail.account_dir.clone()),
         directory,
-        live: Arc::new(Live::default()),
+        live: Arc::new(SessionTable::default()),
         sessions_per_user_max: config.limits.connections_per_user as usize,
         recipient_delimiter: config.mail.recipient_delimiter.clone(),
         quotas: Quotas::new(&config),
@@ -450,11 +458,11 @@ fn assemble(
         router,
         departures: Departures::default(),
         standby,
-        near: NearDoor::default(),
+        near: LocalSharedQueue::default(),
         sharing: protocols::sharing(&config.acl).map(|sharing| sharing.prefix.clone()),
         names: protocols::names(&config),
     };
-    Ok(Running {
+    Ok(NodeContext {
         name: options::node_name(&config),
         config,
         config_file,
@@ -474,21 +482,21 @@ fn assemble(
 
 /// The listeners that start only once the node is ready.
 struct Listeners {
-    protocols: Vec<(&'static str, Unserved)>,
-    sasl: Vec<Unserved>,
+    protocols: Vec<(&'static str, StdListener)>,
+    sasl: Vec<StdListener>,
     acceptor: tokio_rustls::TlsAcceptor,
-    counts: Option<nfs_compat::traffic::Counts>,
+    counts: Option<nfs_compat::traffic::MountStats>,
 }
 
 fn listen(
-    running: &Arc<Running>,
+    running: &Arc<NodeContext>,
     sockets: Listeners,
-    doors: &Doors,
-    phases: &Phases,
+    doors: &PeerHandlers,
+    phases: &ShutdownPhases,
 ) -> Result<Vec<(String, SocketAddr)>> {
     let config = &running.config;
-    let Phases { stopping, closing, ended } = phases;
-    let front = Arc::new(Front {
+    let ShutdownPhases { stopping, closing, ended } = phases;
+    let front = Arc::new(Frontend {
         services: Arc::clone(&running.services),
         admit: Arc::new(protocols::admit(config, &running.services.standby)),
         acceptor: Some(sockets.acceptor),
@@ -514,29 +522,29 @@ fn listen(
         addresses.extend(bound.address().map(|address| ("sasl".to_owned(), address)));
         tokio::spawn(mta_auth::serve(bound, services, stopping.clone()));
     }
-    let receiving = Arc::new(receiving(config, &front, closing));
-    tokio::spawn(Arc::clone(&receiving).serve_near(running.services.near.open()));
+    let receiving = Arc::new(new_proxy_server(config, &front, closing));
+    tokio::spawn(Arc::clone(&receiving).serve_local_shared(running.services.near.open()));
     doors.relay.open(receiving);
     doors.admin.open(Arc::clone(running));
-    doors.replication.open(taking(running));
-    running.sites.begin(Arc::clone(&running.services), running.locking.clone(), ended);
-    tokio::spawn(handover::follow(Arc::clone(&running.services), ended.clone()));
-    tokio::spawn(emptying::follow(Arc::clone(&running.services), ended.clone()));
-    tokio::spawn(standby::follow(Arc::clone(&running.services), ended.clone()));
+    doors.replication.open(new_replication_receiver(running));
+    running.sites.start(Arc::clone(&running.services), running.locking.clone(), ended);
+    tokio::spawn(handover::run(Arc::clone(&running.services), ended.clone()));
+    tokio::spawn(emptying::run(Arc::clone(&running.services), ended.clone()));
+    tokio::spawn(standby::watch_promotion(Arc::clone(&running.services), ended.clone()));
     tokio::spawn(router::end_moved(running.services.router.clone(), Arc::clone(&running.services.live)));
     tokio::spawn(tick(Arc::clone(running), ended.clone()));
     let caches = running.config.node.state_dir.join("cache");
-    tokio::spawn(caches::keep_small(Arc::clone(&running.fs), caches, ended.clone()));
+    tokio::spawn(caches::prune_periodically(Arc::clone(&running.fs), caches, ended.clone()));
     tokio::spawn(time::watch_for_steps(ended.clone()));
     if running.balances {
-        tokio::spawn(directory::follow(Arc::clone(&running.services), ended.clone()));
+        tokio::spawn(directory::poll_renames(Arc::clone(&running.services), ended.clone()));
         let (locking, metrics) = (running.locking.clone(), Arc::clone(&running.metrics));
         tokio::spawn(balancer::run(locking, metrics, ended.clone()));
         tokio::spawn(site_log::run(running.locking.clone(), ended.clone()));
         let (locking, volume) = (running.locking.clone(), Arc::clone(&running.volume));
-        tokio::spawn(stranded::follow(locking, volume, config.node.weight));
+        tokio::spawn(stranded::run(locking, volume, config.node.weight));
     }
-    let looker = Looker {
+    let looker = VolumeProber {
         thread: Pool::start("volume-watch", 1)?,
         fs: Arc::clone(&running.fs),
         root: config.mail.root.clone(),
@@ -546,14 +554,14 @@ fn listen(
     };
     tokio::spawn(volume_watch::run(Arc::clone(&running.volume), looker, ended.clone()));
     let registry = Arc::clone(&running.services.registry);
-    tokio::spawn(volume_watch::refuse_what_waits(Arc::clone(&running.volume), registry));
+    tokio::spawn(volume_watch::refuse_queued_requests(Arc::clone(&running.volume), registry));
     tokio::spawn(follow_addresses(running.locking.clone(), running.services.router.clone()));
     Ok(addresses)
 }
 
 /// Builds the server for sessions and deliveries proxied from other nodes.
-fn receiving(config: &Config, front: &Arc<Front>, closing: &watch::Receiver<bool>) -> Receiving {
-    Receiving {
+fn new_proxy_server(config: &Config, front: &Arc<Frontend>, closing: &watch::Receiver<bool>) -> ProxyServer {
+    ProxyServer {
         front: Arc::clone(front),
         closing: closing.clone(),
         message_bytes_max: config.limits.message_size.0,
@@ -563,21 +571,21 @@ fn receiving(config: &Config, front: &Arc<Front>, closing: &watch::Receiver<bool
 }
 
 /// Builds the receiver for replication from peer sites.
-fn taking(running: &Arc<Running>) -> Taking {
+fn new_replication_receiver(running: &Arc<NodeContext>) -> ChangeReceiver {
     let (locking, members) = (running.locking.clone(), running.config.cluster.member.0.clone());
     let address_of = move |node: u8| {
         let known = locking.nodes().into_iter().find(|known| known.id.0 == node && !known.address.is_empty());
         let member = || members.iter().find(|member| member.id == node).map(|member| member.peer.clone());
         known.map(|known| known.address).or_else(member)
     };
-    Taking {
+    ChangeReceiver {
         sites: Arc::downgrade(&running.sites),
         services: Arc::clone(&running.services),
         address_of: Box::new(address_of),
     }
 }
 
-async fn tick(running: Arc<Running>, mut ended: watch::Receiver<bool>) {
+async fn tick(running: Arc<NodeContext>, mut ended: watch::Receiver<bool>) {
     let mut interval = tokio::time::interval(TICK);
     interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
@@ -594,7 +602,7 @@ async fn follow_addresses(locking: Locking, router: Router) {
     loop {
         map.borrow_and_update();
         for node in locking.nodes() {
-            router.learn_address(node.id.0, &node.address);
+            router.update_address(node.id.0, &node.address);
         }
         if map.changed().await.is_err() {
             return;
@@ -605,7 +613,7 @@ async fn follow_addresses(locking: Locking, router: Router) {
 }
 
 /// Logs "ready" and notifies systemd as soon as the user databases are readable.
-async fn announce(running: &Running, addresses: &[(String, SocketAddr)]) {
+async fn announce_ready(running: &NodeContext, addresses: &[(String, SocketAddr)]) {
     for (protocol, address) in addresses {
         tracing::info!(%protocol, %address, "listening");
     }
@@ -628,8 +636,8 @@ async fn announce(running: &Running, addresses: &[(String, SocketAddr)]) {
 
 /// Completes on SIGTERM, SIGINT or a permanent failure of the coordination service, and reloads on SIGHUP.
 /// The handlers are installed by this call, before the first poll.
-fn listen_for_the_end(
-    running: &Arc<Running>,
+fn wait_for_shutdown(
+    running: &Arc<NodeContext>,
     mut hangup: Signal,
 ) -> impl Future<Output = Result<&'static str, String>> {
     let signals = (signal(SignalKind::terminate()), signal(SignalKind::interrupt()));
@@ -653,11 +661,11 @@ fn listen_for_the_end(
 }
 
 /// Waits up to `limits.drain_timeout` for all sessions to end.
-async fn drain(running: &Running) {
+async fn drain(running: &NodeContext) {
     let live = &running.services.live;
     let empty = async {
         while !live.list().is_empty() {
-            tokio::time::sleep(DRAIN_LOOK).await;
+            tokio::time::sleep(DRAIN_POLL_INTERVAL).await;
         }
     };
     if tokio::time::timeout(running.config.limits.drain_timeout, empty).await.is_err() {

@@ -10,13 +10,13 @@ use tokio::sync::watch;
 use crate::cli::when;
 use crate::time;
 
-const LOOK: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// A node is reported if it has not responded to the leader for this long.
-const QUIET: Duration = Duration::from_secs(3);
+const UNRESPONSIVE_AFTER: Duration = Duration::from_secs(3);
 
 /// The cluster state at one poll.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Seen {
+struct ClusterObservation {
     leader: Option<u8>,
     term: u64,
     /// Unresponsive nodes, each with the Unix time of its last response. Only the leader knows them.
@@ -24,7 +24,7 @@ struct Seen {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Sentence {
+enum ClusterLogLine {
     /// Logged as information. `Bad` is logged as a warning.
     Good(String),
     Bad(String),
@@ -32,29 +32,29 @@ enum Sentence {
 
 /// Logs cluster changes until shutdown.
 pub async fn run(locking: Locking, mut ended: watch::Receiver<bool>) {
-    let mut before = Seen::default();
+    let mut before = ClusterObservation::default();
     let mut led_since = time::now();
     loop {
         let me = locking.status().node_id;
         if before.leader != Some(me) {
             led_since = time::now();
         }
-        let now = look(&locking, &before, led_since.elapsed());
-        for sentence in sentences(&before, &now, me) {
+        let now = observe(&locking, &before, led_since.elapsed());
+        for sentence in describe_changes(&before, &now, me) {
             match sentence {
-                Sentence::Good(text) => tracing::info!("{text}"),
-                Sentence::Bad(text) => tracing::warn!("{text}"),
+                ClusterLogLine::Good(text) => tracing::info!("{text}"),
+                ClusterLogLine::Bad(text) => tracing::warn!("{text}"),
             }
         }
         before = now;
         tokio::select! {
-            () = tokio::time::sleep(LOOK) => {}
+            () = tokio::time::sleep(POLL_INTERVAL) => {}
             _ = ended.wait_for(|ended| *ended) => return,
         }
     }
 }
 
-fn look(locking: &Locking, before: &Seen, led_for: Duration) -> Seen {
+fn observe(locking: &Locking, before: &ClusterObservation, led_for: Duration) -> ClusterObservation {
     let group = locking.status().group;
     let now_s = time::unix_s();
     let silence = |follower: &locking::Follower| {
@@ -62,38 +62,41 @@ fn look(locking: &Locking, before: &Seen, led_for: Duration) -> Seen {
         let since = now_s - i64::try_from(silent.as_secs()).unwrap_or(0);
         // Keep the original time for a node that is already unresponsive.
         let since = before.quiet.get(&follower.node).copied().unwrap_or(since);
-        (silent >= QUIET).then_some((follower.node, since))
+        (silent >= UNRESPONSIVE_AFTER).then_some((follower.node, since))
     };
-    Seen {
+    ClusterObservation {
         leader: group.leader.and_then(|leader| u8::try_from(leader).ok()),
         term: group.term,
         quiet: group.followers.iter().filter_map(silence).collect(),
     }
 }
 
-fn sentences(before: &Seen, now: &Seen, me: u8) -> Vec<Sentence> {
+fn describe_changes(before: &ClusterObservation, now: &ClusterObservation, me: u8) -> Vec<ClusterLogLine> {
     let mut said = Vec::new();
     if now.leader != before.leader || (now.leader.is_some() && now.term != before.term) {
         let was = before.leader.map_or_else(String::new, |was| format!("; before it was node {was}"));
         said.push(match now.leader {
             Some(leader) if leader == me => {
-                Sentence::Good(format!("this node leads the site now (term {}){was}", now.term))
+                ClusterLogLine::Good(format!("this node leads the site now (term {}){was}", now.term))
             }
             Some(leader) => {
-                Sentence::Good(format!("node {leader} leads the site now (term {}){was}", now.term))
+                ClusterLogLine::Good(format!("node {leader} leads the site now (term {}){was}", now.term))
             }
-            None => Sentence::Bad(format!(
+            None => ClusterLogLine::Bad(format!(
                 "the site has no leader{was}: nothing can be acknowledged until one is elected"
             )),
         });
     }
     for (node, since) in now.quiet.iter().filter(|(node, _)| !before.quiet.contains_key(node)) {
-        said.push(Sentence::Bad(format!("node {node} has not answered since {} UTC", when::text(*since))));
+        said.push(ClusterLogLine::Bad(format!(
+            "node {node} has not answered since {} UTC",
+            when::text(*since)
+        )));
     }
     // Only the current leader knows whether a node has recovered.
     if now.leader == Some(me) {
         for node in before.quiet.keys().filter(|node| !now.quiet.contains_key(node)) {
-            said.push(Sentence::Good(format!("node {node} answers again")));
+            said.push(ClusterLogLine::Good(format!("node {node} answers again")));
         }
     }
     said
@@ -104,29 +107,32 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_change_is_told_once() {
-        let start = Seen::default();
-        let elected = Seen { leader: Some(1), term: 1, quiet: BTreeMap::new() };
+    fn each_change_is_logged_once() {
+        let start = ClusterObservation::default();
+        let elected = ClusterObservation { leader: Some(1), term: 1, quiet: BTreeMap::new() };
         assert_eq!(
-            sentences(&start, &elected, 2),
-            [Sentence::Good("node 1 leads the site now (term 1)".into())]
+            describe_changes(&start, &elected, 2),
+            [ClusterLogLine::Good("node 1 leads the site now (term 1)".into())]
         );
-        assert_eq!(sentences(&elected, &elected, 2), []);
-        let again = Seen { leader: Some(2), term: 2, quiet: BTreeMap::new() };
-        let told = sentences(&elected, &again, 2);
+        assert_eq!(describe_changes(&elected, &elected, 2), []);
+        let again = ClusterObservation { leader: Some(2), term: 2, quiet: BTreeMap::new() };
+        let told = describe_changes(&elected, &again, 2);
         assert_eq!(
             told,
-            [Sentence::Good("this node leads the site now (term 2); before it was node 1".into())]
+            [ClusterLogLine::Good("this node leads the site now (term 2); before it was node 1".into())]
         );
-        let quiet = Seen { quiet: BTreeMap::from([(1, 1_700_000_000)]), ..again.clone() };
-        let told = sentences(&again, &quiet, 2);
+        let quiet = ClusterObservation { quiet: BTreeMap::from([(1, 1_700_000_000)]), ..again.clone() };
+        let told = describe_changes(&again, &quiet, 2);
         assert!(
-            matches!(&told[..], [Sentence::Bad(text)] if text.starts_with("node 1 has not answered since ")),
+            matches!(&told[..], [ClusterLogLine::Bad(text)] if text.starts_with("node 1 has not answered since ")),
             "{told:?}"
         );
-        assert_eq!(sentences(&quiet, &quiet, 2), []);
-        assert_eq!(sentences(&quiet, &again, 2), [Sentence::Good("node 1 answers again".into())]);
-        let lost = Seen { leader: None, ..again.clone() };
-        assert!(matches!(&sentences(&again, &lost, 2)[..], [Sentence::Bad(_)]));
+        assert_eq!(describe_changes(&quiet, &quiet, 2), []);
+        assert_eq!(
+            describe_changes(&quiet, &again, 2),
+            [ClusterLogLine::Good("node 1 answers again".into())]
+        );
+        let lost = ClusterObservation { leader: None, ..again.clone() };
+        assert!(matches!(&describe_changes(&again, &lost, 2)[..], [ClusterLogLine::Bad(_)]));
     }
 }

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use locking::client::{LATENCY_BOUNDS_US, WitnessCounters};
-use locking::{Standing, Status};
+use locking::{LeaseState, Status};
 use prometheus_client::encoding::{EncodeLabelSet, EncodeMetric, MetricEncoder, NoLabelSet};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::Counter;
@@ -49,7 +49,7 @@ impl EncodeMetric for BatchDurations {
 }
 
 #[derive(Default)]
-pub struct SiteMetrics {
+pub struct ClusterMetrics {
     ready: Gauge,
     lease_held: Gauge,
     frozen: Gauge,
@@ -72,14 +72,10 @@ pub struct SiteMetrics {
     batch_durations: BatchDurations,
 }
 
-impl SiteMetrics {
+impl ClusterMetrics {
     pub(crate) fn register(&self, registry: &mut Registry) {
         registry.register("node_ready", "1 if this node can acknowledge a change", self.ready.clone());
-        registry.register(
-            "lease_held",
-            "1 while this node's lease allows changes",
-            self.lease_held.clone(),
-        );
+        registry.register("lease_held", "1 while this node's lease allows changes", self.lease_held.clone());
         let frozen = "1 while existing sessions are served read-only without a lease";
         registry.register("frozen_read_only", frozen, self.frozen.clone());
         registry.register(
@@ -143,12 +139,12 @@ impl SiteMetrics {
         registry.register("witness_batch_latency", help, self.witness_latency.clone());
     }
 
-    pub(crate) fn update(&self, status: &Status, lease: bool, standing: Standing, ready: bool) {
+    pub(crate) fn update(&self, status: &Status, lease: bool, standing: LeaseState, ready: bool) {
         let wide = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
         let (group, counters) = (&status.group, &status.counters);
         self.ready.set(i64::from(ready));
         self.lease_held.set(i64::from(lease));
-        self.frozen.set(i64::from(standing == Standing::Frozen));
+        self.frozen.set(i64::from(standing == LeaseState::Frozen));
         self.buckets_owned.set(wide(status.buckets as u64));
         let last = group.last_log.unwrap_or(0);
         let applied = group.last_applied.unwrap_or(0);

@@ -1,5 +1,5 @@
 //! Handles a client connection after its node has lost its lease. Depending on the lease state
-//! ([`locking::standing`]), the session waits, becomes read-only, ends or resumes.
+//! ([`locking::lease_state`]), the session waits, becomes read-only, ends or resumes.
 //!
 //! Invariants:
 //! - After the lease ends, data is sent only to a client that has been warned that it may be stale.
@@ -9,33 +9,33 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use locking::Standing;
+use locking::LeaseState;
 use session::{Input, Output};
 use tokio::sync::watch;
 
-use crate::asking::Showing;
-use crate::driver::Conversation;
-use crate::handover::Leaving;
+use crate::asking::OutputPermission;
+use crate::driver::ClientConnection;
+use crate::handover::HandoverNotice;
 use crate::router::{self, Router};
 use crate::time;
 
 /// Fallback interval between checks of the lease state.
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// One connection's view of the node's lease state.
-pub struct Following {
-    pub(crate) changes: Option<watch::Receiver<Standing>>,
+pub struct ConnectionLease {
+    pub(crate) changes: Option<watch::Receiver<LeaseState>>,
     /// True if the client has been warned that data may be stale.
     told: bool,
 }
 
-impl Following {
+impl ConnectionLease {
     pub fn new(router: &Router) -> Self {
-        Self { changes: router.standings(), told: false }
+        Self { changes: router.lease_changes(), told: false }
     }
 
     /// Resets the tracker for a resumed session.
-    pub(crate) fn go_on(&mut self) {
+    pub(crate) fn reset(&mut self) {
         self.told = false;
         self.has_changed();
     }
@@ -48,12 +48,12 @@ impl Following {
     }
 }
 
-impl Conversation {
+impl ClientConnection {
     /// Waits until the lease state is decided and applies it to the session. Must run before any other work
     /// for the session.
-    pub(crate) async fn follow_standing(&mut self) {
-        while !self.moved && self.asking.showing() == Showing::Later {
-            self.wait().await;
+    pub(crate) async fn apply_lease_state(&mut self) {
+        while !self.moved && self.asking.output_permission() == OutputPermission::Later {
+            self.wait_for_lease_change().await;
         }
         let changed = self.standing.has_changed();
         if self.moved || self.asking.joined.is_none() {
@@ -61,12 +61,14 @@ impl Conversation {
         }
         // Any change of the state implies that a lease has ended.
         self.asking.cut |= changed;
-        match self.resuming.services.router.standing() {
-            Standing::Asking | Standing::Returning => self.asking.cut = true,
-            Standing::Frozen => self.freeze(),
-            Standing::Held if self.asking.cut && self.leaving.is_none() => self.prepare(Leaving::left()),
-            Standing::Over if self.asking.cut => self.say_moved(),
-            Standing::Held | Standing::Over => {}
+        match self.resuming.services.router.lease_state() {
+            LeaseState::Asking | LeaseState::Returning => self.asking.cut = true,
+            LeaseState::Frozen => self.freeze(),
+            LeaseState::Held if self.asking.cut && self.leaving.is_none() => {
+                self.prepare_handover(HandoverNotice::already_moved())
+            }
+            LeaseState::Over if self.asking.cut => self.kick_moved(),
+            LeaseState::Held | LeaseState::Over => {}
         }
     }
 
@@ -78,28 +80,29 @@ impl Conversation {
     }
 
     /// Whether output that the session has already produced may be sent (L-LE1).
-    pub(crate) async fn may_show(&mut self) -> bool {
+    pub(crate) async fn may_send(&mut self) -> bool {
         while !self.moved {
-            match self.asking.showing() {
-                Showing::Yes => return true,
-                Showing::Marked if self.standing.told => return true,
-                Showing::Later if self.standing.told => self.wait().await,
+            match self.asking.output_permission() {
+                OutputPermission::Yes => return true,
+                OutputPermission::Marked if self.standing.told => return true,
+                OutputPermission::Later if self.standing.told => self.wait_for_lease_change().await,
                 // This output was requested after the warning, so send it and then end the session.
-                Showing::No if self.standing.told => self.say_moved(),
-                Showing::Marked | Showing::Later | Showing::No => return false,
+                OutputPermission::No if self.standing.told => self.kick_moved(),
+                OutputPermission::Marked | OutputPermission::Later | OutputPermission::No => return false,
             }
         }
         true
     }
 
-    async fn wait(&mut self) {
+    async fn wait_for_lease_change(&mut self) {
         self.asking.cut = true;
         // The caller rechecks the state after a timeout too.
-        let _ = tokio::time::timeout(LOOK, router::changed(self.standing.changes.as_mut())).await;
+        let _ =
+            tokio::time::timeout(POLL_INTERVAL, router::lease_changed(self.standing.changes.as_mut())).await;
     }
 
     /// Withdraws the staleness warning. Called at a command boundary before the session resumes.
-    pub(crate) async fn say_thawed(&mut self) -> std::io::Result<()> {
+    pub(crate) async fn end_read_only(&mut self) -> std::io::Result<()> {
         if !std::mem::take(&mut self.standing.told) {
             return Ok(());
         }

@@ -10,20 +10,20 @@ use config::Config;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-use crate::serve::Running;
+use crate::serve::NodeContext;
 use crate::{admin, http};
 
 /// A handle to a node that may still be starting.
 #[derive(Clone)]
 pub struct Startup {
-    running: watch::Receiver<Option<Arc<Running>>>,
+    running: watch::Receiver<Option<Arc<NodeContext>>>,
     waiting_for: Arc<str>,
 }
 
 /// The listeners that run during startup.
-pub struct Early {
+pub struct EarlyListeners {
     /// Publishes the node once it is running.
-    pub started: watch::Sender<Option<Arc<Running>>>,
+    pub started: watch::Sender<Option<Arc<NodeContext>>>,
     pub http_addresses: Vec<SocketAddr>,
     /// The task of the admin socket.
     pub commands: JoinHandle<()>,
@@ -31,7 +31,7 @@ pub struct Early {
 
 impl Startup {
     /// Waits up to `within` for the node to start. The error says what it is waiting for.
-    pub async fn running(&self, within: Duration) -> Result<Arc<Running>, Arc<str>> {
+    pub async fn running(&self, within: Duration) -> Result<Arc<NodeContext>, Arc<str>> {
         let mut running = self.running.clone();
         // After a timeout or a failed start, the value is still `None`.
         let _ = tokio::time::timeout(within, running.wait_for(Option::is_some)).await;
@@ -44,7 +44,7 @@ pub fn listen(
     admin: UnixListener,
     http: Vec<TcpListener>,
     ended: &watch::Receiver<bool>,
-) -> std::io::Result<Early> {
+) -> std::io::Result<EarlyListeners> {
     let (started, running) = watch::channel(None);
     let startup = Startup { running, waiting_for: waiting_for(config).into() };
     let mut http_addresses = Vec::new();
@@ -54,7 +54,7 @@ pub fn listen(
         tokio::spawn(http::serve(listener, startup.clone(), config.metrics.token.clone(), ended.clone()));
     }
     let commands = tokio::spawn(admin::serve(admin, startup, ended.clone()));
-    Ok(Early { started, http_addresses, commands })
+    Ok(EarlyListeners { started, http_addresses, commands })
 }
 
 fn waiting_for(config: &Config) -> String {

@@ -14,41 +14,41 @@ use std::time::Duration;
 
 use locking::Locking;
 
-use crate::volume_watch::{HANGS_S, VolumeWatch};
+use crate::volume_watch::{HANGS_S, VolumeMonitor};
 
 /// The time that other nodes may need to detect that their volume hangs too.
-const OTHERS_FIND_OUT: Duration = Duration::from_secs(HANGS_S as u64 + 1);
-const LOOK: Duration = Duration::from_secs(1);
+const DETECTION_WAIT: Duration = Duration::from_secs(HANGS_S as u64 + 1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Reacts to volume suspensions on a node of a multi-node site. Never returns.
-pub async fn follow(locking: Locking, volume: Arc<VolumeWatch>, weight: u16) {
+pub async fn run(locking: Locking, volume: Arc<VolumeMonitor>, weight: u16) {
     loop {
-        volume.suspension().await;
-        locking.weigh(0);
+        volume.wait_suspended().await;
+        locking.set_weight(0);
         tokio::select! {
-            () = volume.answers() => {}
-            () = give_up(&locking, &volume) => volume.answers().await,
+            () = volume.wait_available() => {}
+            () = release_buckets(&locking, &volume) => volume.wait_available().await,
         }
-        locking.weigh(weight);
+        locking.set_weight(weight);
     }
 }
 
 /// Waits until another node can serve this node's buckets, then releases them.
-async fn give_up(locking: &Locking, volume: &VolumeWatch) {
-    tokio::time::sleep(OTHERS_FIND_OUT).await;
-    while !(locking.is_weighed() && is_served_elsewhere(locking)) {
-        tokio::time::sleep(LOOK).await;
+async fn release_buckets(locking: &Locking, volume: &VolumeMonitor) {
+    tokio::time::sleep(DETECTION_WAIT).await;
+    while !(locking.is_weight_published() && has_successor(locking)) {
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     tracing::error!(
         "the mail volume does not answer this node, but it answers others: they take over its accounts. Look at this node's \
          network and mount; it takes its share again when the volume answers"
     );
-    locking.give_up().await;
-    volume.give_up();
+    locking.abandon_buckets().await;
+    volume.abandon();
 }
 
 /// Whether another live node accepts buckets.
-fn is_served_elsewhere(locking: &Locking) -> bool {
+fn has_successor(locking: &Locking) -> bool {
     let own = locking.status().node_id;
     let nodes = locking.nodes();
     nodes.iter().any(|node| node.id.0 != own && node.session.is_some() && !node.draining && node.weight > 0)

@@ -28,7 +28,7 @@ impl TakeOvers {
     }
 
     /// Records a takeover. Returns false if the account was only reopened under the same epoch.
-    pub fn opened(&self, takeover: TakeOver) -> bool {
+    pub fn record(&self, takeover: TakeOver) -> bool {
         let mut recent = self.lock();
         let known = |known: &TakeOver| known.account == takeover.account && known.epoch == takeover.epoch;
         if recent.iter().any(known) {
@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_account_that_is_only_opened_again_was_not_taken_over() {
+    fn reopening_under_the_same_epoch_is_not_a_takeover() {
         let account = AccountId::derive("f", "ada", 0);
         let takeover = |counter| TakeOver {
             account,
@@ -61,13 +61,13 @@ mod tests {
             took: Duration::from_millis(5),
         };
         let takeovers = TakeOvers::default();
-        assert!(takeovers.opened(takeover(1)));
-        assert!(!takeovers.opened(takeover(1)));
-        assert!(takeovers.opened(takeover(2)));
+        assert!(takeovers.record(takeover(1)));
+        assert!(!takeovers.record(takeover(1)));
+        assert!(takeovers.record(takeover(2)));
         assert_eq!(takeovers.of(account), [takeover(1), takeover(2)]);
         assert!(takeovers.of(AccountId::derive("f", "bob", 0)).is_empty());
         for counter in 3..(RECENT_MAX as u32 + 10) {
-            takeovers.opened(takeover(counter));
+            takeovers.record(takeover(counter));
         }
         assert_eq!(takeovers.of(account).len(), RECENT_MAX);
     }

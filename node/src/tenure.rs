@@ -3,12 +3,12 @@
 //! The `account` crate makes blocking calls from worker threads. This module translates them into the
 //! buckets, subkeys and opaque values of `locking`.
 
-use account::tenure::{Heights, Witness, WitnessError, Witnessed};
-use locking::{Locking, Owner, Prospect, Record, Subkey, Value};
+use account::tenure::{HighWaterMarks, Witness, WitnessError, Witnessed};
+use locking::{BucketOwner, Locking, QuorumStatus, Record, Subkey, Value};
 use model::{AccountId, Epoch};
 use tokio::runtime::Handle;
 
-use crate::registry::Tenures;
+use crate::registry::EpochSource;
 
 /// Version of the witness encoding. The little-endian fields are version, epoch, segment, length, hash and
 /// lsn, followed by the high-water marks for UID, UIDVALIDITY, modseq and incarnation.
@@ -19,25 +19,25 @@ const FIRST_VERSION: u8 = 1;
 const FIRST_BYTES: usize = 1 + 8 + 2 + 4 + 8 + 8;
 
 /// Witnesses and epochs kept by Raft.
-pub struct Keeper {
+pub struct RaftWitness {
     locking: Locking,
     runtime: Handle,
     #[cfg(feature = "seeded-bugs")]
-    before: crate::seeded::Before<VALUE_BYTES>,
+    before: crate::seeded::PreviousWitnesses<VALUE_BYTES>,
 }
 
-impl Keeper {
+impl RaftWitness {
     pub fn new(locking: Locking, runtime: Handle) -> Self {
         Self {
             locking,
             runtime,
             #[cfg(feature = "seeded-bugs")]
-            before: crate::seeded::Before::default(),
+            before: crate::seeded::PreviousWitnesses::default(),
         }
     }
 }
 
-impl Keeper {
+impl RaftWitness {
     fn record(&self, account: AccountId, epoch: Epoch, witnessed: Witnessed) -> Result<Record, WitnessError> {
         let (bucket, subkey) = key(account);
         let value = encode(&witnessed);
@@ -48,7 +48,7 @@ impl Keeper {
     }
 }
 
-impl Tenures for Keeper {
+impl EpochSource for RaftWitness {
     fn epoch(&self, account: AccountId) -> Result<Epoch, String> {
         #[cfg(feature = "seeded-bugs")]
         if crate::seeded::has(crate::seeded::Bug::TrustOExcl) {
@@ -56,12 +56,12 @@ impl Tenures for Keeper {
         }
         let granted = self.runtime.block_on(self.locking.grant(account.bucket()));
         granted.map_err(|error| match self.locking.owner(account.bucket()) {
-            Owner::Node(node) => format!("node {node} owns this account: ask there"),
-            Owner::Here(_) | Owner::Nobody => error.to_string(),
+            BucketOwner::Node(node) => format!("node {node} owns this account: ask there"),
+            BucketOwner::Here(_) | BucketOwner::Nobody => error.to_string(),
         })
     }
 
-    fn give_back(&self, account: AccountId) {
+    fn release(&self, account: AccountId) {
         // A failure is only logged: keeping the bucket locks out no client, and the next grant still raises
         // its epoch.
         if let Err(error) = self.runtime.block_on(self.locking.release(account.bucket())) {
@@ -75,8 +75,8 @@ impl Tenures for Keeper {
         forgotten.map_err(|error| format!("the account's witness cannot be removed: {error}"))
     }
 
-    fn prospect(&self, account: AccountId) -> Prospect {
-        self.locking.prospect(account.bucket())
+    fn quorum_status(&self, account: AccountId) -> QuorumStatus {
+        self.locking.quorum_status(account.bucket())
     }
 
     fn holds(&self, account: AccountId, epoch: Epoch) -> bool {
@@ -86,7 +86,7 @@ impl Tenures for Keeper {
         } else if crate::seeded::has(crate::seeded::Bug::EpochCheck) {
             return self.locking.may_read();
         } else if crate::seeded::has(crate::seeded::Bug::TrustFlock) {
-            return !matches!(self.locking.owner(account.bucket()), Owner::Node(_));
+            return !matches!(self.locking.owner(account.bucket()), BucketOwner::Node(_));
         } else if crate::seeded::has(crate::seeded::Bug::TrustOExcl) {
             return true;
         }
@@ -95,7 +95,7 @@ impl Tenures for Keeper {
     }
 }
 
-impl Witness for Keeper {
+impl Witness for RaftWitness {
     fn read(&self, account: AccountId) -> Result<Option<Witnessed>, WitnessError> {
         let (bucket, subkey) = key(account);
         let read = self.runtime.block_on(self.locking.read_witness(bucket, &subkey));
@@ -137,14 +137,14 @@ impl Witness for Keeper {
 
     fn note(&self, account: AccountId, tenure: Epoch, witnessed: Witnessed) {
         if let Ok(record) = self.record(account, tenure, witnessed) {
-            self.locking.note(record);
+            self.locking.witness_locally(record);
         }
     }
 }
 
 /// An account's witness, as stored in the coordination service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Witnessing {
+pub struct AcceptedWitness {
     /// The epoch under which the witness was accepted.
     pub epoch: Epoch,
     pub witnessed: Witnessed,
@@ -152,12 +152,15 @@ pub struct Witnessing {
 
 /// Performs a linearizable read of an account's witness. Returns `None` if the account is new or a newer
 /// version wrote the witness.
-pub async fn witness(locking: &Locking, account: AccountId) -> Result<Option<Witnessing>, locking::NoAnswer> {
+pub async fn witness(
+    locking: &Locking,
+    account: AccountId,
+) -> Result<Option<AcceptedWitness>, locking::NoAnswer> {
     let (bucket, subkey) = key(account);
     let found = locking.read_witness(bucket, &subkey).await?;
     Ok(found.and_then(|found| {
         let witnessed = decode(found.value.as_bytes())?;
-        Some(Witnessing { epoch: found.epoch, witnessed })
+        Some(AcceptedWitness { epoch: found.epoch, witnessed })
     }))
 }
 
@@ -215,7 +218,7 @@ fn decode(value: &[u8]) -> Option<Witnessed> {
         length: number(11, 4) as u32,
         hash: number(15, 8),
         lsn: number(23, 8),
-        heights: Heights {
+        heights: HighWaterMarks {
             uid: number(31, 4) as u32,
             uid_validity: number(35, 4) as u32,
             modseq: number(39, 8),
@@ -236,13 +239,13 @@ mod tests {
             length: 1 << 30,
             hash: u64::MAX - 5,
             lsn: 1 << 47,
-            heights: Heights { uid: 5, uid_validity: u32::MAX, modseq: 1 << 52, incarnation: 7 },
+            heights: HighWaterMarks { uid: 5, uid_validity: u32::MAX, modseq: 1 << 52, incarnation: 7 },
         };
         let value = encode(&witnessed);
         assert_eq!(decode(&value), Some(witnessed));
         let mut first = value[..FIRST_BYTES].to_vec();
         first[0] = FIRST_VERSION;
-        assert_eq!(decode(&first), Some(Witnessed { heights: Heights::default(), ..witnessed }));
+        assert_eq!(decode(&first), Some(Witnessed { heights: HighWaterMarks::default(), ..witnessed }));
         assert_eq!(decode(&[1, 2, 3]), None);
         assert_eq!(decode(&[]), None);
     }

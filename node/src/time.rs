@@ -7,7 +7,7 @@ use nix::time::{ClockId, clock_gettime};
 use tokio::sync::watch;
 
 /// Interval between checks for a step of the wall clock.
-const STEP_LOOK: Duration = Duration::from_secs(5);
+const STEP_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Larger steps are logged. Smaller ones are normal for a time service.
 const STEP_US: u64 = 5_000_000;
 
@@ -40,7 +40,7 @@ pub fn zone_minutes() -> i32 {
 
 /// Converts local time, in seconds since 1970, to Unix time. An ambiguous time resolves to its first
 /// occurrence.
-pub fn of_local(local_s: i64) -> i64 {
+pub fn local_to_unix(local_s: i64) -> i64 {
     let shown = chrono::DateTime::from_timestamp(local_s, 0).map(|shown| shown.naive_utc());
     let zone = shown.and_then(|shown| chrono::Local.offset_from_local_datetime(&shown).earliest());
     // For a time skipped by a daylight saving change, use the current offset.
@@ -55,14 +55,14 @@ fn boot_us() -> u64 {
 }
 
 /// Detects steps of the wall clock by comparing it with the boot clock (R-CK5).
-struct Steps {
+struct ClockStepDetector {
     wall_us: u64,
     boot_us: u64,
 }
 
-impl Steps {
+impl ClockStepDetector {
     /// Returns the step since the last call in microseconds, if it exceeds the threshold.
-    fn look(&mut self, wall_us: u64, boot_us: u64) -> Option<i64> {
+    fn check(&mut self, wall_us: u64, boot_us: u64) -> Option<i64> {
         let expected_us = self.wall_us.saturating_add(boot_us.saturating_sub(self.boot_us));
         *self = Self { wall_us, boot_us };
         let step_us = i64::try_from(i128::from(wall_us) - i128::from(expected_us)).unwrap_or(i64::MAX);
@@ -72,13 +72,13 @@ impl Steps {
 
 /// Logs each step of the wall clock. The node still uses the new time, because a step is often a correction.
 pub async fn watch_for_steps(mut ended: watch::Receiver<bool>) {
-    let mut steps = Steps { wall_us: unix_us(), boot_us: boot_us() };
+    let mut steps = ClockStepDetector { wall_us: unix_us(), boot_us: boot_us() };
     loop {
         tokio::select! {
-            () = tokio::time::sleep(STEP_LOOK) => {}
+            () = tokio::time::sleep(STEP_CHECK_INTERVAL) => {}
             _ = ended.wait_for(|ended| *ended) => return,
         }
-        if let Some(step_us) = steps.look(unix_us(), boot_us()) {
+        if let Some(step_us) = steps.check(unix_us(), boot_us()) {
             let (seconds, which) =
                 (step_us.unsigned_abs() / 1_000_000, if step_us > 0 { "forward" } else { "back" });
             tracing::warn!(
@@ -95,17 +95,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_step_of_the_wall_clock_is_told_once_and_time_that_passes_is_none() {
+    fn each_clock_step_is_reported_once_and_elapsed_time_is_not() {
         const S: u64 = 1_000_000;
-        let mut steps = Steps { wall_us: 1_000 * S, boot_us: 10 * S };
-        assert_eq!(steps.look(1_005 * S, 15 * S), None);
-        assert_eq!(steps.look(4_610 * S, 20 * S), Some(3_600_000_000));
-        assert_eq!(steps.look(4_615 * S, 25 * S), None, "it was told");
-        assert_eq!(steps.look(1_020 * S, 30 * S), Some(-3_600_000_000));
+        let mut steps = ClockStepDetector { wall_us: 1_000 * S, boot_us: 10 * S };
+        assert_eq!(steps.check(1_005 * S, 15 * S), None);
+        assert_eq!(steps.check(4_610 * S, 20 * S), Some(3_600_000_000));
+        assert_eq!(steps.check(4_615 * S, 25 * S), None, "it was told");
+        assert_eq!(steps.check(1_020 * S, 30 * S), Some(-3_600_000_000));
         // Neither slewing nor an overnight suspend is a step.
-        assert_eq!(steps.look(1_021 * S, 35 * S), None);
-        assert_eq!(steps.look(31_021 * S, 30_035 * S), None);
+        assert_eq!(steps.check(1_021 * S, 35 * S), None);
+        assert_eq!(steps.check(31_021 * S, 30_035 * S), None);
         // The clock is reset to 1970.
-        assert_eq!(steps.look(0, 30_040 * S), Some(-31_026_000_000));
+        assert_eq!(steps.check(0, 30_040 * S), Some(-31_026_000_000));
     }
 }

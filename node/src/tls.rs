@@ -19,16 +19,16 @@ use crate::key_files::KeyFiles;
 /// Where certificates come from.
 #[derive(Clone, Debug, Default)]
 pub struct Options {
-    pub default: Option<Files>,
+    pub default: Option<CertificateFiles>,
     /// Certificates by server name (SNI).
-    pub named: Vec<(String, Files)>,
+    pub named: Vec<(String, CertificateFiles)>,
     pub tls_1_2: bool,
     /// The names for a self-signed certificate.
     pub own_names: Vec<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Files {
+pub struct CertificateFiles {
     pub certificate: PathBuf,
     pub key: PathBuf,
 }
@@ -50,8 +50,8 @@ pub fn acceptor(options: &Options, fs: Arc<dyn Fs>, keys: Arc<KeyFiles>) -> Resu
 struct Resolver {
     fs: Arc<dyn Fs>,
     keys: Arc<KeyFiles>,
-    default: Loaded,
-    named: Vec<(String, Loaded)>,
+    default: WatchedCertificate,
+    named: Vec<(String, WatchedCertificate)>,
 }
 
 impl std::fmt::Debug for Resolver {
@@ -60,12 +60,12 @@ impl std::fmt::Debug for Resolver {
     }
 }
 
-struct Loaded {
-    files: Option<Files>,
-    current: Mutex<Current>,
+struct WatchedCertificate {
+    files: Option<CertificateFiles>,
+    current: Mutex<LoadedCertificate>,
 }
 
-struct Current {
+struct LoadedCertificate {
     key: Arc<CertifiedKey>,
     /// The modification times of the files that `key` was read from.
     modified: Option<(SystemTime, SystemTime)>,
@@ -76,19 +76,19 @@ struct Current {
 impl Resolver {
     fn new(options: &Options, fs: Arc<dyn Fs>, keys: Arc<KeyFiles>) -> Result<Self> {
         let default = match &options.default {
-            Some(files) => Loaded::read(&*fs, &keys, files)?,
+            Some(files) => WatchedCertificate::read(&*fs, &keys, files)?,
             None => {
                 tracing::warn!(
                     names = ?options.own_names,
                     "no certificate is configured: made one that no client will trust; set tls.certificate and tls.key"
                 );
-                Loaded::own(&options.own_names)?
+                WatchedCertificate::self_signed(&options.own_names)?
             }
         };
         let named = options
             .named
             .iter()
-            .map(|(name, files)| Ok((name.to_lowercase(), Loaded::read(&*fs, &keys, files)?)));
+            .map(|(name, files)| Ok((name.to_lowercase(), WatchedCertificate::read(&*fs, &keys, files)?)));
         let named = named.collect::<Result<_>>()?;
         Ok(Self { fs, keys, default, named })
     }
@@ -104,19 +104,25 @@ impl ResolvesServerCert for Resolver {
     }
 }
 
-impl Loaded {
-    fn read(fs: &dyn Fs, keys: &KeyFiles, files: &Files) -> Result<Self> {
+impl WatchedCertificate {
+    fn read(fs: &dyn Fs, keys: &KeyFiles, files: &CertificateFiles) -> Result<Self> {
         let modified = modified(fs, files);
         let key = read_pair(fs, keys, files)?;
-        Ok(Self { files: Some(files.clone()), current: Mutex::new(Current { key, modified, trouble: None }) })
+        Ok(Self {
+            files: Some(files.clone()),
+            current: Mutex::new(LoadedCertificate { key, modified, trouble: None }),
+        })
     }
 
-    fn own(names: &[String]) -> Result<Self> {
+    fn self_signed(names: &[String]) -> Result<Self> {
         let made = rcgen::generate_simple_self_signed(names.to_vec()).context("cannot make a certificate")?;
         let key = PrivateKeyDer::try_from(made.signing_key.serialize_der())
             .map_err(|error| anyhow::anyhow!("cannot make a key: {error}"))?;
         let key = certified(vec![made.cert.der().clone()], key)?;
-        Ok(Self { files: None, current: Mutex::new(Current { key, modified: None, trouble: None }) })
+        Ok(Self {
+            files: None,
+            current: Mutex::new(LoadedCertificate { key, modified: None, trouble: None }),
+        })
     }
 
     /// Returns the certificate and key, reloaded if the files have changed. Keeps the previous pair while the
@@ -130,7 +136,7 @@ impl Loaded {
                 match read_pair(fs, keys, files) {
                     Ok(key) => {
                         tracing::info!(certificate = %files.certificate.display(), "certificate read again");
-                        *current = Current { key, modified, trouble: None };
+                        *current = LoadedCertificate { key, modified, trouble: None };
                     }
                     Err(error) => {
                         let trouble = format!("{error:#}");
@@ -146,12 +152,12 @@ impl Loaded {
     }
 }
 
-fn modified(fs: &dyn Fs, files: &Files) -> Option<(SystemTime, SystemTime)> {
+fn modified(fs: &dyn Fs, files: &CertificateFiles) -> Option<(SystemTime, SystemTime)> {
     let at = |path: &Path| fs.metadata(path).map(|metadata| metadata.modified).ok();
     Some((at(&files.certificate)?, at(&files.key)?))
 }
 
-fn read_pair(fs: &dyn Fs, keys: &KeyFiles, files: &Files) -> Result<Arc<CertifiedKey>> {
+fn read_pair(fs: &dyn Fs, keys: &KeyFiles, files: &CertificateFiles) -> Result<Arc<CertifiedKey>> {
     let pem = keys.read(fs, &files.certificate)?;
     let chain = CertificateDer::pem_slice_iter(&pem)
         .collect::<Result<Vec<_>, _>>()

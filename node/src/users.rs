@@ -6,7 +6,7 @@ use auth::{UserName, UserRecord};
 use config::{MailLayout, MailLocation, UserPath};
 use model::AccountId;
 use store::dovecot::Layout;
-use store::stated::Stated;
+use store::stated::ConfiguredLocation;
 
 use crate::options;
 
@@ -22,7 +22,7 @@ pub struct Homes {
 
 /// An account's location according to the user database.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Place {
+pub struct AccountLocation {
     pub home: PathBuf,
     /// The user's own mail location, which overrides `mail.location`.
     pub mail: Option<String>,
@@ -30,7 +30,7 @@ pub struct Place {
 
 /// Why a user's home or mail location cannot be resolved.
 #[derive(Debug, thiserror::Error)]
-pub enum NoHome {
+pub enum HomePathError {
     #[error("user {0} has no domain, and mail.account_dir asks for one")]
     NoDomain(String),
     #[error("the home of user {0} would leave the mail root")]
@@ -52,12 +52,12 @@ impl Homes {
 
     /// The account's home. A home in the user database takes precedence, and a relative one is below the mail
     /// root.
-    pub fn home(&self, record: &UserRecord) -> Result<PathBuf, NoHome> {
+    pub fn home(&self, record: &UserRecord) -> Result<PathBuf, HomePathError> {
         self.home_of(&record.user, &record.account, record.home.as_deref())
     }
 
-    pub fn place(&self, record: &UserRecord) -> Result<Place, NoHome> {
-        Ok(Place { home: self.home(record)?, mail: record.mail.clone() })
+    pub fn location(&self, record: &UserRecord) -> Result<AccountLocation, HomePathError> {
+        Ok(AccountLocation { home: self.home(record)?, mail: record.mail.clone() })
     }
 
     /// Resolves a home from the individual fields of a user record.
@@ -66,7 +66,7 @@ impl Homes {
         user: &UserName,
         account: &UserName,
         home: Option<&Path>,
-    ) -> Result<PathBuf, NoHome> {
+    ) -> Result<PathBuf, HomePathError> {
         if let Some(home) = home {
             return Ok(self.root.join(home));
         }
@@ -75,24 +75,24 @@ impl Homes {
         if inside && !relative.is_empty() {
             Ok(self.root.join(relative))
         } else {
-            Err(NoHome::Outside(user.as_str().to_owned()))
+            Err(HomePathError::Outside(user.as_str().to_owned()))
         }
     }
 
     /// Maps the home to another root. A home outside the mail root keeps its full path below that root.
-    pub fn home_below(&self, other: &Path, record: &UserRecord) -> Result<PathBuf, NoHome> {
+    pub fn home_below(&self, other: &Path, record: &UserRecord) -> Result<PathBuf, HomePathError> {
         let home = self.home(record)?;
         let parts = home.strip_prefix(&self.root).unwrap_or(&home).components();
         if parts.clone().any(|part| part == Component::ParentDir) {
-            return Err(NoHome::Outside(record.user.as_str().to_owned()));
+            return Err(HomePathError::Outside(record.user.as_str().to_owned()));
         }
         Ok(other.join(parts.filter(|part| *part != Component::RootDir).collect::<PathBuf>()))
     }
 
-    fn expand(&self, user: &UserName) -> Result<String, NoHome> {
+    fn expand(&self, user: &UserName) -> Result<String, HomePathError> {
         let mut path = self.pattern.replace("{user}", user.as_str()).replace("{local}", user.local());
         if path.contains("{domain}") {
-            let domain = user.domain().ok_or_else(|| NoHome::NoDomain(user.as_str().to_owned()))?;
+            let domain = user.domain().ok_or_else(|| HomePathError::NoDomain(user.as_str().to_owned()))?;
             path = path.replace("{domain}", domain);
         }
         let hash = account_id(user).to_string();
@@ -103,24 +103,38 @@ impl Homes {
     }
 }
 
-impl Place {
+impl AccountLocation {
     /// The store named by the user's own mail location, or otherwise by `mail.location`.
-    pub fn stated(&self, configured: Option<&MailLocation>, user: &str) -> Result<Option<Stated>, NoHome> {
+    pub fn configured_store(
+        &self,
+        configured: Option<&MailLocation>,
+        user: &str,
+    ) -> Result<Option<ConfiguredLocation>, HomePathError> {
         let own = self.mail.as_deref().map(MailLocation::of_user).transpose();
-        let own = own.map_err(|why| NoHome::Location(user.to_owned(), why))?;
-        own.as_ref().or(configured).map(|location| stated(location, &self.home, user)).transpose()
+        let own = own.map_err(|why| HomePathError::Location(user.to_owned(), why))?;
+        own.as_ref().or(configured).map(|location| resolve_location(location, &self.home, user)).transpose()
     }
 }
 
-fn stated(location: &MailLocation, home: &Path, user: &str) -> Result<Stated, NoHome> {
-    let path = |path: &UserPath| path.of(home, user).ok_or_else(|| NoHome::Astray(user.to_owned()));
+fn resolve_location(
+    location: &MailLocation,
+    home: &Path,
+    user: &str,
+) -> Result<ConfiguredLocation, HomePathError> {
+    let path =
+        |path: &UserPath| path.expand(home, user).ok_or_else(|| HomePathError::Astray(user.to_owned()));
     let layout = location.layout.map(|layout| match layout {
         MailLayout::MaildirPlusPlus => Layout::MaildirPlusPlus,
         MailLayout::Fs => Layout::Directories,
         MailLayout::Index => Layout::Guids,
     });
     let alternative = location.alternative.as_ref().map(path).transpose()?;
-    Ok(Stated { kind: options::kind(location.driver), layout, root: path(&location.root)?, alternative })
+    Ok(ConfiguredLocation {
+        kind: options::kind(location.driver),
+        layout,
+        root: path(&location.root)?,
+        alternative,
+    })
 }
 
 /// Derives an account's id from its account name, which may differ from the user name.

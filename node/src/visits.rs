@@ -18,41 +18,41 @@ use codec::imap::command_encode::encode_command;
 use codec::imap::mailbox::encode_name;
 use codec::imap::{Body, Command, Tag, WireMailbox};
 use model::MailboxName;
-use model::rights::Who;
-use rpc::relay::{Login, Open, Visitor};
-use session::{Answer, LoginFailed, Ticket, Visit, VisitFailed};
+use model::rights::AclPrincipal;
+use rpc::relay::{Login, RelayOpen, SharedLogin};
+use session::{BackendReply, LoginFailed, SharedSession, SharedSessionError, Ticket};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, ReadHalf};
 use tokio::sync::{Mutex, mpsc};
 
-use crate::asking::{Asking, Found, Services, Settled, Working};
+use crate::asking::{Backend, BackendFuture, BackendStep, LocatedAccount, Services};
 use crate::registry::Account;
 use crate::stream::Stream;
 
 /// Maximum size of one read from a shared-mailbox session.
 const READ_BYTES: usize = 32 * 1024;
 /// Chunks queued in each direction.
-const WAITING: usize = 8;
+const QUEUE_CAPACITY: usize = 8;
 /// Buffer size of the pipe between two sessions on this node.
-const NEAR_BYTES: usize = 64 * 1024;
+const LOCAL_PIPE_BYTES: usize = 64 * 1024;
 /// Time for a shared-mailbox session to finish its commands after its input has closed.
-const LEAVE: Duration = Duration::from_secs(60);
+const FINISH_TIMEOUT: Duration = Duration::from_secs(60);
 /// A shared-mailbox session that accepts no input for this long is dropped.
-const TELL: Duration = Duration::from_secs(60);
+const SEND_TIMEOUT: Duration = Duration::from_secs(60);
 /// User database fields that hold a user's comma-separated groups, as in Dovecot.
 const GROUPS: [&str; 2] = ["acl_groups", "userdb_acl_groups"];
 
 /// One session's shared-mailbox sessions, keyed by the target account's user.
 #[derive(Default)]
-pub struct Visits(BTreeMap<Arc<str>, Visiting>);
+pub struct SharedSessionLinks(BTreeMap<Arc<str>, SharedSessionLink>);
 
-struct Visiting {
+struct SharedSessionLink {
     tell: mpsc::Sender<Bytes>,
-    heard: Arc<Mutex<mpsc::Receiver<Result<Bytes, VisitFailed>>>>,
+    heard: Arc<Mutex<mpsc::Receiver<Result<Bytes, SharedSessionError>>>>,
 }
 
 /// A shared-mailbox session whose target account is on this node.
-pub struct Near {
-    pub open: Open,
+pub struct LocalSharedSession {
+    pub open: RelayOpen,
     pub account: Arc<Account>,
     pub user: String,
     pub stream: DuplexStream,
@@ -60,11 +60,11 @@ pub struct Near {
 
 /// The queue of shared-mailbox sessions for local accounts. Unset until the node is serving.
 #[derive(Default)]
-pub struct NearDoor(OnceLock<mpsc::UnboundedSender<Near>>);
+pub struct LocalSharedQueue(OnceLock<mpsc::UnboundedSender<LocalSharedSession>>);
 
-impl NearDoor {
+impl LocalSharedQueue {
     /// Opens the queue. The caller must serve the sessions from the returned receiver.
-    pub fn open(&self) -> mpsc::UnboundedReceiver<Near> {
+    pub fn open(&self) -> mpsc::UnboundedReceiver<LocalSharedSession> {
         let (sender, receiver) = mpsc::unbounded_channel();
         // Only the first call has an effect.
         let _ = self.0.set(sender);
@@ -72,12 +72,16 @@ impl NearDoor {
     }
 }
 
-impl Asking {
+impl Backend {
     /// Executes one operation on a shared-mailbox session. Sending waits for space in the queue.
-    pub(crate) async fn visit(&mut self, ticket: Ticket, visit: Visit) -> Option<Working> {
+    pub(crate) async fn handle_shared(
+        &mut self,
+        ticket: Ticket,
+        visit: SharedSession,
+    ) -> Option<BackendFuture> {
         match visit {
-            Visit::Begin { user, root, condstore, qresync, subscribed } => {
-                let visitor = Visitor {
+            SharedSession::Begin { user, root, condstore, qresync, subscribed } => {
+                let visitor = SharedLogin {
                     user: String::new(),
                     groups: Vec::new(),
                     root: root.map(|root| root.as_str().to_owned()).unwrap_or_default(),
@@ -85,32 +89,32 @@ impl Asking {
                     qresync,
                     subscribed: subscribed.into_iter().map(|name| name.as_str().to_owned()).collect(),
                 };
-                let open = self.open(user.to_string(), Login::Visitor(visitor), Bytes::new());
-                let open = Open { moves: false, ..open };
-                let visiting = Visiting::begin(Arc::clone(&self.services), self.acting(), open);
+                let open = self.open_request(user.to_string(), Login::Visitor(visitor), Bytes::new());
+                let open = RelayOpen { moves: false, ..open };
+                let visiting = SharedSessionLink::begin(Arc::clone(&self.services), self.acting(), open);
                 self.visits.0.insert(user, visiting);
                 None
             }
-            Visit::Tell { user, octets } => {
+            SharedSession::Tell { user, octets } => {
                 let visiting = self.visits.0.get(&user)?;
                 // If the session has ended, the next `Listen` reports it.
-                if tokio::time::timeout(TELL, visiting.tell.send(octets)).await.is_err() {
+                if tokio::time::timeout(SEND_TIMEOUT, visiting.tell.send(octets)).await.is_err() {
                     self.visits.0.remove(&user);
                 }
                 None
             }
-            Visit::Listen { user } => {
+            SharedSession::Listen { user } => {
                 let heard = self.visits.0.get(&user).map(|visiting| Arc::clone(&visiting.heard));
                 Some(Box::pin(async move {
-                    let ended = || Err(VisitFailed::Broken("it is over".into()));
+                    let ended = || Err(SharedSessionError::Broken("it is over".into()));
                     let heard = match heard {
                         Some(heard) => heard.lock().await.recv().await.unwrap_or_else(ended),
                         None => ended(),
                     };
-                    (ticket, Settled::Answer(Answer::Heard(heard)))
+                    (ticket, BackendStep::Answer(BackendReply::Heard(heard)))
                 }))
             }
-            Visit::End { user } => {
+            SharedSession::End { user } => {
                 self.visits.0.remove(&user);
                 None
             }
@@ -118,13 +122,13 @@ impl Asking {
     }
 }
 
-impl Visiting {
-    fn begin(services: Arc<Services>, who: Acting, open: Open) -> Self {
-        let (tell, told) = mpsc::channel(WAITING);
-        let (hear, heard) = mpsc::channel(WAITING);
+impl SharedSessionLink {
+    fn begin(services: Arc<Services>, who: ActingUser, open: RelayOpen) -> Self {
+        let (tell, told) = mpsc::channel(QUEUE_CAPACITY);
+        let (hear, heard) = mpsc::channel(QUEUE_CAPACITY);
         tokio::spawn(async move {
-            match services.begin_visit(who, open).await {
-                Ok(stream) => follow(stream, told, &hear).await,
+            match services.open_shared_session(who, open).await {
+                Ok(stream) => relay_bytes(stream, told, &hear).await,
                 // The originating session may have ended.
                 Err(why) => drop(hear.send(Err(why)).await),
             }
@@ -134,10 +138,10 @@ impl Visiting {
 }
 
 /// Relays bytes in both directions until the shared-mailbox session ends.
-async fn follow(
+async fn relay_bytes(
     stream: Stream,
     mut told: mpsc::Receiver<Bytes>,
-    hear: &mpsc::Sender<Result<Bytes, VisitFailed>>,
+    hear: &mpsc::Sender<Result<Bytes, SharedSessionError>>,
 ) {
     let (read, mut write) = tokio::io::split(stream);
     let tells = async {
@@ -148,15 +152,15 @@ async fn follow(
         }
         // The session sees end of input and closes after finishing its commands.
         let _ = write.shutdown().await;
-        tokio::time::sleep(LEAVE).await;
+        tokio::time::sleep(FINISH_TIMEOUT).await;
     };
     tokio::select! {
-        () = hears(read, hear) => {}
+        () = read_output(read, hear) => {}
         () = tells => {}
     }
 }
 
-async fn hears(mut read: ReadHalf<Stream>, hear: &mpsc::Sender<Result<Bytes, VisitFailed>>) {
+async fn read_output(mut read: ReadHalf<Stream>, hear: &mpsc::Sender<Result<Bytes, SharedSessionError>>) {
     let mut buffer = vec![0; READ_BYTES];
     loop {
         let why = match read.read(&mut buffer).await {
@@ -170,29 +174,29 @@ async fn hears(mut read: ReadHalf<Stream>, hear: &mpsc::Sender<Result<Bytes, Vis
             }
             Err(error) => error.to_string(),
         };
-        let _ = hear.send(Err(VisitFailed::Broken(why))).await;
+        let _ = hear.send(Err(SharedSessionError::Broken(why))).await;
         return;
     }
 }
 
 /// The user on whose behalf a session acts.
 #[derive(Clone)]
-pub enum Acting {
+pub enum ActingUser {
     /// The account's own user.
     Owner(String),
     /// Another user, whose identity the originating node has verified.
-    Guest(Who),
+    Guest(AclPrincipal),
 }
 
 impl Services {
     /// Subscribes user `to` to a newly shared mailbox, so that their client lists it, or unsubscribes them if
     /// `on` is false. This is best effort: the user can also subscribe manually.
-    pub fn announce(self: &Arc<Self>, owner: String, mailbox: MailboxName, to: String, on: bool) {
+    pub fn announce_share(self: &Arc<Self>, owner: String, mailbox: MailboxName, to: String, on: bool) {
         let services = Arc::clone(self);
         tokio::spawn(async move {
             match services.try_announce(&owner, &mailbox, &to, on).await {
                 Ok(()) => {}
-                Err(VisitFailed::NoSuchUser) => {
+                Err(SharedSessionError::NoSuchUser) => {
                     tracing::debug!(user = owner, to, "a mailbox is shared with a user who does not exist")
                 }
                 Err(why) => tracing::warn!(
@@ -212,13 +216,14 @@ impl Services {
         mailbox: &MailboxName,
         to: &str,
         on: bool,
-    ) -> Result<(), VisitFailed> {
+    ) -> Result<(), SharedSessionError> {
         let Some(prefix) = &self.sharing else { return Ok(()) };
-        let name =
-            |text: String| MailboxName::new(&text).map_err(|error| VisitFailed::NotBegun(error.to_string()));
+        let name = |text: String| {
+            MailboxName::new(&text).map_err(|error| SharedSessionError::NotBegun(error.to_string()))
+        };
         let (root, seen) = (name(format!("{prefix}/{to}"))?, name(format!("{prefix}/{owner}/{mailbox}"))?);
-        let visitor = Visitor { root: root.as_str().to_owned(), ..Visitor::default() };
-        let open = Open {
+        let visitor = SharedLogin { root: root.as_str().to_owned(), ..SharedLogin::default() };
+        let open = RelayOpen {
             user: to.to_owned(),
             remote: IpAddr::V4(Ipv4Addr::LOCALHOST),
             tls: false,
@@ -228,10 +233,10 @@ impl Services {
             moves: false,
             known: 0,
         };
-        let mut stream = self.begin_visit(Acting::Owner(owner.to_owned()), open).await?;
+        let mut stream = self.open_shared_session(ActingUser::Owner(owner.to_owned()), open).await?;
         let seen = WireMailbox::new(encode_name(seen.as_str(), self.names));
         let body = if on { Body::Subscribe(seen) } else { Body::Unsubscribe(seen) };
-        let tag = Tag::new(b"share").ok_or_else(|| VisitFailed::NotBegun("no tag".into()))?;
+        let tag = Tag::new(b"share").ok_or_else(|| SharedSessionError::NotBegun("no tag".into()))?;
         let mut command = BytesMut::new();
         encode_command(&Command { tag, body }, &mut command);
         let mut said = String::new();
@@ -240,53 +245,59 @@ impl Services {
             stream.shutdown().await?;
             stream.read_to_string(&mut said).await
         };
-        match tokio::time::timeout(LEAVE, conversation).await {
+        match tokio::time::timeout(FINISH_TIMEOUT, conversation).await {
             Ok(Ok(_)) if said.contains("share OK") => Ok(()),
-            Ok(Ok(_)) => Err(VisitFailed::Broken(said)),
-            Ok(Err(error)) => Err(VisitFailed::Broken(error.to_string())),
-            Err(_) => Err(VisitFailed::Broken("it took too long".into())),
+            Ok(Ok(_)) => Err(SharedSessionError::Broken(said)),
+            Ok(Err(error)) => Err(SharedSessionError::Broken(error.to_string())),
+            Err(_) => Err(SharedSessionError::Broken("it took too long".into())),
         }
     }
 
     /// Looks up a user's groups, for ACL checks.
-    pub(crate) async fn who(&self, user: String) -> Result<Who, auth::Unavailable> {
+    pub(crate) async fn acl_identity(&self, user: String) -> Result<AclPrincipal, auth::Unavailable> {
         let own = self.auth.lookup(&user).await?;
         let groups = own.iter().flat_map(|own| GROUPS.iter().find_map(|key| own.extra.get(*key)));
         let groups = groups.flat_map(|groups| groups.split(',')).map(|group| group.trim().to_owned());
-        Ok(Who { user, groups: groups.filter(|group| !group.is_empty()).collect() })
+        Ok(AclPrincipal { user, groups: groups.filter(|group| !group.is_empty()).collect() })
     }
 
     /// Opens a shared-mailbox session at the target account's owner.
-    async fn begin_visit(&self, acting: Acting, mut open: Open) -> Result<Stream, VisitFailed> {
-        let unavailable = |error: auth::Unavailable| VisitFailed::NotBegun(error.to_string());
+    async fn open_shared_session(
+        &self,
+        acting: ActingUser,
+        mut open: RelayOpen,
+    ) -> Result<Stream, SharedSessionError> {
+        let unavailable = |error: auth::Unavailable| SharedSessionError::NotBegun(error.to_string());
         let record =
-            self.auth.lookup(&open.user).await.map_err(unavailable)?.ok_or(VisitFailed::NoSuchUser)?;
+            self.auth.lookup(&open.user).await.map_err(unavailable)?.ok_or(SharedSessionError::NoSuchUser)?;
         let who = match acting {
-            Acting::Guest(who) => who,
-            Acting::Owner(user) => self.who(user).await.map_err(unavailable)?,
+            ActingUser::Guest(who) => who,
+            ActingUser::Owner(user) => self.acl_identity(user).await.map_err(unavailable)?,
         };
         open.user = record.user.as_str().to_owned();
         if let Login::Visitor(visitor) = &mut open.login {
             (visitor.user, visitor.groups) = (who.user, who.groups);
         }
-        match self.carry(open.clone()).await {
-            Settled::Carried(handed) => Ok(Stream::Carried(Box::new(handed.pipe))),
-            Settled::Opened(Ok(Found::Here(account, user))) => {
-                let (stream, far) = tokio::io::duplex(NEAR_BYTES);
-                let near = Near { open, account, user, stream: far };
-                let starting = || VisitFailed::NotBegun("this node is starting".into());
+        match self.open_at_owner(open.clone()).await {
+            BackendStep::Carried(handed) => Ok(Stream::Carried(Box::new(handed.pipe))),
+            BackendStep::Opened(Ok(LocatedAccount::Here(account, user))) => {
+                let (stream, far) = tokio::io::duplex(LOCAL_PIPE_BYTES);
+                let near = LocalSharedSession { open, account, user, stream: far };
+                let starting = || SharedSessionError::NotBegun("this node is starting".into());
                 self.near.0.get().ok_or_else(starting)?.send(near).map_err(|_| starting())?;
                 Ok(Stream::Near(stream))
             }
-            Settled::Opened(Err(LoginFailed::Unavailable(why))) => Err(VisitFailed::NotBegun(why)),
-            Settled::Opened(Err(failed)) => Err(VisitFailed::NotBegun(format!("{failed:?}"))),
-            Settled::Opened(Ok(Found::Elsewhere(_)))
-            | Settled::Answer(_)
-            | Settled::MaildropReleased
-            | Settled::Sasl(_)
-            | Settled::Login(_)
-            | Settled::Octets(..)
-            | Settled::Recipient(_) => Err(VisitFailed::NotBegun("an answer of the wrong kind".into())),
+            BackendStep::Opened(Err(LoginFailed::Unavailable(why))) => Err(SharedSessionError::NotBegun(why)),
+            BackendStep::Opened(Err(failed)) => Err(SharedSessionError::NotBegun(format!("{failed:?}"))),
+            BackendStep::Opened(Ok(LocatedAccount::Elsewhere(_)))
+            | BackendStep::Answer(_)
+            | BackendStep::MaildropReleased
+            | BackendStep::Sasl(_)
+            | BackendStep::Login(_)
+            | BackendStep::Octets(..)
+            | BackendStep::Recipient(_) => {
+                Err(SharedSessionError::NotBegun("an answer of the wrong kind".into()))
+            }
         }
     }
 }

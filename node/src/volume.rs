@@ -34,12 +34,14 @@ pub fn kind(root: &Path, members: usize) -> Result<Volume> {
 
 /// Whether other machines can mount the filesystem that holds `root`.
 pub fn is_on_network(root: &Path) -> Result<bool> {
-    let found = statfs(root).with_context(|| format!("cannot determine the filesystem type of {}", root.display()))?;
+    let found = statfs(root)
+        .with_context(|| format!("cannot determine the filesystem type of {}", root.display()))?;
     Ok(SHARED.contains(&found.filesystem_type()))
 }
 
 pub fn is_nfs(directory: &Path) -> Result<bool> {
-    let found = statfs(directory).with_context(|| format!("cannot determine the filesystem type of {}", directory.display()))?;
+    let found = statfs(directory)
+        .with_context(|| format!("cannot determine the filesystem type of {}", directory.display()))?;
     Ok(found.filesystem_type() == statfs::NFS_SUPER_MAGIC)
 }
 

@@ -10,7 +10,7 @@ use std::io;
 use std::sync::Arc;
 
 use crate::pool::Pool;
-use crate::volume_watch::{SUSPENDED, VolumeWatch};
+use crate::volume_watch::{SUSPENDED, VolumeMonitor};
 
 /// Maximum concurrent volume operations for sessions. They mostly wait for the disk or file server.
 pub const SESSION_THREADS: usize = 32;
@@ -22,7 +22,7 @@ pub const SITE_THREADS: usize = 32;
 
 /// Why a job did not return a result. It may have run in part.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum NotDone {
+pub enum NotRun {
     #[error("{SUSPENDED}")]
     Suspended,
     /// The job panicked, or the node has stopped.
@@ -30,15 +30,15 @@ pub enum NotDone {
     Died,
 }
 
-pub struct VolumeThreads {
+pub struct IoPool {
     sessions: Pool,
     commands: Pool,
     sites: Pool,
-    watch: Arc<VolumeWatch>,
+    watch: Arc<VolumeMonitor>,
 }
 
-impl VolumeThreads {
-    pub fn start(watch: Arc<VolumeWatch>) -> io::Result<Self> {
+impl IoPool {
+    pub fn start(watch: Arc<VolumeMonitor>) -> io::Result<Self> {
         Ok(Self {
             sessions: Pool::start("volume", SESSION_THREADS)?,
             commands: Pool::start("command", COMMAND_THREADS)?,
@@ -52,7 +52,7 @@ impl VolumeThreads {
     pub async fn run<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<T, NotDone> {
+    ) -> Result<T, NotRun> {
         self.unless_suspended(&self.sessions, work).await
     }
 
@@ -60,7 +60,7 @@ impl VolumeThreads {
     pub async fn run_command<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<T, NotDone> {
+    ) -> Result<T, NotRun> {
         self.unless_suspended(&self.commands, work).await
     }
 
@@ -68,32 +68,32 @@ impl VolumeThreads {
     pub async fn run_for_site<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<T, NotDone> {
+    ) -> Result<T, NotRun> {
         self.unless_suspended(&self.sites, work).await
     }
 
     /// Runs a job that cannot be abandoned, such as the rest of a partly sent response. Waits for the volume
     /// indefinitely.
-    pub async fn go_on<T: Send + 'static>(
+    pub async fn run_to_completion<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<T, NotDone> {
-        self.watch.answers().await;
-        self.sessions.once(work).await.map_err(|_| NotDone::Died)
+    ) -> Result<T, NotRun> {
+        self.watch.wait_available().await;
+        self.sessions.once(work).await.map_err(|_| NotRun::Died)
     }
 
     async fn unless_suspended<T: Send + 'static>(
         &self,
         threads: &Pool,
         work: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<T, NotDone> {
+    ) -> Result<T, NotRun> {
         if self.watch.is_suspended() {
-            return Err(NotDone::Suspended);
+            return Err(NotRun::Suspended);
         }
         tokio::select! {
             biased;
-            done = threads.once(work) => done.map_err(|_| NotDone::Died),
-            () = self.watch.suspension() => Err(NotDone::Suspended),
+            done = threads.once(work) => done.map_err(|_| NotRun::Died),
+            () = self.watch.wait_suspended() => Err(NotRun::Suspended),
         }
     }
 }

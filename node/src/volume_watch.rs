@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use account::tenure::WatchedVolume;
-use nfs_compat::traffic::{Counts, Wire};
+use nfs_compat::traffic::{MountStats, NfsMount};
 use nfs_compat::{Fs, Space};
 use store::spool::Spool;
 use tokio::sync::{Notify, oneshot, watch};
@@ -22,7 +22,7 @@ use crate::ballast::Ballast;
 use crate::pool::Pool;
 use crate::registry::Registry;
 use crate::time;
-use crate::volume_wire::{Listening, Rhythm, Turn};
+use crate::volume_wire::{ProbeSchedule, ReconnectDetector, VolumeProbeKind};
 
 const SECOND: Duration = Duration::from_secs(1);
 /// The volume is suspended after this many seconds without a response.
@@ -30,13 +30,13 @@ pub const HANGS_S: u32 = 5;
 /// A probe that takes this long is a stall, after which the file server may have failed over. Probes start
 /// two seconds apart, so every outage of [`HANGS_S`] seconds is detected.
 const STALL_S: u32 = HANGS_S - 2;
-const WORD: &[u8] = b"Roost looks whether this volume takes writes.\n";
+const PROBE_TEXT: &[u8] = b"Roost looks whether this volume takes writes.\n";
 
 /// The refusal reason while the volume is suspended.
 pub const SUSPENDED: &str = "the mail volume does not answer";
 
 #[derive(Default)]
-struct Seen {
+struct VolumeMonitorState {
     /// When the outstanding probe started.
     asking_since: Option<Instant>,
     /// Why the last write probe failed.
@@ -48,27 +48,27 @@ struct Seen {
 
 /// The health of the mail volume, as of the last probe.
 #[derive(Default)]
-pub struct VolumeWatch {
-    seen: Mutex<Seen>,
+pub struct VolumeMonitor {
+    seen: Mutex<VolumeMonitorState>,
     suspended: watch::Sender<bool>,
     /// True while work in progress on the volume is abandoned.
     given_up: watch::Sender<bool>,
     stalls: AtomicU64,
     /// Triggers an early probe.
     doubts: Notify,
-    listening: Listening,
+    listening: ReconnectDetector,
 }
 
-struct Found {
+struct VolumeProbeResult {
     space: nfs_compat::Result<Space>,
     /// The result of the test write, or `None` if there was none.
     writes: Option<Result<(), String>>,
     /// The NFS mount's counters. Only write probes look them up.
-    wire: Option<Wire>,
+    wire: Option<NfsMount>,
 }
 
-impl VolumeWatch {
-    fn lock(&self) -> MutexGuard<'_, Seen> {
+impl VolumeMonitor {
+    fn lock(&self) -> MutexGuard<'_, VolumeMonitorState> {
         self.seen.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -77,25 +77,25 @@ impl VolumeWatch {
     }
 
     /// Waits until the volume is suspended. Returns immediately if it already is.
-    pub async fn suspension(&self) {
+    pub async fn wait_suspended(&self) {
         // This cannot fail, because `self` holds the sender.
         let _ = self.suspended.subscribe().wait_for(|suspended| *suspended).await;
     }
 
     /// Waits while the volume is suspended.
-    pub async fn answers(&self) {
+    pub async fn wait_available(&self) {
         // This cannot fail, because `self` holds the sender.
         let _ = self.suspended.subscribe().wait_for(|suspended| !*suspended).await;
     }
 
     /// Ends the waits for work in progress, because other nodes are taking over the accounts. Lasts until the
     /// volume responds.
-    pub fn give_up(&self) {
+    pub fn abandon(&self) {
         self.given_up.send_replace(true);
     }
 
     /// Waits until work in progress is abandoned. Returns immediately if it already is.
-    pub async fn abandonment(&self) {
+    pub async fn wait_abandoned(&self) {
         // This cannot fail, because `self` holds the sender.
         let _ = self.given_up.subscribe().wait_for(|given_up| *given_up).await;
     }
@@ -114,17 +114,17 @@ impl VolumeWatch {
 
     /// Requests a write probe after a failed write, so that readiness reflects the failure within about a
     /// second.
-    pub fn doubt(&self) {
+    pub fn report_write_failure(&self) {
         self.lock().doubted = true;
         self.doubts.notify_one();
     }
 
     /// Decides which probe to run in this cycle.
-    fn turn(&self, rhythm: &mut Rhythm) -> Turn {
-        let heard = self.listening.listen(&self.stalls);
+    fn next_probe(&self, rhythm: &mut ProbeSchedule) -> VolumeProbeKind {
+        let heard = self.listening.sample(&self.stalls);
         let seen = self.lock();
         let turn = rhythm.next(heard, seen.failure.is_some(), seen.doubted);
-        self.listening.rest(turn == Turn::Rest);
+        self.listening.set_probe_skipped(turn == VolumeProbeKind::Rest);
         turn
     }
 
@@ -146,7 +146,7 @@ impl VolumeWatch {
         }
     }
 
-    fn finish(&self, found: Found) {
+    fn finish(&self, found: VolumeProbeResult) {
         let mut seen = self.lock();
         let took = seen.asking_since.take().map(|since| since.elapsed()).unwrap_or_default();
         if took >= SECOND * STALL_S {
@@ -163,7 +163,7 @@ impl VolumeWatch {
             }
             seen.failure = writes.err();
             seen.doubted = false;
-            self.listening.to(found.wire);
+            self.listening.set_mount(found.wire);
         }
         drop(seen);
         self.given_up.send_replace(false);
@@ -173,9 +173,9 @@ impl VolumeWatch {
     }
 }
 
-impl WatchedVolume for VolumeWatch {
+impl WatchedVolume for VolumeMonitor {
     fn stalls(&self) -> u64 {
-        self.listening.hear(&self.stalls);
+        self.listening.sample_if_skipped(&self.stalls);
         self.stalls.load(Ordering::Acquire)
     }
 
@@ -185,17 +185,17 @@ impl WatchedVolume for VolumeWatch {
 }
 
 /// Runs probes of the volume on a dedicated thread.
-pub struct Looker {
+pub struct VolumeProber {
     pub thread: Pool,
     pub fs: Arc<dyn Fs>,
     pub root: PathBuf,
     pub spool: Arc<Spool>,
     pub ballast: Arc<Ballast>,
-    pub counts: Option<Arc<Counts>>,
+    pub counts: Option<Arc<MountStats>>,
 }
 
-impl Looker {
-    fn look(&self, writes: bool) -> oneshot::Receiver<Found> {
+impl VolumeProber {
+    fn start_probe(&self, writes: bool) -> oneshot::Receiver<VolumeProbeResult> {
         let (fs, root) = (Arc::clone(&self.fs), self.root.clone());
         let (spool, ballast) = (Arc::clone(&self.spool), Arc::clone(&self.ballast));
         let counts = self.counts.clone();
@@ -204,23 +204,23 @@ impl Looker {
             if let Ok(space) = &space
                 && writes
             {
-                ballast.keep(&*fs, *space);
+                ballast.maintain(&*fs, *space);
             }
-            let wire = counts.filter(|_| writes).and_then(|counts| Wire::of(&root, &counts));
-            Found { space, writes: writes.then(|| probe(&spool)), wire }
+            let wire = counts.filter(|_| writes).and_then(|counts| NfsMount::containing(&root, &counts));
+            VolumeProbeResult { space, writes: writes.then(|| probe_write(&spool)), wire }
         })
     }
 }
 
 /// Probes the volume until shutdown.
-pub async fn run(watch: Arc<VolumeWatch>, looker: Looker, mut ended: watch::Receiver<bool>) {
-    let mut rhythm = Rhythm::default();
+pub async fn run(watch: Arc<VolumeMonitor>, looker: VolumeProber, mut ended: watch::Receiver<bool>) {
+    let mut rhythm = ProbeSchedule::default();
     loop {
         let look = async {
-            match watch.turn(&mut rhythm) {
-                Turn::Rest => {}
-                Turn::Look => look(&watch, looker.look(false)).await,
-                Turn::Write => look(&watch, looker.look(true)).await,
+            match watch.next_probe(&mut rhythm) {
+                VolumeProbeKind::Rest => {}
+                VolumeProbeKind::Look => await_probe(&watch, looker.start_probe(false)).await,
+                VolumeProbeKind::Write => await_probe(&watch, looker.start_probe(true)).await,
             }
             tokio::time::sleep(SECOND).await;
             tokio::select! {
@@ -235,7 +235,7 @@ pub async fn run(watch: Arc<VolumeWatch>, looker: Looker, mut ended: watch::Rece
     }
 }
 
-async fn look(watch: &VolumeWatch, mut answer: oneshot::Receiver<Found>) {
+async fn await_probe(watch: &VolumeMonitor, mut answer: oneshot::Receiver<VolumeProbeResult>) {
     watch.begin();
     // Count one-second timeouts, so that a pause of this process is not blamed on the volume.
     for seconds in 1..=HANGS_S {
@@ -250,16 +250,16 @@ async fn look(watch: &VolumeWatch, mut answer: oneshot::Receiver<Found>) {
 }
 
 /// Writes a test message to the spool. Dropping it removes the file.
-fn probe(spool: &Spool) -> Result<(), String> {
+fn probe_write(spool: &Spool) -> Result<(), String> {
     let mut incoming = spool.begin();
-    incoming.write(WORD).map_err(|error| error.to_string())?;
+    incoming.write(PROBE_TEXT).map_err(|error| error.to_string())?;
     incoming.finish().map(drop).map_err(|error| error.to_string())
 }
 
 /// Refuses the accounts' queued requests whenever the volume is suspended. Never returns.
-pub async fn refuse_what_waits(watch: Arc<VolumeWatch>, registry: Arc<Registry>) {
+pub async fn refuse_queued_requests(watch: Arc<VolumeMonitor>, registry: Arc<Registry>) {
     loop {
-        watch.suspension().await;
+        watch.wait_suspended().await;
         registry.refuse_waiting();
         // Repeat, because a request may have been queued concurrently.
         tokio::time::sleep(SECOND).await;
@@ -272,50 +272,54 @@ mod tests {
 
     const SPACE: Space = Space { available_bytes: 7, total_bytes: 9 };
 
-    fn found(writes: Result<(), String>) -> Found {
-        Found { space: Ok(SPACE), writes: Some(writes), wire: None }
+    fn found(writes: Result<(), String>) -> VolumeProbeResult {
+        VolumeProbeResult { space: Ok(SPACE), writes: Some(writes), wire: None }
     }
 
     #[test]
-    fn a_write_that_fails_is_a_reason_until_one_succeeds() {
-        let watch = VolumeWatch::default();
+    fn a_write_failure_is_reported_until_a_write_succeeds() {
+        let watch = VolumeMonitor::default();
         assert_eq!(watch.failure(time::now()), None);
         watch.finish(found(Err("disk full".into())));
         assert_eq!(watch.failure(time::now()).as_deref(), Some("the mail volume takes no writes: disk full"));
-        watch.finish(Found { space: Ok(SPACE), writes: None, wire: None });
+        watch.finish(VolumeProbeResult { space: Ok(SPACE), writes: None, wire: None });
         assert!(watch.failure(time::now()).is_some(), "nothing was written");
         watch.finish(found(Ok(())));
         assert_eq!((watch.failure(time::now()), watch.space()), (None, Some(SPACE)));
     }
 
     #[test]
-    fn a_write_of_somebody_else_that_fails_has_the_next_look_write() {
-        let (watch, mut rhythm) = (VolumeWatch::default(), Rhythm::default());
-        assert_eq!(watch.turn(&mut rhythm), Turn::Write);
+    fn a_reported_write_failure_triggers_a_write_probe() {
+        let (watch, mut rhythm) = (VolumeMonitor::default(), ProbeSchedule::default());
+        assert_eq!(watch.next_probe(&mut rhythm), VolumeProbeKind::Write);
         watch.finish(found(Ok(())));
-        assert_eq!(watch.turn(&mut rhythm), Turn::Look);
-        watch.doubt();
-        assert_eq!(watch.turn(&mut rhythm), Turn::Write);
+        assert_eq!(watch.next_probe(&mut rhythm), VolumeProbeKind::Look);
+        watch.report_write_failure();
+        assert_eq!(watch.next_probe(&mut rhythm), VolumeProbeKind::Write);
         watch.finish(found(Err("read-only".into())));
-        watch.doubt();
-        assert_eq!(watch.turn(&mut rhythm), Turn::Look, "what is known to fail is not tried every time");
-        assert_eq!(watch.turn(&mut rhythm), Turn::Write);
+        watch.report_write_failure();
+        assert_eq!(
+            watch.next_probe(&mut rhythm),
+            VolumeProbeKind::Look,
+            "what is known to fail is not tried every time"
+        );
+        assert_eq!(watch.next_probe(&mut rhythm), VolumeProbeKind::Write);
         watch.finish(found(Ok(())));
-        assert_eq!(watch.turn(&mut rhythm), Turn::Look, "it is settled");
+        assert_eq!(watch.next_probe(&mut rhythm), VolumeProbeKind::Look, "it is settled");
     }
 
     #[tokio::test]
-    async fn a_volume_without_an_answer_is_suspended_after_five_seconds_and_until_it_answers() {
-        let watch = VolumeWatch::default();
+    async fn an_unresponsive_volume_is_suspended_after_five_seconds_until_it_responds() {
+        let watch = VolumeMonitor::default();
         watch.begin();
         (1..HANGS_S).for_each(|seconds| watch.waited(seconds));
         assert!(!watch.is_suspended());
         assert_eq!(watch.stalls(), 1, "counted before anything that waited can go on");
         watch.waited(HANGS_S);
-        watch.suspension().await;
+        watch.wait_suspended().await;
         assert!(watch.failure(time::now()).is_some_and(|why| why.contains("has not answered")));
         watch.finish(found(Ok(())));
-        watch.answers().await;
+        watch.wait_available().await;
         assert_eq!(watch.failure(time::now()), None);
     }
 }

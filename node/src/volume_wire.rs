@@ -11,7 +11,7 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use nfs_compat::traffic::{Traffic, Wire};
+use nfs_compat::traffic::{NfsMount, Traffic};
 
 /// Cycles between write probes on a busy volume.
 const WRITES_EVERY: u32 = 15;
@@ -20,12 +20,12 @@ const FAILED_EVERY: u32 = 2;
 /// Cycles between write probes on an idle volume.
 const IDLE_WRITES_EVERY: u32 = 150;
 /// Maximum cycles between probes. Other hosts also consume free space.
-const LOOKS_EVERY: u32 = 15;
+const PROBES_EVERY: u32 = 15;
 /// After more replies than this, the volume counts as busy and its known free space as outdated.
-const USED: u64 = 100;
+const BUSY_REPLIES: u64 = 100;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Turn {
+pub enum VolumeProbeKind {
     /// Do not probe.
     Rest,
     /// Query the free space.
@@ -36,7 +36,7 @@ pub enum Turn {
 
 /// The probe history that determines the next probe.
 #[derive(Default)]
-pub struct Rhythm {
+pub struct ProbeSchedule {
     /// Cycles since the last probe. `wrote` counts cycles since the last write probe, and is `None` before
     /// the first.
     looked: u32,
@@ -47,27 +47,27 @@ pub struct Rhythm {
     before: Traffic,
 }
 
-impl Rhythm {
+impl ProbeSchedule {
     /// Chooses the probe for this cycle. `heard` holds the current counters, if they are available.
-    pub fn next(&mut self, heard: Option<Traffic>, failed: bool, doubted: bool) -> Turn {
+    pub fn next(&mut self, heard: Option<Traffic>, failed: bool, doubted: bool) -> VolumeProbeKind {
         let turn = self.choose(heard, failed, doubted);
         let now = heard.unwrap_or_default();
         self.before = now;
         self.looked += 1;
         self.wrote = self.wrote.map(|turns| turns + 1);
-        if turn != Turn::Rest {
+        if turn != VolumeProbeKind::Rest {
             (self.looked, self.at_look) = (0, now);
         }
-        if turn == Turn::Write {
+        if turn == VolumeProbeKind::Write {
             (self.wrote, self.at_write) = (Some(0), now);
         }
         turn
     }
 
-    fn choose(&self, heard: Option<Traffic>, failed: bool, doubted: bool) -> Turn {
-        let Some(wrote) = self.wrote.map(|turns| turns + 1) else { return Turn::Write };
+    fn choose(&self, heard: Option<Traffic>, failed: bool, doubted: bool) -> VolumeProbeKind {
+        let Some(wrote) = self.wrote.map(|turns| turns + 1) else { return VolumeProbeKind::Write };
         let used_since =
-            |then: &Traffic| heard.is_none_or(|now| now.answered.wrapping_sub(then.answered) > USED);
+            |then: &Traffic| heard.is_none_or(|now| now.answered.wrapping_sub(then.answered) > BUSY_REPLIES);
         let writes = match (failed, doubted) {
             (true, _) => wrote >= FAILED_EVERY,
             (false, true) => true,
@@ -76,51 +76,51 @@ impl Rhythm {
             }
         };
         if writes {
-            return Turn::Write;
+            return VolumeProbeKind::Write;
         }
         let answers = heard.is_some_and(|now| {
             let (sent, answered) =
                 (now.sent.wrapping_sub(self.before.sent), now.answered.wrapping_sub(self.before.answered));
             sent == answered && now.connections == self.before.connections
         });
-        let looks = !answers || self.looked + 1 >= LOOKS_EVERY || used_since(&self.at_look);
-        if looks { Turn::Look } else { Turn::Rest }
+        let looks = !answers || self.looked + 1 >= PROBES_EVERY || used_since(&self.at_look);
+        if looks { VolumeProbeKind::Look } else { VolumeProbeKind::Rest }
     }
 }
 
 /// Detects reconnections to the file server.
 #[derive(Default)]
-pub struct Listening {
-    heard: Mutex<Heard>,
+pub struct ReconnectDetector {
+    heard: Mutex<MountTraffic>,
     /// True if the last cycle did not probe.
     rests: AtomicBool,
 }
 
 #[derive(Default)]
-struct Heard {
-    wire: Option<Wire>,
+struct MountTraffic {
+    wire: Option<NfsMount>,
     last: Option<Traffic>,
 }
 
-impl Listening {
-    fn lock(&self) -> MutexGuard<'_, Heard> {
+impl ReconnectDetector {
+    fn lock(&self) -> MutexGuard<'_, MountTraffic> {
         self.heard.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Sets the NFS mount to watch, or `None` if the volume is not on one.
-    pub fn to(&self, wire: Option<Wire>) {
+    pub fn set_mount(&self, wire: Option<NfsMount>) {
         let mut heard = self.lock();
-        if heard.wire.as_ref().map(Wire::point) != wire.as_ref().map(Wire::point) {
-            *heard = Heard { last: wire.as_ref().and_then(Wire::traffic), wire };
+        if heard.wire.as_ref().map(NfsMount::point) != wire.as_ref().map(NfsMount::point) {
+            *heard = MountTraffic { last: wire.as_ref().and_then(NfsMount::traffic), wire };
         }
     }
 
-    pub fn rest(&self, rests: bool) {
+    pub fn set_probe_skipped(&self, rests: bool) {
         self.rests.store(rests, Ordering::Release);
     }
 
     /// Reads the current counters, and increments `stalls` if there is a new connection.
-    pub fn listen(&self, stalls: &AtomicU64) -> Option<Traffic> {
+    pub fn sample(&self, stalls: &AtomicU64) -> Option<Traffic> {
         let mut heard = self.lock();
         let now = heard.wire.as_ref()?.traffic();
         if let (Some(before), Some(now)) = (heard.last, now)
@@ -137,10 +137,10 @@ impl Listening {
     }
 
     /// Checks for a new connection if the last cycle did not probe.
-    pub fn hear(&self, stalls: &AtomicU64) {
+    pub fn sample_if_skipped(&self, stalls: &AtomicU64) {
         if self.rests.load(Ordering::Acquire) {
-            self.listen(stalls);
-            self.rest(false);
+            self.sample(stalls);
+            self.set_probe_skipped(false);
         }
     }
 }
@@ -149,7 +149,11 @@ impl Listening {
 mod tests {
     use super::*;
 
-    fn turns(rhythm: &mut Rhythm, count: u32, mut heard: impl FnMut(u64) -> Option<Traffic>) -> [u32; 3] {
+    fn count_probes(
+        rhythm: &mut ProbeSchedule,
+        count: u32,
+        mut heard: impl FnMut(u64) -> Option<Traffic>,
+    ) -> [u32; 3] {
         let mut found = [0; 3];
         for number in 0..count {
             found[rhythm.next(heard(u64::from(number)), false, false) as usize] += 1;
@@ -162,37 +166,41 @@ mod tests {
     }
 
     #[test]
-    fn a_volume_that_is_no_mount_is_looked_at_every_turn() {
-        assert_eq!(turns(&mut Rhythm::default(), 60, |_| None), [0, 56, 4]);
+    fn a_volume_without_nfs_counters_is_probed_in_every_cycle() {
+        assert_eq!(count_probes(&mut ProbeSchedule::default(), 60, |_| None), [0, 56, 4]);
     }
 
     #[test]
-    fn nobody_looks_often_where_hardly_anybody_asks() {
-        let mut rhythm = Rhythm::default();
-        assert_eq!(rhythm.next(None, false, false), Turn::Write);
+    fn an_idle_volume_is_rarely_probed() {
+        let mut rhythm = ProbeSchedule::default();
+        assert_eq!(rhythm.next(None, false, false), VolumeProbeKind::Write);
         // Five idle minutes, followed by three requests per cycle.
-        assert_eq!(turns(&mut rhythm, 149, |_| traffic(50, 50)), [139, 10, 0]);
-        assert_eq!(turns(&mut rhythm, 1, |_| traffic(50, 50)), [0, 0, 1]);
-        assert_eq!(turns(&mut rhythm, 14, |turn| traffic(53 + 3 * turn, 53 + 3 * turn)), [14, 0, 0]);
+        assert_eq!(count_probes(&mut rhythm, 149, |_| traffic(50, 50)), [139, 10, 0]);
+        assert_eq!(count_probes(&mut rhythm, 1, |_| traffic(50, 50)), [0, 0, 1]);
+        assert_eq!(count_probes(&mut rhythm, 14, |turn| traffic(53 + 3 * turn, 53 + 3 * turn)), [14, 0, 0]);
     }
 
     #[test]
-    fn a_volume_that_is_used_is_looked_at_and_written_to_as_if_nobody_listened() {
-        let mut rhythm = Rhythm::default();
-        assert_eq!(rhythm.next(traffic(0, 0), false, false), Turn::Write);
+    fn a_busy_volume_is_probed_in_every_cycle() {
+        let mut rhythm = ProbeSchedule::default();
+        assert_eq!(rhythm.next(traffic(0, 0), false, false), VolumeProbeKind::Write);
         let busy = |turn| traffic(101 * (turn + 1), 101 * (turn + 1));
-        assert_eq!(turns(&mut rhythm, 15, busy), [0, 14, 1]);
+        assert_eq!(count_probes(&mut rhythm, 15, busy), [0, 14, 1]);
     }
 
     #[test]
-    fn a_request_without_an_answer_has_the_volume_looked_at() {
-        let mut rhythm = Rhythm::default();
-        assert_eq!(rhythm.next(traffic(7, 7), false, false), Turn::Write);
-        assert_eq!(rhythm.next(traffic(9, 9), false, false), Turn::Rest);
-        assert_eq!(rhythm.next(traffic(10, 9), false, false), Turn::Look);
+    fn an_unanswered_request_triggers_a_probe() {
+        let mut rhythm = ProbeSchedule::default();
+        assert_eq!(rhythm.next(traffic(7, 7), false, false), VolumeProbeKind::Write);
+        assert_eq!(rhythm.next(traffic(9, 9), false, false), VolumeProbeKind::Rest);
+        assert_eq!(rhythm.next(traffic(10, 9), false, false), VolumeProbeKind::Look);
         let elsewhere = Traffic { connections: 2, sent: 11, answered: 10 };
-        assert_eq!(rhythm.next(Some(elsewhere), false, false), Turn::Look, "another server may answer");
-        assert_eq!(rhythm.next(Some(elsewhere), false, false), Turn::Rest);
-        assert_eq!(rhythm.next(None, false, false), Turn::Look, "it cannot be told any more");
+        assert_eq!(
+            rhythm.next(Some(elsewhere), false, false),
+            VolumeProbeKind::Look,
+            "another server may answer"
+        );
+        assert_eq!(rhythm.next(Some(elsewhere), false, false), VolumeProbeKind::Rest);
+        assert_eq!(rhythm.next(None, false, false), VolumeProbeKind::Look, "it cannot be told any more");
     }
 }

@@ -11,13 +11,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use model::MailboxName;
 
 #[derive(Default)]
-pub struct Watched {
+pub struct AccountActivity {
     sessions: AtomicUsize,
     /// The number of sessions that have each mailbox selected.
     selected: Mutex<BTreeMap<MailboxName, usize>>,
 }
 
-impl Watched {
+impl AccountActivity {
     pub fn join(self: &Arc<Self>) -> SessionGuard {
         self.sessions.fetch_add(1, Ordering::AcqRel);
         SessionGuard { watched: Arc::clone(self), selected: None }
@@ -42,7 +42,7 @@ impl Watched {
 
 /// Counts one session.
 pub struct SessionGuard {
-    watched: Arc<Watched>,
+    watched: Arc<AccountActivity>,
     selected: Option<MailboxName>,
 }
 
@@ -77,7 +77,7 @@ mod tests {
 
     #[test]
     fn a_mailbox_is_watched_as_long_as_a_session_has_it_selected() {
-        let (watched, name) = (Arc::<Watched>::default(), |text| MailboxName::new(text).unwrap());
+        let (watched, name) = (Arc::<AccountActivity>::default(), |text| MailboxName::new(text).unwrap());
         let [mut one, mut two] = [watched.join(), watched.join()];
         assert!(!watched.is_any_selected());
         one.select(Some(name("INBOX")));

@@ -8,15 +8,15 @@
 const WINDOW_MS: u64 = 60_000;
 
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Ahead {
+pub struct SkewEstimator {
     most_ms: u64,
     heard_ms: u64,
 }
 
-impl Ahead {
+impl SkewEstimator {
     /// Records a pair of wall-clock readings taken at monotonic time `at_ms`. Returns the peer's lead in
     /// milliseconds.
-    pub fn hear(&mut self, at_ms: u64, theirs_unix_ms: u64, ours_unix_ms: u64) -> u64 {
+    pub fn observe(&mut self, at_ms: u64, theirs_unix_ms: u64, ours_unix_ms: u64) -> u64 {
         let ahead_ms = theirs_unix_ms.saturating_sub(ours_unix_ms);
         if ahead_ms >= self.most_ms || at_ms.saturating_sub(self.heard_ms) > WINDOW_MS {
             *self = Self { most_ms: ahead_ms, heard_ms: at_ms };
@@ -30,13 +30,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_clock_counts_as_ahead_until_none_was_heard_for_a_minute() {
-        let mut ahead = Ahead::default();
-        assert_eq!(ahead.hear(0, 1_000, 2_000), 0, "ours is ahead, which the other site says");
-        assert_eq!(ahead.hear(500, 9_500, 2_500), 7_000);
+    fn the_largest_skew_is_reported_for_a_minute() {
+        let mut ahead = SkewEstimator::default();
+        assert_eq!(ahead.observe(0, 1_000, 2_000), 0, "ours is ahead, which the other site says");
+        assert_eq!(ahead.observe(500, 9_500, 2_500), 7_000);
         // The next node that answers has the right time.
-        assert_eq!(ahead.hear(1_000, 3_000, 3_000), 7_000);
-        assert_eq!(ahead.hear(60_500, 62_500, 62_500), 7_000);
-        assert_eq!(ahead.hear(60_501, 62_501, 62_501), 0);
+        assert_eq!(ahead.observe(1_000, 3_000, 3_000), 7_000);
+        assert_eq!(ahead.observe(60_500, 62_500, 62_500), 7_000);
+        assert_eq!(ahead.observe(60_501, 62_501, 62_501), 0);
     }
 }

@@ -10,15 +10,15 @@ const BURST_US: u64 = 100_000;
 
 /// A rate limiter for bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Budget {
+pub struct BandwidthLimiter {
     /// Bytes per second, or 0 for no limit.
     rate: u64,
     /// The time at which all bytes so far will have been sent at this rate.
     free_at_us: u64,
 }
 
-impl Budget {
-    pub fn set(&mut self, rate: u64) {
+impl BandwidthLimiter {
+    pub fn set_rate(&mut self, rate: u64) {
         *self = Self { rate, free_at_us: 0 };
     }
 
@@ -38,10 +38,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_rate_is_kept_whatever_the_pieces_and_what_was_not_used_is_not_saved_up() {
-        let mut budget = Budget::default();
+    fn the_rate_holds_for_any_chunk_size_and_after_idle_time() {
+        let mut budget = BandwidthLimiter::default();
         assert_eq!(budget.spend(0, u64::MAX), Duration::ZERO, "without a limit");
-        budget.set(1_000_000);
+        budget.set_rate(1_000_000);
         let mut now_us = 60_000_000;
         for (count, piece) in [(100, 100_000), (2_000, 5_000)] {
             let began_us = now_us;

@@ -10,7 +10,7 @@ pub mod budget;
 pub mod pace;
 pub mod wire;
 
-pub use ahead::Ahead;
-pub use begun::Begun;
-pub use budget::Budget;
-pub use pace::{CatchUp, Pace};
+pub use ahead::SkewEstimator;
+pub use begun::PartialBodies;
+pub use budget::BandwidthLimiter;
+pub use pace::{CatchUp, StreamProgress};

@@ -16,10 +16,10 @@ use model::{ModSeq, Stamp};
 /// An account is parked after this many consecutive refusals.
 const PARKED_AFTER: u32 = 3;
 /// A stream is stalled if its changes get no acknowledgement for this long (R-U3).
-const STOPPED_AFTER_MS: u64 = 5_000;
+const STALLED_AFTER_MS: u64 = 5_000;
 /// Delays after successive refusals; the last one repeats. Each is about the sum of the earlier ones, so
 /// noticing a fix takes no longer than the fault lasted.
-const WAITS: [Duration; 8] = [
+const REFUSAL_DELAYS: [Duration; 8] = [
     Duration::from_millis(250),
     Duration::from_secs(1),
     Duration::from_secs(2),
@@ -31,12 +31,12 @@ const WAITS: [Duration; 8] = [
 ];
 
 /// Delays after successive transient failures; the last one repeats.
-const SOON: [Duration; 4] =
+const TRANSIENT_DELAYS: [Duration; 4] =
     [Duration::from_millis(250), Duration::from_millis(500), Duration::from_secs(1), Duration::from_secs(2)];
 
 /// Samples are spaced by the time that the peer has been behind, divided by this. That leaves a few hundred
 /// samples after a day.
-const MOMENTS_APART: u64 = 16;
+const SAMPLE_DIVISOR: u64 = 16;
 
 /// How a peer site receives the changes it lacks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,7 +62,7 @@ impl CatchUp {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Pace {
+pub struct StreamProgress {
     /// Time of the oldest change that the peer has not acknowledged.
     behind_since_ms: Option<u64>,
     /// Start of the current wait for an acknowledgement.
@@ -74,22 +74,22 @@ pub struct Pace {
     why: Option<String>,
 }
 
-impl Pace {
+impl StreamProgress {
     /// Records a local change. `last` is the latest mod-sequence, if known.
-    pub fn news(&mut self, now_ms: u64, last: Option<ModSeq>) {
+    pub fn record_change(&mut self, now_ms: u64, last: Option<ModSeq>) {
         self.behind_since_ms.get_or_insert(now_ms);
         self.silent_since_ms.get_or_insert(now_ms);
         let is_new = |last: &ModSeq| self.moments.back().is_none_or(|(known, _)| known < last);
         if let Some(last) = last.filter(is_new) {
-            self.remember(last, now_ms);
+            self.add_sample(last, now_ms);
         }
     }
 
     /// Adds a sample, replacing the previous one if they are close together.
-    fn remember(&mut self, last: ModSeq, now_ms: u64) {
+    fn add_sample(&mut self, last: ModSeq, now_ms: u64) {
         let before = self.moments.iter().rev().nth(1);
         if let (Some((_, first_ms)), Some((_, before_ms))) = (self.moments.front(), before)
-            && now_ms.saturating_sub(*before_ms) < now_ms.saturating_sub(*first_ms) / MOMENTS_APART
+            && now_ms.saturating_sub(*before_ms) < now_ms.saturating_sub(*first_ms) / SAMPLE_DIVISOR
         {
             self.moments.pop_back();
         }
@@ -100,7 +100,7 @@ impl Pace {
     ///
     /// Its time is the earlier of two estimates. The stamp is too late if some site's clock is ahead. The
     /// observed time is too late if this node started after the change.
-    pub fn lacks(&mut self, oldest: ModSeq) {
+    pub fn set_oldest_unacked(&mut self, oldest: ModSeq) {
         while self.moments.front().is_some_and(|(last, _)| *last < oldest) {
             self.moments.pop_front();
         }
@@ -110,14 +110,14 @@ impl Pace {
     }
 
     /// Records that the peer has acknowledged everything. Returns `true` if this unparks the account.
-    pub fn level(&mut self) -> bool {
+    pub fn mark_caught_up(&mut self) -> bool {
         let was_parked = self.parked().is_some();
         *self = Self::default();
         was_parked
     }
 
     /// Records an acknowledgement and resets the backoff. Returns `true` if this unparks the account.
-    pub fn moved(&mut self, now_ms: u64) -> bool {
+    pub fn record_ack(&mut self, now_ms: u64) -> bool {
         let was_parked = self.parked().is_some();
         (self.refusals, self.put_off, self.why) = (0, 0, None);
         self.silent_since_ms = self.silent_since_ms.map(|_| now_ms);
@@ -125,15 +125,15 @@ impl Pace {
     }
 
     /// Records a refusal and returns the retry delay.
-    pub fn refused(&mut self, why: String) -> Duration {
+    pub fn record_refusal(&mut self, why: String) -> Duration {
         self.why = Some(why);
-        next(&WAITS, &mut self.refusals)
+        next_delay(&REFUSAL_DELAYS, &mut self.refusals)
     }
 
     /// Records a transient failure and returns the retry delay.
-    pub fn put_off(&mut self, why: String) -> Duration {
+    pub fn record_transient(&mut self, why: String) -> Duration {
         self.why = Some(why);
-        next(&SOON, &mut self.put_off)
+        next_delay(&TRANSIENT_DELAYS, &mut self.put_off)
     }
 
     /// Whether the peer is believed to lack any changes.
@@ -147,8 +147,8 @@ impl Pace {
     }
 
     /// Whether the stream has no error and is not stalled. The peer may still be far behind.
-    pub fn is_kept_up(&self, now_ms: u64) -> bool {
-        let is_silent = |since| now_ms.saturating_sub(since) >= STOPPED_AFTER_MS;
+    pub fn is_progressing(&self, now_ms: u64) -> bool {
+        let is_silent = |since| now_ms.saturating_sub(since) >= STALLED_AFTER_MS;
         self.why.is_none() && !self.silent_since_ms.is_some_and(is_silent)
     }
 
@@ -163,13 +163,13 @@ impl Pace {
     }
 
     /// The error that is currently blocking the stream.
-    pub fn trouble(&self) -> Option<&str> {
+    pub fn last_error(&self) -> Option<&str> {
         self.why.as_deref()
     }
 }
 
 /// Returns the delay after `times` earlier failures and increments the count.
-fn next(waits: &[Duration], times: &mut u32) -> Duration {
+fn next_delay(waits: &[Duration], times: &mut u32) -> Duration {
     let index = usize::try_from(*times).unwrap_or(usize::MAX);
     *times = times.saturating_add(1);
     waits.get(index).or(waits.last()).copied().unwrap_or_default()
@@ -187,53 +187,53 @@ mod tests {
     }
 
     #[test]
-    fn lag_is_the_age_of_the_oldest_change_that_was_not_acknowledged_also_while_older_ones_are() {
-        let mut pace = Pace::default();
-        let lag_ms = |pace: &Pace, after_ms| pace.lag_ms(START_MS + after_ms);
+    fn lag_is_the_age_of_the_oldest_unacknowledged_change() {
+        let mut pace = StreamProgress::default();
+        let lag_ms = |pace: &StreamProgress, after_ms| pace.lag_ms(START_MS + after_ms);
         assert_eq!(lag_ms(&pace, 500), 0);
         for after_ms in [1_000, 5_000, 90_000] {
-            pace.news(START_MS + after_ms, Some(modseq(after_ms)));
+            pace.record_change(START_MS + after_ms, Some(modseq(after_ms)));
         }
         assert_eq!(lag_ms(&pace, 100_000), 99_000);
         // Acknowledging the first change does not reset the age of the others.
-        pace.moved(START_MS + 100_000);
-        pace.lacks(modseq(5_000));
+        pace.record_ack(START_MS + 100_000);
+        pace.set_oldest_unacked(modseq(5_000));
         assert_eq!(lag_ms(&pace, 100_000), 95_000);
-        pace.moved(START_MS + 101_000);
-        pace.lacks(modseq(90_000));
+        pace.record_ack(START_MS + 101_000);
+        pace.set_oldest_unacked(modseq(90_000));
         assert_eq!(lag_ms(&pace, 101_000), 11_000);
         assert!(pace.is_behind());
-        pace.level();
+        pace.mark_caught_up();
         assert_eq!((lag_ms(&pace, 109_000), pace.is_behind()), (0, false));
     }
 
     #[test]
-    fn a_change_is_as_old_as_it_is_whenever_the_node_began_and_whatever_other_clocks_say() {
+    fn lag_is_correct_after_a_restart_and_with_clock_skew() {
         // The node started when the change was an hour old.
-        let mut pace = Pace::default();
-        pace.news(START_MS + 3_600_000, Some(modseq(0)));
-        pace.lacks(modseq(0));
+        let mut pace = StreamProgress::default();
+        pace.record_change(START_MS + 3_600_000, Some(modseq(0)));
+        pace.set_oldest_unacked(modseq(0));
         assert_eq!(pace.lag_ms(START_MS + 3_600_000), 3_600_000);
         // A peer's clock is an hour ahead, and local stamps follow it.
-        let mut pace = Pace::default();
-        pace.news(START_MS, Some(modseq(3_600_000)));
-        pace.news(START_MS + 7_000, Some(modseq(3_600_001)));
-        pace.lacks(modseq(3_600_000));
+        let mut pace = StreamProgress::default();
+        pace.record_change(START_MS, Some(modseq(3_600_000)));
+        pace.record_change(START_MS + 7_000, Some(modseq(3_600_001)));
+        pace.set_oldest_unacked(modseq(3_600_000));
         assert_eq!(pace.lag_ms(START_MS + 9_000), 9_000);
-        pace.lacks(modseq(3_600_001));
+        pace.set_oldest_unacked(modseq(3_600_001));
         assert_eq!(pace.lag_ms(START_MS + 9_000), 2_000);
     }
 
     #[test]
-    fn however_much_changes_while_a_site_is_away_little_is_remembered_and_lag_is_about_right() {
+    fn a_long_outage_keeps_few_samples_and_an_approximate_lag() {
         const AHEAD_MS: u64 = 3_600_000_000;
-        let mut pace = Pace::default();
+        let mut pace = StreamProgress::default();
         for second in 0..100_000 {
-            pace.news(START_MS + second * 1_000, Some(modseq(AHEAD_MS + second)));
+            pace.record_change(START_MS + second * 1_000, Some(modseq(AHEAD_MS + second)));
         }
         assert!(pace.moments.len() < 300, "{}", pace.moments.len());
         for second in [0, 77, 5_000, 99_999] {
-            pace.lacks(modseq(AHEAD_MS + second));
+            pace.set_oldest_unacked(modseq(AHEAD_MS + second));
             let lag_s = pace.lag_ms(START_MS + 100_000_000) / 1_000;
             let age_s = 100_000 - second;
             assert!(
@@ -245,47 +245,47 @@ mod tests {
 
     #[test]
     fn a_site_that_refuses_or_is_silent_does_not_keep_up() {
-        let mut pace = Pace::default();
-        assert!(pace.is_kept_up(9_000));
-        pace.news(1_000, None);
-        assert!(pace.is_kept_up(5_999) && !pace.is_kept_up(6_000));
-        pace.moved(6_000);
-        assert!(pace.is_kept_up(6_500), "it takes in what is sent, though it lacks older changes");
-        pace.refused("its volume is full".into());
-        assert!(!pace.is_kept_up(6_500));
-        pace.moved(7_000);
-        assert!(pace.is_kept_up(7_000));
+        let mut pace = StreamProgress::default();
+        assert!(pace.is_progressing(9_000));
+        pace.record_change(1_000, None);
+        assert!(pace.is_progressing(5_999) && !pace.is_progressing(6_000));
+        pace.record_ack(6_000);
+        assert!(pace.is_progressing(6_500), "it takes in what is sent, though it lacks older changes");
+        pace.record_refusal("its volume is full".into());
+        assert!(!pace.is_progressing(6_500));
+        pace.record_ack(7_000);
+        assert!(pace.is_progressing(7_000));
     }
 
     #[test]
-    fn an_account_is_parked_after_the_third_refusal_and_tried_again_all_the_same() {
-        let mut pace = Pace::default();
-        let waits: Vec<_> = (0..9).map(|_| pace.refused("no such user".into()).as_millis()).collect();
+    fn an_account_is_parked_after_three_refusals_and_still_retried() {
+        let mut pace = StreamProgress::default();
+        let waits: Vec<_> = (0..9).map(|_| pace.record_refusal("no such user".into()).as_millis()).collect();
         assert_eq!(waits, [250, 1_000, 2_000, 4_000, 8_000, 16_000, 32_000, 60_000, 60_000]);
         assert_eq!(pace.parked(), Some("no such user"));
-        assert!(pace.moved(1), "that it goes on is told once");
-        assert!(!pace.moved(2));
-        assert_eq!((pace.parked(), pace.trouble()), (None, None));
+        assert!(pace.record_ack(1), "that it goes on is told once");
+        assert!(!pace.record_ack(2));
+        assert_eq!((pace.parked(), pace.last_error()), (None, None));
     }
 
     #[test]
-    fn what_passes_by_itself_is_tried_again_soon_however_long_it_has_lasted() {
-        let mut pace = Pace::default();
-        let longest = (0..100).map(|_| pace.put_off("the site has no majority".into())).max();
+    fn transient_failures_are_always_retried_quickly() {
+        let mut pace = StreamProgress::default();
+        let longest = (0..100).map(|_| pace.record_transient("the site has no majority".into())).max();
         assert_eq!(longest, Some(Duration::from_secs(2)));
-        assert_eq!((pace.parked(), pace.trouble()), (None, Some("the site has no majority")));
-        assert!(!pace.is_kept_up(1));
-        assert_eq!(pace.refused("no such user".into()), Duration::from_millis(250));
+        assert_eq!((pace.parked(), pace.last_error()), (None, Some("the site has no majority")));
+        assert!(!pace.is_progressing(1));
+        assert_eq!(pace.record_refusal("no such user".into()), Duration::from_millis(250));
     }
 
     #[test]
     fn a_site_that_cannot_serve_an_account_yet_does_not_refuse_it() {
-        let mut pace = Pace::default();
-        pace.put_off("no owner yet".into());
+        let mut pace = StreamProgress::default();
+        pace.record_transient("no owner yet".into());
         assert!(!pace.is_refused());
-        pace.refused("no such user".into());
+        pace.record_refusal("no such user".into());
         assert!(pace.is_refused());
-        pace.moved(1);
+        pace.record_ack(1);
         assert!(!pace.is_refused());
     }
 }

@@ -6,7 +6,7 @@
 
 use bincode::Options;
 use model::op::KINDS;
-use model::state::ranges::{Answer, Question, Wanted};
+use model::state::ranges::{RangeQuery, RangeReply, WantedRanges};
 use model::{Dot, ModSeq, Op, Record, Stamp, VersionVector};
 
 /// Format version of an encoded operation. The protocol version is negotiated separately, before any
@@ -60,27 +60,27 @@ pub fn decode_version(bytes: &[u8]) -> Result<VersionVector, WireError> {
     Ok(options().deserialize(bytes)?)
 }
 
-pub fn encode_question(question: &Question) -> Result<Vec<u8>, WireError> {
+pub fn encode_question(question: &RangeQuery) -> Result<Vec<u8>, WireError> {
     Ok(options().serialize(question)?)
 }
 
-pub fn decode_question(bytes: &[u8]) -> Result<Question, WireError> {
+pub fn decode_question(bytes: &[u8]) -> Result<RangeQuery, WireError> {
     Ok(options().deserialize(bytes)?)
 }
 
-pub fn encode_answer(answer: &Answer) -> Result<Vec<u8>, WireError> {
+pub fn encode_answer(answer: &RangeReply) -> Result<Vec<u8>, WireError> {
     Ok(options().serialize(answer)?)
 }
 
-pub fn decode_answer(bytes: &[u8]) -> Result<Answer, WireError> {
+pub fn decode_answer(bytes: &[u8]) -> Result<RangeReply, WireError> {
     Ok(options().deserialize(bytes)?)
 }
 
-pub fn encode_wanted(wanted: &Wanted) -> Result<Vec<u8>, WireError> {
+pub fn encode_wanted(wanted: &WantedRanges) -> Result<Vec<u8>, WireError> {
     Ok(options().serialize(wanted)?)
 }
 
-pub fn decode_wanted(bytes: &[u8]) -> Result<Wanted, WireError> {
+pub fn decode_wanted(bytes: &[u8]) -> Result<WantedRanges, WireError> {
     Ok(options().deserialize(bytes)?)
 }
 
@@ -97,13 +97,13 @@ mod tests {
     }
 
     #[test]
-    fn an_operation_arrives_without_what_is_only_true_at_home() {
+    fn site_local_fields_are_not_sent() {
         let arrived = decode_record(&encode_record(&record()).unwrap()).unwrap();
         assert_eq!(arrived, Record { modseq: ModSeq(0), ..record() });
     }
 
     #[test]
-    fn garbage_is_refused_and_a_newer_version_named() {
+    fn garbage_is_rejected_and_newer_formats_are_reported() {
         let mut bytes = encode_record(&record()).unwrap();
         for length in 0..bytes.len() {
             assert!(decode_record(&bytes[..length]).is_err());

@@ -148,7 +148,7 @@ impl<H> Receiver<H> {
                 self.node
             ))
         })?;
-        let peer = PeerIdentity::proven(peer)?;
+        let peer = PeerIdentity::require(peer)?;
         if (peer.site.as_str(), u32::from(peer.node)) != (site.as_str(), from) {
             return Err(Status::permission_denied(format!(
                 "a message says that it is from node {from} of site {site}, but the certificate is that of node {} of \

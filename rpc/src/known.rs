@@ -14,36 +14,36 @@ use crate::tls::NodeTls;
 
 /// Rechecks a certificate for revocation whenever the TLS configuration changes.
 #[derive(Clone)]
-pub(crate) struct Watch {
+pub(crate) struct RevocationWatch {
     tls: NodeTls,
     replaced: u64,
 }
 
-impl Watch {
+impl RevocationWatch {
     pub(crate) fn new(tls: &NodeTls) -> Self {
-        Self { replaced: tls.replaced(), tls: tls.clone() }
+        Self { replaced: tls.generation(), tls: tls.clone() }
     }
 
     fn has_revoked(&mut self, certificate: &CertificateDer<'_>) -> bool {
-        let now = self.tls.replaced();
-        std::mem::replace(&mut self.replaced, now) != now && self.tls.refuses(certificate)
+        let now = self.tls.generation();
+        std::mem::replace(&mut self.replaced, now) != now && self.tls.is_revoked(certificate)
     }
 }
 
 /// A stream whose next read fails once the peer's certificate is revoked.
-pub(crate) struct Known<S> {
+pub(crate) struct RevocableStream<S> {
     pub(crate) stream: S,
     certificate: CertificateDer<'static>,
-    watch: Watch,
+    watch: RevocationWatch,
 }
 
-impl<S> Known<S> {
-    pub(crate) fn new(stream: S, certificate: &CertificateDer<'_>, watch: Watch) -> Self {
+impl<S> RevocableStream<S> {
+    pub(crate) fn new(stream: S, certificate: &CertificateDer<'_>, watch: RevocationWatch) -> Self {
         Self { stream, certificate: certificate.clone().into_owned(), watch }
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Known<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for RevocableStream<S> {
     fn poll_read(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -57,7 +57,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Known<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Known<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for RevocableStream<S> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.stream).poll_write(cx, bytes)
     }

@@ -27,7 +27,7 @@ const URI_NODE: &str = "/node/";
 
 impl PeerIdentity {
     /// Returns the connection's authenticated identity, or a `PermissionDenied` status if it has none.
-    pub(crate) fn proven(found: Option<&Self>) -> Result<&Self, tonic::Status> {
+    pub(crate) fn require(found: Option<&Self>) -> Result<&Self, tonic::Status> {
         found.ok_or_else(|| {
             tonic::Status::permission_denied(
                 "this connection proves no identity: use the site's certificates",
@@ -59,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_identity_survives_its_uri_and_nothing_else_is_one() {
+    fn an_identity_round_trips_and_malformed_uris_are_rejected() {
         let identity = PeerIdentity { site: "a".into(), node: 200 };
         assert_eq!(PeerIdentity::from_uri(&identity.to_uri()), Some(identity));
         for uri in [

@@ -31,9 +31,9 @@ use tonic::transport::server::Connected;
 use tonic::transport::{Endpoint, Server, Uri};
 
 use crate::PeerIdentity;
-use crate::known::Known;
+use crate::known::RevocableStream;
 use crate::passage;
-use crate::tls::{ALPN, End, NodeTls, PASSAGE_ALPN, identity_of, server_name};
+use crate::tls::{ALPN, Handshaker, NodeTls, TUNNEL_ALPN, identity_of, server_name};
 
 /// Timeout for the TCP connect and TLS handshake to a peer.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -49,9 +49,9 @@ pub const HANDSHAKES_MAX: usize = 64;
 /// Maximum concurrent calls on one connection. Each proxied session is one call.
 const STREAMS_MAX: u32 = 1 << 20;
 /// How long new calls use a tunnel before the direct route is retried.
-const THROUGH_OTHERS_FOR: Duration = Duration::from_secs(60);
+const TUNNEL_LIFETIME: Duration = Duration::from_secs(60);
 /// Maximum number of nodes tried as a gateway.
-const GATES_MAX: usize = 2;
+const GATEWAYS_MAX: usize = 2;
 /// The HTTP/2 window of one call. Proxied sessions have their own, smaller window.
 const STREAM_WINDOW: u32 = 1 << 20;
 /// The HTTP/2 window of a connection. Services read incoming data immediately and enforce their own limits,
@@ -60,12 +60,14 @@ const CONNECTION_WINDOW: u32 = 16 << 20;
 
 /// Why a handshake with a peer failed. The message tells the operator what to do.
 #[derive(Debug, thiserror::Error)]
-pub enum Refused {
+pub enum PeerHandshakeError {
     #[error("no TLS handshake within {} s: check that only roost nodes connect to this port", HANDSHAKE_TIMEOUT.as_secs())]
     Slow,
     #[error("it spoke no TLS: only nodes with a certificate of this site may use listen.peer")]
     NotTls,
-    #[error("it presented no certificate: issue one with `roost cluster pki issue` and set it in [cluster.tls]")]
+    #[error(
+        "it presented no certificate: issue one with `roost cluster pki issue` and set it in [cluster.tls]"
+    )]
     NoCertificate,
     #[error("it speaks another version of the protocol between nodes: run the same version of roost on both")]
     Version,
@@ -77,7 +79,7 @@ pub enum Refused {
     Failed(String),
 }
 
-impl From<io::Error> for Refused {
+impl From<io::Error> for PeerHandshakeError {
     fn from(error: io::Error) -> Self {
         let Some(tls) = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>()) else {
             return Self::Failed(error.to_string());
@@ -102,7 +104,7 @@ impl From<io::Error> for Refused {
 
 /// An incoming connection from an authenticated peer.
 pub struct PeerStream {
-    stream: Known<tokio_rustls::server::TlsStream<TcpStream>>,
+    stream: RevocableStream<tokio_rustls::server::TlsStream<TcpStream>>,
     identity: PeerIdentity,
     wants_passage: bool,
 }
@@ -112,27 +114,32 @@ impl PeerStream {
         &self.identity
     }
 
-    /// True if the peer wants a tunnel to another node ([`passage::let_through`]) instead of making calls.
-    pub fn wants_passage(&self) -> bool {
+    /// True if the peer wants a tunnel to another node ([`passage::serve_tunnel`]) instead of making calls.
+    pub fn wants_tunnel(&self) -> bool {
         self.wants_passage
     }
 }
 
 /// Performs the TLS handshake on an incoming connection and identifies the peer.
-pub async fn accept(acceptor: &End<TlsAcceptor>, stream: TcpStream) -> Result<PeerStream, Refused> {
+pub async fn accept(
+    acceptor: &Handshaker<TlsAcceptor>,
+    stream: TcpStream,
+) -> Result<PeerStream, PeerHandshakeError> {
     // Frames are written whole, so Nagle's algorithm would only delay them.
     let _ = stream.set_nodelay(true);
     let shaken = tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.with.accept(stream)).await;
-    let stream = shaken.map_err(|_| Refused::Slow)??;
+    let stream = shaken.map_err(|_| PeerHandshakeError::Slow)??;
     let (_, session) = stream.get_ref();
-    let wants_passage = session.alpn_protocol() == Some(PASSAGE_ALPN);
+    let wants_passage = session.alpn_protocol() == Some(TUNNEL_ALPN);
     if !wants_passage && session.alpn_protocol() != Some(ALPN) {
-        return Err(Refused::Version);
+        return Err(PeerHandshakeError::Version);
     }
-    let certificate = session.peer_certificates().and_then(<[_]>::first).ok_or(Refused::NoCertificate)?;
-    let identity = identity_of(certificate).map_err(|error| Refused::Certificate(error.to_string()))?;
+    let certificate =
+        session.peer_certificates().and_then(<[_]>::first).ok_or(PeerHandshakeError::NoCertificate)?;
+    let identity =
+        identity_of(certificate).map_err(|error| PeerHandshakeError::Certificate(error.to_string()))?;
     let certificate = certificate.clone();
-    let stream = Known::new(stream, &certificate, acceptor.watch.clone());
+    let stream = RevocableStream::new(stream, &certificate, acceptor.watch.clone());
     Ok(PeerStream { stream, identity, wants_passage })
 }
 
@@ -205,12 +212,12 @@ pub struct Channels {
 struct Peer {
     address: String,
     channel: Option<Channel>,
-    way: Arc<Mutex<Way>>,
+    way: Arc<Mutex<PeerRoute>>,
 }
 
 /// The outcome of recent attempts to reach a node.
 #[derive(Clone, Copy, Debug, Default)]
-struct Way {
+struct PeerRoute {
     /// When direct connections started to fail.
     closed: Option<Instant>,
     /// When the current tunnel was opened.
@@ -234,7 +241,7 @@ impl Channels {
     /// Enables tunnels to a node that has been unreachable for `silence`. By then, a node that has died no
     /// longer receives calls.
     #[must_use]
-    pub fn through_others_after(self, silence: Duration) -> Self {
+    pub fn tunnel_after(self, silence: Duration) -> Self {
         Self { through_others_after: Some(silence), ..self }
     }
 
@@ -248,7 +255,7 @@ impl Channels {
 
     /// Makes the next call to each node use a new connection. After packet loss, the old one would be slow to
     /// retransmit.
-    pub fn renew(&self) {
+    pub fn reconnect_all(&self) {
         self.peers().values_mut().for_each(|peer| peer.channel = None);
     }
 
@@ -264,7 +271,7 @@ impl Channels {
     pub fn to(&self, node: u8) -> Option<Channel> {
         let mut peers = self.peers();
         let peer = peers.get_mut(&node)?;
-        let is_detour = |way: &Way| way.through.is_some_and(|since| since.elapsed() > THROUGH_OTHERS_FOR);
+        let is_detour = |way: &PeerRoute| way.through.is_some_and(|since| since.elapsed() > TUNNEL_LIFETIME);
         if is_detour(&lock(&peer.way)) {
             // Calls in progress keep the old connection.
             (peer.channel, lock(&peer.way).through) = (None, None);
@@ -288,13 +295,13 @@ impl Channels {
         endpoint().connect_with_connector_lazy(tower::service_fn(dial))
     }
 
-    async fn dial(&self, node: u8, address: &str, way: &Mutex<Way>) -> io::Result<Dialled> {
+    async fn dial(&self, node: u8, address: &str, way: &Mutex<PeerRoute>) -> io::Result<Dialled> {
         let identity = PeerIdentity { site: self.site.to_string(), node };
         // Build the connector for each dial, so that it uses the current certificate.
         let connector = self.tls.connector(identity).map_err(io::Error::other)?;
         let error = match tokio::time::timeout(CONNECT_TIMEOUT, dial(&connector, address)).await {
             Ok(Ok(stream)) => {
-                *lock(way) = Way::default();
+                *lock(way) = PeerRoute::default();
                 return Ok(TokioIo::new(Box::new(stream)));
             }
             Ok(Err(error)) => error,
@@ -304,9 +311,9 @@ impl Channels {
         if self.through_others_after.is_none_or(|silence| closed.elapsed() < silence) {
             return Err(error);
         }
-        for (gate, gate_address) in self.gates(node) {
+        for (gate, gate_address) in self.gateways(node) {
             let reached = async {
-                let passage = passage::through(&self.tls, (gate.clone(), &gate_address), node).await?;
+                let passage = passage::open_tunnel(&self.tls, (gate.clone(), &gate_address), node).await?;
                 // A frozen node accepts TCP connections but never completes the handshake.
                 let shaken = connect_tls(&connector, passage, ALPN);
                 tokio::time::timeout(CONNECT_TIMEOUT, shaken).await?
@@ -317,33 +324,39 @@ impl Channels {
                     lock(way).through = Some(Instant::now());
                     return Ok(TokioIo::new(Box::new(stream)));
                 }
-                Err(error) => tracing::debug!(node, through = gate.node, %error, "cannot open a tunnel to a node"),
+                Err(error) => {
+                    tracing::debug!(node, through = gate.node, %error, "cannot open a tunnel to a node")
+                }
             }
         }
         Err(error)
     }
 
     /// Candidate gateways to node `wanted`. Reachable, connected nodes come first.
-    fn gates(&self, wanted: u8) -> Vec<(PeerIdentity, String)> {
+    fn gateways(&self, wanted: u8) -> Vec<(PeerIdentity, String)> {
         let peers = self.peers();
         let own = self.tls.identity().node;
         let others = peers.iter().filter(|(node, _)| **node != wanted && **node != own);
         let mut others: Vec<_> = others.map(|(node, peer)| (lock(&peer.way).closed, *node, peer)).collect();
         others.sort_by_key(|(closed, node, peer)| (closed.is_some(), peer.channel.is_none(), *node));
         let identity = |node| PeerIdentity { site: self.site.to_string(), node };
-        others.iter().take(GATES_MAX).map(|(_, node, peer)| (identity(*node), peer.address.clone())).collect()
+        others
+            .iter()
+            .take(GATEWAYS_MAX)
+            .map(|(_, node, peer)| (identity(*node), peer.address.clone()))
+            .collect()
     }
 }
 
 /// A channel to whichever node of another site answers first. The addresses are tried in order.
-pub fn any_of(tls: NodeTls, site: &str, addresses: Vec<String>) -> Channel {
+pub fn site_channel(tls: NodeTls, site: &str, addresses: Vec<String>) -> Channel {
     let site: Arc<str> = site.into();
     let addresses: Arc<[String]> = addresses.into();
     let dial = move |_: Uri| {
         let (tls, site, addresses) = (tls.clone(), Arc::clone(&site), Arc::clone(&addresses));
         async move {
             let connector = tls.connector_to_site(&site).map_err(io::Error::other)?;
-            first_of(&Arc::new(connector), &addresses).await
+            dial_first(&Arc::new(connector), &addresses).await
         }
     };
     endpoint().connect_with_connector_lazy(tower::service_fn(dial))
@@ -351,7 +364,7 @@ pub fn any_of(tls: NodeTls, site: &str, addresses: Vec<String>) -> Channel {
 
 /// Dials the addresses with staggered starts and returns the first success. A powered-off host does not even
 /// refuse a connection, so sequential attempts would be slow.
-async fn first_of(connector: &Arc<End<TlsConnector>>, addresses: &[String]) -> io::Result<Dialled> {
+async fn dial_first(connector: &Arc<Handshaker<TlsConnector>>, addresses: &[String]) -> io::Result<Dialled> {
     let (mut calls, mut next) = (JoinSet::new(), addresses.iter());
     let mut last = io::Error::other("it has no address");
     loop {
@@ -393,35 +406,35 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 /// A direct or tunnelled connection.
-trait Line: AsyncRead + AsyncWrite + Send + Unpin {}
+trait PeerTransport: AsyncRead + AsyncWrite + Send + Unpin {}
 
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> Line for T {}
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> PeerTransport for T {}
 
-type Dialled = TokioIo<Box<dyn Line>>;
+type Dialled = TokioIo<Box<dyn PeerTransport>>;
 
 #[expect(clippy::disallowed_methods, reason = "this crate opens the connections between nodes")]
 async fn dial(
-    connector: &End<TlsConnector>,
+    connector: &Handshaker<TlsConnector>,
     address: &str,
-) -> io::Result<Known<tokio_rustls::client::TlsStream<TcpStream>>> {
+) -> io::Result<RevocableStream<tokio_rustls::client::TlsStream<TcpStream>>> {
     let stream = TcpStream::connect(address).await?;
     stream.set_nodelay(true)?;
     connect_tls(connector, stream, ALPN).await
 }
 
 pub(crate) async fn connect_tls<T: AsyncRead + AsyncWrite + Unpin>(
-    connector: &End<TlsConnector>,
+    connector: &Handshaker<TlsConnector>,
     stream: T,
     alpn: &[u8],
-) -> io::Result<Known<tokio_rustls::client::TlsStream<T>>> {
+) -> io::Result<RevocableStream<tokio_rustls::client::TlsStream<T>>> {
     let name = server_name().map_err(io::Error::other)?;
     let shaken = connector.with.connect(name, stream).await;
-    let stream = shaken.map_err(|error| io::Error::other(Refused::from(error)))?;
+    let stream = shaken.map_err(|error| io::Error::other(PeerHandshakeError::from(error)))?;
     let (_, session) = stream.get_ref();
     if session.alpn_protocol() != Some(alpn) {
-        return Err(io::Error::other(Refused::Version));
+        return Err(io::Error::other(PeerHandshakeError::Version));
     }
     let certificate = session.peer_certificates().and_then(<[_]>::first).cloned();
-    let certificate = certificate.ok_or_else(|| io::Error::other(Refused::NoCertificate))?;
-    Ok(Known::new(stream, &certificate, connector.watch.clone()))
+    let certificate = certificate.ok_or_else(|| io::Error::other(PeerHandshakeError::NoCertificate))?;
+    Ok(RevocableStream::new(stream, &certificate, connector.watch.clone()))
 }

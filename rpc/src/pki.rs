@@ -24,7 +24,7 @@ const CA_NAME: &str = "Roost node CA";
 pub const SITE_BYTES_MAX: usize = 63;
 
 /// A certificate and its key, in PEM.
-pub struct Pair {
+pub struct CertificateAndKey {
     pub certificate: String,
     pub key: String,
 }
@@ -48,20 +48,24 @@ pub enum PkiError {
 }
 
 /// Generates a self-signed CA.
-pub fn make_ca() -> Result<Pair, PkiError> {
+pub fn make_ca() -> Result<CertificateAndKey, PkiError> {
     let key = KeyPair::generate()?;
     let certificate = ca_params()?.self_signed(&key)?;
-    Ok(Pair { certificate: certificate.pem(), key: key.serialize_pem() })
+    Ok(CertificateAndKey { certificate: certificate.pem(), key: key.serialize_pem() })
 }
 
 /// Issues a certificate for a node, under a CA that [`make_ca`] made.
-pub fn issue(ca: &Pair, identity: &PeerIdentity, addresses: &[String]) -> Result<Pair, PkiError> {
+pub fn issue(
+    ca: &CertificateAndKey,
+    identity: &PeerIdentity,
+    addresses: &[String],
+) -> Result<CertificateAndKey, PkiError> {
     check(identity)?;
     let ca_key = KeyPair::from_pem(&ca.key).map_err(PkiError::BadKey)?;
     let issuer = Issuer::new(ca_params()?, ca_key);
     let key = KeyPair::generate()?;
     let certificate = node_params(identity, addresses)?.signed_by(&key, &issuer)?;
-    let pair = Pair { certificate: certificate.pem(), key: key.serialize_pem() };
+    let pair = CertificateAndKey { certificate: certificate.pem(), key: key.serialize_pem() };
     // Detect a mismatched CA certificate and key now, before peers reject the node.
     tls::check_issued(&ca.certificate, &pair.certificate, identity).map_err(PkiError::Mismatch)?;
     Ok(pair)
@@ -136,21 +140,21 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_says_whose_it_is() {
+    fn a_certificate_contains_its_nodes_identity() {
         let ca = make_ca().unwrap();
         let pair = issue(&ca, &node("a", 2), &["10.0.0.2".into(), "n2.example.org".into()]).unwrap();
         assert_eq!(tls::identity_in(&pair.certificate).unwrap(), node("a", 2));
     }
 
     #[test]
-    fn a_ca_of_two_halves_issues_nothing() {
+    fn a_ca_with_a_mismatched_key_cannot_issue() {
         let (one, other) = (make_ca().unwrap(), make_ca().unwrap());
-        let mixed = Pair { certificate: one.certificate, key: other.key };
+        let mixed = CertificateAndKey { certificate: one.certificate, key: other.key };
         assert!(matches!(issue(&mixed, &node("a", 1), &[]), Err(PkiError::Mismatch(_))));
     }
 
     #[test]
-    fn names_that_nobody_could_have_are_refused() {
+    fn invalid_sites_node_ids_and_addresses_are_refused() {
         let ca = make_ca().unwrap();
         for site in ["", "a/b", "a b", "ä", &"x".repeat(64)] {
             assert!(matches!(issue(&ca, &node(site, 1), &[]), Err(PkiError::BadSite(_))), "{site}");

@@ -28,16 +28,16 @@ pub const VERSION: u32 = 1;
 /// The maximum size of one piece of a message body or account state.
 pub const PIECE_BYTES_MAX: usize = 64 * 1024;
 /// The limit on any gRPC message. It fits a journal record, or a receipt with its list of pending bodies.
-const PARCEL_BYTES_MAX: usize = 17 << 20;
+const FRAME_BYTES_MAX: usize = 17 << 20;
 /// Frames buffered for a slow stream.
-const PARCELS_MAX: usize = 16;
+const FRAMES_MAX: usize = 16;
 /// Timeout for the first frame of a stream, which the sender sends immediately.
 const OPENING_TIMEOUT: Duration = Duration::from_secs(10);
 const ENTRY_BYTES: usize = 16;
 
 /// A heartbeat, which identifies a site and reports its state.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Greeting {
+pub struct SiteHeartbeat {
     pub site: String,
     pub slot: u8,
     /// The sender's clock, if it reports one.
@@ -52,7 +52,7 @@ pub struct Greeting {
 
 /// The first frame of a stream, which identifies the account.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Opening {
+pub struct StreamOpening {
     /// Canonical user name.
     pub user: String,
     /// The sending site's slot.
@@ -87,7 +87,7 @@ pub enum Change {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Parcel {
+pub enum ReplicationFrame {
     Operation {
         record: Bytes,
         /// The size of the operation's message, if its body follows in pieces.
@@ -118,7 +118,7 @@ pub enum Parcel {
     /// Asks the receiver to commit the batch. The receipt reports which messages in `waited` have their
     /// bodies and, if `checks` is set, the account's digest.
     BatchEnd {
-        shown: Option<Shown>,
+        shown: Option<ClientVisible>,
         waited: Vec<[u8; ENTRY_BYTES]>,
         checks: bool,
     },
@@ -127,14 +127,14 @@ pub enum Parcel {
 /// The operations visible to the sending site's clients (`seen`), and the highest mod-sequence reported to
 /// them (`told`).
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Shown {
+pub struct ClientVisible {
     pub seen: Bytes,
     pub told: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Receipt {
-    Joined(Joined),
+    Joined(BatchAck),
     Elsewhere {
         node: u8,
         address: String,
@@ -147,7 +147,7 @@ pub enum Receipt {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Joined {
+pub struct BatchAck {
     pub seen: Bytes,
     /// Messages whose bodies the receiver lacks.
     pub awaited: Vec<[u8; ENTRY_BYTES]>,
@@ -169,26 +169,30 @@ pub struct Joined {
 /// The peer site is unreachable, refused the call, or violated the protocol.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
-pub struct Broken(pub String);
+pub struct SiteCallError(pub String);
 
-impl From<Status> for Broken {
+impl From<Status> for SiteCallError {
     fn from(status: Status) -> Self {
         Self(text(&status))
     }
 }
 
 /// Exchanges heartbeats with a site.
-pub async fn greet(channel: Channel, ours: &Greeting, within: Duration) -> Result<Greeting, Broken> {
+pub async fn send_heartbeat(
+    channel: Channel,
+    ours: &SiteHeartbeat,
+    within: Duration,
+) -> Result<SiteHeartbeat, SiteCallError> {
     let mut client = replication_client::ReplicationClient::new(channel);
     let asked = client.greet(ours.to_wire());
     match tokio::time::timeout(within, asked).await {
-        Ok(answer) => Greeting::from_wire(answer?.into_inner()),
-        Err(_) => Err(Broken(format!("no answer within {} s", within.as_secs_f32()))),
+        Ok(answer) => SiteHeartbeat::from_wire(answer?.into_inner()),
+        Err(_) => Err(SiteCallError(format!("no answer within {} s", within.as_secs_f32()))),
     }
 }
 
 /// Asks a site to apply a change. [`Receipt::Joined`] means that it is done.
-pub async fn change(channel: Channel, change: AccountChange) -> Result<Receipt, Broken> {
+pub async fn change(channel: Channel, change: AccountChange) -> Result<Receipt, SiteCallError> {
     let AccountChange { user, account, change } = change;
     let change = Some(match change {
         Change::Delete { at_us } => account_change::Change::DeletedUs(at_us),
@@ -197,55 +201,60 @@ pub async fn change(channel: Channel, change: AccountChange) -> Result<Receipt, 
     let mut client = replication_client::ReplicationClient::new(channel);
     let receipt = match client.change(wire::AccountChange { user, account, change }).await {
         Err(status) if status.code() == tonic::Code::Unimplemented => {
-            return Err(Broken("it runs a release that cannot delete or rename accounts".into()));
+            return Err(SiteCallError("it runs a release that cannot delete or rename accounts".into()));
         }
         receipt => receipt?.into_inner(),
     };
-    Receipt::from_wire(receipt).ok_or_else(|| Broken("its answer is empty".into()))
+    Receipt::from_wire(receipt).ok_or_else(|| SiteCallError("its answer is empty".into()))
 }
 
 /// The sending end of one account's replication stream. Dropping it closes the stream.
-pub struct Line {
+pub struct ReplicationCall {
     parcels: mpsc::Sender<wire::Parcel>,
     receipts: Streaming<wire::Receipt>,
     compares: bool,
 }
 
-impl Line {
+impl ReplicationCall {
     /// Opens a stream. The first receipt reports the operations that the peer already has.
-    pub async fn open(channel: Channel, opening: &Opening) -> Result<Self, Broken> {
-        let (sender, parcels) = mpsc::channel(PARCELS_MAX);
-        let Opening { user, slot, seen, account, deleted_us } = opening.clone();
+    pub async fn open(channel: Channel, opening: &StreamOpening) -> Result<Self, SiteCallError> {
+        let (sender, parcels) = mpsc::channel(FRAMES_MAX);
+        let StreamOpening { user, slot, seen, account, deleted_us } = opening.clone();
         let opening =
             wire::Opening { version: VERSION, user, slot: u32::from(slot), seen, account, deleted_us };
         // This cannot fail, because the receiver is still in scope.
         let _ = sender.send(wire::Parcel { parcel: Some(parcel::Parcel::Opening(opening)) }).await;
         let mut client = replication_client::ReplicationClient::new(channel)
-            .max_decoding_message_size(PARCEL_BYTES_MAX)
-            .max_encoding_message_size(PARCEL_BYTES_MAX);
+            .max_decoding_message_size(FRAME_BYTES_MAX)
+            .max_encoding_message_size(FRAME_BYTES_MAX);
         let receipts = client.ship(ReceiverStream::new(parcels)).await?.into_inner();
         Ok(Self { parcels: sender, receipts, compares: false })
     }
 
-    pub async fn send(&self, parcel: Parcel) -> Result<(), Broken> {
-        self.parcels.send(parcel.into_wire()).await.map_err(|_| Broken("the replication stream was closed".into()))
+    pub async fn send(&self, parcel: ReplicationFrame) -> Result<(), SiteCallError> {
+        self.parcels
+            .send(parcel.into_wire())
+            .await
+            .map_err(|_| SiteCallError("the replication stream was closed".into()))
     }
 
-    pub async fn receipt(&mut self) -> Result<Receipt, Broken> {
+    pub async fn receipt(&mut self) -> Result<Receipt, SiteCallError> {
         let receipt = self.receipts.message().await?;
         self.compares |= receipt.as_ref().is_some_and(|receipt| receipt.compares);
-        receipt.and_then(Receipt::from_wire).ok_or_else(|| Broken("the replication stream was closed".into()))
+        receipt
+            .and_then(Receipt::from_wire)
+            .ok_or_else(|| SiteCallError("the replication stream was closed".into()))
     }
 
     /// True if the peer's receipts say that it supports state comparison.
-    pub fn compares(&self) -> bool {
+    pub fn supports_compare(&self) -> bool {
         self.compares
     }
 }
 
 /// Handles calls from peer sites.
 pub trait Handler: Send + Sync + 'static {
-    fn greet(&self, from: PeerIdentity, greeting: Greeting) -> Result<Greeting, String>;
+    fn on_heartbeat(&self, from: PeerIdentity, greeting: SiteHeartbeat) -> Result<SiteHeartbeat, String>;
 
     fn change(&self, from: PeerIdentity, change: AccountChange) -> impl Future<Output = Receipt> + Send;
 
@@ -253,30 +262,30 @@ pub trait Handler: Send + Sync + 'static {
     fn receive(
         &self,
         from: PeerIdentity,
-        opening: Opening,
-        arriving: Arriving,
+        opening: StreamOpening,
+        arriving: InboundCall,
     ) -> impl Future<Output = ()> + Send;
 }
 
 /// The receiving end of a replication stream. Its halves are separate, so that frames can be read while
 /// earlier ones are being answered.
-pub struct Arriving {
-    pub parcels: Parcels,
-    pub receipts: Receipts,
+pub struct InboundCall {
+    pub parcels: FrameReceiver,
+    pub receipts: ReceiptSender,
 }
 
-pub struct Parcels(Streaming<wire::Parcel>);
+pub struct FrameReceiver(Streaming<wire::Parcel>);
 
-pub struct Receipts(mpsc::Sender<Result<wire::Receipt, Status>>);
+pub struct ReceiptSender(mpsc::Sender<Result<wire::Receipt, Status>>);
 
-impl Parcels {
+impl FrameReceiver {
     /// Returns the next frame, or `None` if the stream has ended or the frame is invalid.
-    pub async fn next(&mut self) -> Option<Parcel> {
-        Parcel::from_wire(self.0.message().await.ok()??)
+    pub async fn next(&mut self) -> Option<ReplicationFrame> {
+        ReplicationFrame::from_wire(self.0.message().await.ok()??)
     }
 }
 
-impl Receipts {
+impl ReceiptSender {
     /// Sends a receipt. Returns false if the stream is closed.
     pub async fn answer(&self, receipt: Receipt) -> bool {
         self.0.send(Ok(receipt.into_wire())).await.is_ok()
@@ -288,8 +297,8 @@ pub type Service<H> = replication_server::ReplicationServer<Receiver<H>>;
 
 pub fn service<H: Handler>(site: &str, handler: Arc<H>) -> Service<H> {
     replication_server::ReplicationServer::new(Receiver { site: site.to_owned(), handler })
-        .max_decoding_message_size(PARCEL_BYTES_MAX)
-        .max_encoding_message_size(PARCEL_BYTES_MAX)
+        .max_decoding_message_size(FRAME_BYTES_MAX)
+        .max_encoding_message_size(FRAME_BYTES_MAX)
 }
 
 /// Checks the caller's identity before invoking the handler.
@@ -300,7 +309,7 @@ pub struct Receiver<H> {
 
 impl<H> Receiver<H> {
     fn caller<T>(&self, request: &Request<T>) -> Result<PeerIdentity, Status> {
-        let caller = PeerIdentity::proven(request.extensions().get())?;
+        let caller = PeerIdentity::require(request.extensions().get())?;
         if caller.site == self.site {
             return Err(Status::permission_denied(format!(
                 "{caller} belongs to this site: [[replication.site]] must name only other sites"
@@ -316,9 +325,9 @@ impl<H: Handler> replication_server::Replication for Receiver<H> {
 
     async fn greet(&self, request: Request<wire::Greeting>) -> Result<Response<wire::Greeting>, Status> {
         let caller = self.caller(&request)?;
-        let greeting =
-            Greeting::from_wire(request.into_inner()).map_err(|why| Status::failed_precondition(why.0))?;
-        let answer = self.handler.greet(caller, greeting).map_err(Status::failed_precondition)?;
+        let greeting = SiteHeartbeat::from_wire(request.into_inner())
+            .map_err(|why| Status::failed_precondition(why.0))?;
+        let answer = self.handler.on_heartbeat(caller, greeting).map_err(Status::failed_precondition)?;
         Ok(Response::new(answer.to_wire()))
     }
 
@@ -345,41 +354,45 @@ impl<H: Handler> replication_server::Replication for Receiver<H> {
         let from = self.caller(&request)?;
         let mut parcels = request.into_inner();
         let first = tokio::time::timeout(OPENING_TIMEOUT, parcels.message()).await;
-        let first = first.map_err(|_| Status::deadline_exceeded("timed out waiting for the first frame of the stream"))??;
+        let first = first.map_err(|_| {
+            Status::deadline_exceeded("timed out waiting for the first frame of the stream")
+        })??;
         let Some(parcel::Parcel::Opening(opening)) = first.and_then(|parcel| parcel.parcel) else {
             return Err(Status::invalid_argument("the stream did not begin with an opening frame"));
         };
         check_version(opening.version).map_err(|why| Status::failed_precondition(why.0))?;
-        let slot = u8::try_from(opening.slot).map_err(|_| Status::invalid_argument("invalid replication slot"))?;
+        let slot =
+            u8::try_from(opening.slot).map_err(|_| Status::invalid_argument("invalid replication slot"))?;
         let wire::Opening { user, seen, account, deleted_us, .. } = opening;
-        let opening = Opening { user, slot, seen, account, deleted_us };
-        let (receipts, answers) = mpsc::channel(PARCELS_MAX);
+        let opening = StreamOpening { user, slot, seen, account, deleted_us };
+        let (receipts, answers) = mpsc::channel(FRAMES_MAX);
         let handler = Arc::clone(&self.handler);
-        let arriving = Arriving { parcels: Parcels(parcels), receipts: Receipts(receipts) };
+        let arriving = InboundCall { parcels: FrameReceiver(parcels), receipts: ReceiptSender(receipts) };
         tokio::spawn(async move { handler.receive(from, opening, arriving).await });
         Ok(Response::new(Box::pin(ReceiverStream::new(answers))))
     }
 }
 
-fn check_version(version: u32) -> Result<(), Broken> {
+fn check_version(version: u32) -> Result<(), SiteCallError> {
     if version == VERSION {
         return Ok(());
     }
-    Err(Broken(format!(
+    Err(SiteCallError(format!(
         "one site speaks version {VERSION} of the replication protocol, the other {version}: upgrade the older one"
     )))
 }
 
-impl Greeting {
+impl SiteHeartbeat {
     fn to_wire(&self) -> wire::Greeting {
         let (site, slot) = (self.site.clone(), u32::from(self.slot));
         let (unix_ms, hears) = (self.unix_ms.unwrap_or(0), u32::from(self.hears));
         wire::Greeting { version: VERSION, site, slot, unix_ms, hears, run: self.run, up_ms: self.up_ms }
     }
 
-    fn from_wire(greeting: wire::Greeting) -> Result<Self, Broken> {
+    fn from_wire(greeting: wire::Greeting) -> Result<Self, SiteCallError> {
         check_version(greeting.version)?;
-        let slot = u8::try_from(greeting.slot).map_err(|_| Broken("invalid replication slot".into()))?;
+        let slot =
+            u8::try_from(greeting.slot).map_err(|_| SiteCallError("invalid replication slot".into()))?;
         let unix_ms = Some(greeting.unix_ms).filter(|unix_ms| *unix_ms > 0);
         // There are no slots above 15, so truncation loses nothing.
         let hears = greeting.hears as u16;
@@ -388,7 +401,7 @@ impl Greeting {
     }
 }
 
-impl Parcel {
+impl ReplicationFrame {
     fn into_wire(self) -> wire::Parcel {
         let parcel = match self {
             Self::Operation { record, octets, offset } => {
@@ -403,7 +416,7 @@ impl Parcel {
             }
             Self::Piece(octets) => parcel::Parcel::Piece(octets),
             Self::BatchEnd { shown, waited, checks } => {
-                let shown = shown.map(|Shown { seen, told }| wire::Shown { seen, told });
+                let shown = shown.map(|ClientVisible { seen, told }| wire::Shown { seen, told });
                 parcel::Parcel::BatchEnd(wire::BatchEnd { shown, waited: entries_to_wire(waited), checks })
             }
         };
@@ -425,7 +438,7 @@ impl Parcel {
             }
             parcel::Parcel::Piece(octets) => Self::Piece(octets),
             parcel::Parcel::BatchEnd(wire::BatchEnd { shown, waited, checks }) => {
-                let shown = shown.map(|wire::Shown { seen, told }| Shown { seen, told });
+                let shown = shown.map(|wire::Shown { seen, told }| ClientVisible { seen, told });
                 Self::BatchEnd { shown, waited: entries_from_wire(&waited)?, checks }
             }
         })
@@ -448,7 +461,7 @@ impl Receipt {
 
     fn from_wire(receipt: wire::Receipt) -> Option<Self> {
         Some(match receipt.receipt? {
-            receipt::Receipt::Joined(joined) => Self::Joined(Joined::from_wire(joined)?),
+            receipt::Receipt::Joined(joined) => Self::Joined(BatchAck::from_wire(joined)?),
             receipt::Receipt::Elsewhere(wire::Elsewhere { node, address }) => {
                 Self::Elsewhere { node: u8::try_from(node).ok()?, address }
             }
@@ -459,7 +472,7 @@ impl Receipt {
     }
 }
 
-impl Joined {
+impl BatchAck {
     fn into_wire(self) -> wire::Joined {
         let Self { seen, awaited, told, whole, begun, full, bodiless, digest } = self;
         let begun =

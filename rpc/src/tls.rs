@@ -29,13 +29,13 @@ use rustls::{
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use crate::PeerIdentity;
-use crate::known::Watch;
+use crate::known::RevocationWatch;
 use crate::pki::is_site_name;
 
 /// The ALPN protocol for calls between nodes.
 pub const ALPN: &[u8] = b"roost/1";
 /// The ALPN protocol for requesting a tunnel to another node ([`crate::passage`]).
-pub(crate) const PASSAGE_ALPN: &[u8] = b"roost-passage/1";
+pub(crate) const TUNNEL_ALPN: &[u8] = b"roost-passage/1";
 
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum TlsError {
@@ -75,13 +75,13 @@ pub struct Pems<'a> {
 #[derive(Clone)]
 pub struct NodeTls {
     identity: PeerIdentity,
-    current: Arc<Mutex<Arc<Current>>>,
+    current: Arc<Mutex<Arc<NodeTlsState>>>,
     /// The number of times that `current` has been replaced.
     replaced: Arc<AtomicU64>,
 }
 
 /// A node's certificate, key and trust settings.
-struct Current {
+struct NodeTlsState {
     trust: Arc<Trust>,
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
@@ -90,10 +90,10 @@ struct Current {
 }
 
 /// A TLS acceptor or connector for new connections, with a watch for later revocations.
-pub struct End<T> {
+pub struct Handshaker<T> {
     /// The acceptor or connector.
     pub with: T,
-    pub(crate) watch: Watch,
+    pub(crate) watch: RevocationWatch,
 }
 
 impl NodeTls {
@@ -102,30 +102,30 @@ impl NodeTls {
         let chain = certificates(pems.certificate, "node's certificate")?;
         let key =
             PrivateKeyDer::from_pem_slice(pems.key.as_bytes()).map_err(|_| TlsError::NotPem("node's key"))?;
-        let trust = Trust::default().with(&identity.site, pems.ca)?;
+        let trust = Trust::default().with_ca(&identity.site, pems.ca)?;
         let found = trust.check(&chain[0], &chain[1..])?;
         if found != identity {
             return Err(TlsError::WrongIdentity { found, expected: identity });
         }
-        let current = Current::new(chain, key, trust)?;
+        let current = NodeTlsState::new(chain, key, trust)?;
         Ok(Self { identity, current: Arc::new(Mutex::new(Arc::new(current))), replaced: Arc::default() })
     }
 
     /// Adds the CA of another site.
     pub fn trusting(self, site: &str, ca: &str) -> Result<Self, TlsError> {
-        self.with(|trust| trust.with(site, ca))
+        self.update_trust(|trust| trust.with_ca(site, ca))
     }
 
     /// Revokes the public keys of the certificates in the PEM text `revoked`.
-    pub fn refusing(self, revoked: &str) -> Result<Self, TlsError> {
-        self.with(|trust| trust.without(revoked))
+    pub fn revoking(self, revoked: &str) -> Result<Self, TlsError> {
+        self.update_trust(|trust| trust.with_revoked(revoked))
     }
 
-    fn with(self, change: impl FnOnce(Trust) -> Result<Trust, TlsError>) -> Result<Self, TlsError> {
+    fn update_trust(self, change: impl FnOnce(Trust) -> Result<Trust, TlsError>) -> Result<Self, TlsError> {
         let current = self.current();
         let trust = change(Trust::clone(&current.trust))?;
         trust.check(&current.chain[0], &current.chain[1..])?;
-        self.set(Arc::new(Current::new(current.chain.clone(), current.key.clone_key(), trust)?));
+        self.set(Arc::new(NodeTlsState::new(current.chain.clone(), current.key.clone_key(), trust)?));
         Ok(self)
     }
 
@@ -135,21 +135,21 @@ impl NodeTls {
         self.set(other.current());
     }
 
-    fn set(&self, current: Arc<Current>) {
+    fn set(&self, current: Arc<NodeTlsState>) {
         *self.current.lock().unwrap_or_else(PoisonError::into_inner) = current;
         self.replaced.fetch_add(1, Ordering::Release);
     }
 
-    pub(crate) fn replaced(&self) -> u64 {
+    pub(crate) fn generation(&self) -> u64 {
         self.replaced.load(Ordering::Acquire)
     }
 
-    pub(crate) fn refuses(&self, certificate: &CertificateDer<'_>) -> bool {
+    pub(crate) fn is_revoked(&self, certificate: &CertificateDer<'_>) -> bool {
         self.current().trust.check_key(certificate).is_err()
     }
 
     /// Whether both have the same certificate, and trust the same nodes.
-    pub fn is_as(&self, other: &Self) -> bool {
+    pub fn same_config(&self, other: &Self) -> bool {
         let (current, other) = (self.current(), other.current());
         current.chain == other.chain
             && current.key.secret_der() == other.key.secret_der()
@@ -157,7 +157,7 @@ impl NodeTls {
             && current.trust.revoked == other.trust.revoked
     }
 
-    fn current(&self) -> Arc<Current> {
+    fn current(&self) -> Arc<NodeTlsState> {
         Arc::clone(&self.current.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
@@ -167,20 +167,20 @@ impl NodeTls {
     }
 
     /// An acceptor with the current configuration.
-    pub fn acceptor(&self) -> End<TlsAcceptor> {
+    pub fn acceptor(&self) -> Handshaker<TlsAcceptor> {
         // Create the watch before reading the configuration, so that a concurrent revocation is not missed.
-        let watch = Watch::new(self);
-        End { with: TlsAcceptor::from(Arc::clone(&self.current().server)), watch }
+        let watch = RevocationWatch::new(self);
+        Handshaker { with: TlsAcceptor::from(Arc::clone(&self.current().server)), watch }
     }
 
     /// A connector with the current configuration that accepts only `peer`.
-    pub fn connector(&self, peer: PeerIdentity) -> Result<End<TlsConnector>, TlsError> {
+    pub fn connector(&self, peer: PeerIdentity) -> Result<Handshaker<TlsConnector>, TlsError> {
         self.connector_for(peer, ALPN)
     }
 
     /// A connector that accepts any node of `site`.
-    pub fn connector_to_site(&self, site: &str) -> Result<End<TlsConnector>, TlsError> {
-        self.connector_to(Wanted::AnyOf(site.to_owned()), ALPN)
+    pub fn connector_to_site(&self, site: &str) -> Result<Handshaker<TlsConnector>, TlsError> {
+        self.connector_to(ExpectedPeer::AnyOf(site.to_owned()), ALPN)
     }
 
     /// Like `connector`, with an explicit ALPN protocol.
@@ -188,17 +188,17 @@ impl NodeTls {
         &self,
         peer: PeerIdentity,
         alpn: &'static [u8],
-    ) -> Result<End<TlsConnector>, TlsError> {
-        self.connector_to(Wanted::Node(peer), alpn)
+    ) -> Result<Handshaker<TlsConnector>, TlsError> {
+        self.connector_to(ExpectedPeer::Node(peer), alpn)
     }
 
-    fn connector_to(&self, wanted: Wanted, alpn: &[u8]) -> Result<End<TlsConnector>, TlsError> {
-        let watch = Watch::new(self);
-        Ok(End { with: self.current().connector(wanted, alpn)?, watch })
+    fn connector_to(&self, wanted: ExpectedPeer, alpn: &[u8]) -> Result<Handshaker<TlsConnector>, TlsError> {
+        let watch = RevocationWatch::new(self);
+        Ok(Handshaker { with: self.current().connector(wanted, alpn)?, watch })
     }
 }
 
-impl Current {
+impl NodeTlsState {
     fn new(
         chain: Vec<CertificateDer<'static>>,
         key: PrivateKeyDer<'static>,
@@ -206,19 +206,19 @@ impl Current {
     ) -> Result<Self, TlsError> {
         let (trust, provider) = (Arc::new(trust), Arc::new(rustls::crypto::ring::default_provider()));
         let algorithms = provider.signature_verification_algorithms;
-        let verifier = Arc::new(PeerIsKnown { trust: Arc::clone(&trust), algorithms });
+        let verifier = Arc::new(PeerClientVerifier { trust: Arc::clone(&trust), algorithms });
         let mut server = ServerConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(&[&version::TLS13])
             .map_err(setup)?
             .with_client_cert_verifier(verifier)
             .with_single_cert(chain.clone(), key.clone_key())
             .map_err(TlsError::Key)?;
-        server.alpn_protocols = vec![ALPN.to_vec(), PASSAGE_ALPN.to_vec()];
+        server.alpn_protocols = vec![ALPN.to_vec(), TUNNEL_ALPN.to_vec()];
         Ok(Self { trust, chain, key, server: Arc::new(server), provider })
     }
 
-    fn connector(&self, wanted: Wanted, alpn: &[u8]) -> Result<TlsConnector, TlsError> {
-        let verifier = Arc::new(PeerIs {
+    fn connector(&self, wanted: ExpectedPeer, alpn: &[u8]) -> Result<TlsConnector, TlsError> {
+        let verifier = Arc::new(PeerServerVerifier {
             wanted,
             trust: Arc::clone(&self.trust),
             algorithms: self.provider.signature_verification_algorithms,
@@ -256,7 +256,7 @@ struct Trust {
 }
 
 impl Trust {
-    fn with(mut self, site: &str, ca: &str) -> Result<Self, TlsError> {
+    fn with_ca(mut self, site: &str, ca: &str) -> Result<Self, TlsError> {
         let mut roots = RootCertStore::empty();
         for certificate in certificates(ca, "CA's certificate")? {
             roots.add(certificate).map_err(|_| TlsError::NotPem("CA's certificate"))?;
@@ -266,7 +266,7 @@ impl Trust {
         Ok(self)
     }
 
-    fn without(mut self, revoked: &str) -> Result<Self, TlsError> {
+    fn with_revoked(mut self, revoked: &str) -> Result<Self, TlsError> {
         match certificates(revoked, "revoked certificate") {
             // The file may be empty until the first revocation.
             Err(TlsError::Empty(_)) => {}
@@ -315,20 +315,20 @@ impl Trust {
 
 /// The peer that an outgoing connection must reach.
 #[derive(Debug)]
-enum Wanted {
+enum ExpectedPeer {
     Node(PeerIdentity),
     AnyOf(String),
 }
 
 /// Verifies that a server is the expected peer.
 #[derive(Debug)]
-struct PeerIs {
-    wanted: Wanted,
+struct PeerServerVerifier {
+    wanted: ExpectedPeer,
     trust: Arc<Trust>,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
-impl ServerCertVerifier for PeerIs {
+impl ServerCertVerifier for PeerServerVerifier {
     fn verify_server_cert(
         &self,
         certificate: &CertificateDer<'_>,
@@ -339,8 +339,8 @@ impl ServerCertVerifier for PeerIs {
     ) -> Result<ServerCertVerified, Error> {
         let found = self.trust.check_at(certificate, intermediates, now).map_err(refused)?;
         let expected = match &self.wanted {
-            Wanted::Node(expected) => expected.clone(),
-            Wanted::AnyOf(site) => PeerIdentity { site: site.clone(), node: found.node },
+            ExpectedPeer::Node(expected) => expected.clone(),
+            ExpectedPeer::AnyOf(site) => PeerIdentity { site: site.clone(), node: found.node },
         };
         if found != expected {
             return Err(refused(TlsError::WrongIdentity { found, expected }));
@@ -373,12 +373,12 @@ impl ServerCertVerifier for PeerIs {
 
 /// Verifies that a client is a node of a trusted site.
 #[derive(Debug)]
-struct PeerIsKnown {
+struct PeerClientVerifier {
     trust: Arc<Trust>,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
-impl ClientCertVerifier for PeerIsKnown {
+impl ClientCertVerifier for PeerClientVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }
@@ -444,7 +444,7 @@ pub fn identity_in(pem: &str) -> Result<PeerIdentity, TlsError> {
 /// Verifies a newly issued certificate against the CA's certificate.
 pub(crate) fn check_issued(ca: &str, certificate: &str, identity: &PeerIdentity) -> Result<(), TlsError> {
     let chain = certificates(certificate, "node's certificate")?;
-    Trust::default().with(&identity.site, ca)?.check(&chain[0], &chain[1..]).map(drop)
+    Trust::default().with_ca(&identity.site, ca)?.check(&chain[0], &chain[1..]).map(drop)
 }
 
 /// Parses the certificates in `pem`. Fails if there are none.

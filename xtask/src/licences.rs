@@ -28,7 +28,8 @@ pub(crate) fn run(root: &Path) -> Result<()> {
     let output = crate::cargo::command(root, &["metadata", "--format-version", "1"])
         .output()
         .context("cannot run cargo metadata")?;
-    let metadata: Value = serde_json::from_slice(&output.stdout).context("cargo metadata did not print valid JSON")?;
+    let metadata: Value =
+        serde_json::from_slice(&output.stdout).context("cargo metadata did not print valid JSON")?;
     let packages = metadata["packages"].as_array().context("cargo metadata listed no packages")?;
     let mut bad = Vec::new();
     for package in packages {
@@ -89,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_permissive_alternative_is_enough_and_every_condition_counts() {
+    fn or_needs_one_permissive_licence_while_and_needs_all() {
         assert!(is_permissive("MIT OR Apache-2.0"));
         assert!(is_permissive("Unlicense/MIT"));
         assert!(is_permissive("(MIT OR GPL-3.0) AND Unicode-3.0"));

@@ -13,7 +13,7 @@ const DEMO: &str = "cargo run -- demo";
 const SERVER: &str = "target/debug/roost";
 const DEMO_DIR: &str = "/tmp/roost-demo";
 const READY_WITHIN: Duration = Duration::from_secs(120);
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// External programs that the README's commands need.
 const TOOLS: &[&str] = &["swaks", "curl", "python3"];
 
@@ -24,7 +24,7 @@ pub(crate) fn run(root: &Path) -> Result<()> {
         lines.iter().find(|line| line.starts_with(DEMO)).context("README.md does not start the demo")?;
     let script: Vec<&str> =
         lines.iter().map(String::as_str).filter(|line| !line.starts_with("cargo ")).collect();
-    if let Some(missing) = TOOLS.iter().find(|tool| !has(tool)) {
+    if let Some(missing) = TOOLS.iter().find(|tool| !is_installed(tool)) {
         testkit::skip(&format!("{missing} is not installed"));
         return Ok(());
     }
@@ -37,7 +37,7 @@ pub(crate) fn run(root: &Path) -> Result<()> {
             .replace(SERVER, &server.display().to_string())
     };
     let demo = format!("exec {}", ours(&demo.replace("cargo run --", SERVER)));
-    let mut running = Running(Command::new("sh").args(["-c", &demo]).current_dir(root).spawn()?);
+    let mut running = ReadmeDemo(Command::new("sh").args(["-c", &demo]).current_dir(root).spawn()?);
     running.wait_for(&directory.join("demo.json"))?;
     let script = ours(&script.join("\n"));
     let status = Command::new("sh").args(["-eux", "-c", &script]).current_dir(root).status()?;
@@ -68,15 +68,15 @@ fn commands(text: &str) -> Vec<String> {
     lines
 }
 
-fn has(tool: &str) -> bool {
+fn is_installed(tool: &str) -> bool {
     let found = Command::new("sh").args(["-c", &format!("command -v {tool} >/dev/null")]).status();
     found.is_ok_and(|status| status.success())
 }
 
 /// The running demo. Dropping it sends SIGTERM and waits for it to exit.
-struct Running(Child);
+struct ReadmeDemo(Child);
 
-impl Running {
+impl ReadmeDemo {
     fn wait_for(&mut self, file: &Path) -> Result<()> {
         let start = Instant::now();
         while !file.exists() {
@@ -86,13 +86,13 @@ impl Running {
             if start.elapsed() > READY_WITHIN {
                 bail!("the demo did not write {} within {READY_WITHIN:?}", file.display());
             }
-            std::thread::sleep(LOOK_EVERY);
+            std::thread::sleep(POLL_INTERVAL);
         }
         Ok(())
     }
 }
 
-impl Drop for Running {
+impl Drop for ReadmeDemo {
     fn drop(&mut self) {
         // If `kill` cannot be run, waiting would block forever.
         let asked = Command::new("kill").arg(self.0.id().to_string()).status();

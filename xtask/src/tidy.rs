@@ -16,9 +16,9 @@ pub(crate) fn run(root: &Path) -> Result<()> {
     for file in &files {
         let Ok(text) = std::fs::read_to_string(root.join(file)) else { continue };
         if file.ends_with(".rs") {
-            rust(file, &text, &mut complaints);
+            check_rust(file, &text, &mut complaints);
         }
-        words(file, &text, &mut complaints);
+        check_words(file, &text, &mut complaints);
     }
     if !complaints.is_empty() {
         bail!("{} to fix:\n  {}", complaints.len(), complaints.join("\n  "));
@@ -34,7 +34,7 @@ fn tracked(root: &Path) -> Result<Vec<String>> {
     Ok(list.lines().map(str::to_owned).collect())
 }
 
-fn rust(file: &str, text: &str, complaints: &mut Vec<String>) {
+fn check_rust(file: &str, text: &str, complaints: &mut Vec<String>) {
     let lines = text.lines().count();
     if lines > FILE_LINES_MAX {
         complaints.push(format!("{file}: {lines} lines (at most {FILE_LINES_MAX}); split it by subject"));
@@ -43,12 +43,12 @@ fn rust(file: &str, text: &str, complaints: &mut Vec<String>) {
     if !is_test && !text.trim_start().starts_with("//!") {
         complaints.push(format!("{file}: no module header; add one that says what the module is"));
     }
-    functions(file, text, complaints);
+    check_functions(file, text, complaints);
 }
 
 /// Checks function lengths. It relies on rustfmt's indentation: a function ends at the next closing brace in
 /// the same column.
-fn functions(file: &str, text: &str, complaints: &mut Vec<String>) {
+fn check_functions(file: &str, text: &str, complaints: &mut Vec<String>) {
     let mut open: Option<(usize, usize, &str)> = None;
     for (number, line) in text.lines().enumerate() {
         let indent = line.len() - line.trim_start().len();
@@ -84,7 +84,7 @@ fn function_name(code: &str) -> Option<&str> {
 }
 
 /// Rejects markers of unfinished work and machine-specific paths.
-fn words(file: &str, text: &str, complaints: &mut Vec<String>) {
+fn check_words(file: &str, text: &str, complaints: &mut Vec<String>) {
     // The words are split so that this file passes its own check.
     let forbidden = [["TO", "DO"], ["FIX", "ME"], ["X", "XX"], ["/wo", "rk/"], ["/fa", "rm/"], ["dbg", "!("]];
     let forbidden = forbidden.map(|halves| halves.concat());
@@ -103,10 +103,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_function_that_is_too_long_is_named() {
+    fn an_overlong_function_is_reported() {
         let body = "    let x = 1;\n".repeat(FUNCTION_LINES_MAX);
         let mut complaints = Vec::new();
-        functions(
+        check_functions(
             "f.rs",
             &format!("pub fn long(a: u8) {{\n{body}}}\n\nfn short() {{\n}}\n"),
             &mut complaints,
@@ -116,10 +116,10 @@ mod tests {
     }
 
     #[test]
-    fn a_file_without_a_header_is_named_unless_it_is_a_test() {
+    fn a_missing_header_is_reported_except_in_tests() {
         let mut complaints = Vec::new();
-        rust("a/src/b.rs", "use x;\n", &mut complaints);
-        rust("a/tests/b.rs", "use x;\n", &mut complaints);
+        check_rust("a/src/b.rs", "use x;\n", &mut complaints);
+        check_rust("a/tests/b.rs", "use x;\n", &mut complaints);
         assert_eq!(complaints.len(), 1);
     }
 }

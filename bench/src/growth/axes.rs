@@ -125,7 +125,7 @@ fn silent_tls(probe: &Probe, connections: usize) -> Figures {
     let connect = |_| Wire::connect(probe.ports.imaps, Duration::from_secs(10));
     let mut wires = (0..connections).map(connect).collect::<Result<Vec<_>, _>>()?;
     // The server has accepted or refused all of them once it closes the last, or has kept it for a second.
-    let is_kept = |wire: &mut Wire, ms| matches!(wire.hears(Duration::from_millis(ms)), Ok(false));
+    let is_kept = |wire: &mut Wire, ms| matches!(wire.wait_for_line(Duration::from_millis(ms)), Ok(false));
     wires.last_mut().map(|last| is_kept(last, 1000));
     wires.retain_mut(|wire| is_kept(wire, 1));
     Ok(vec![Figure { name: "kept open", value: wires.len() as f64, unit: "connections", bound: FLAT }])

@@ -9,10 +9,10 @@ use jepsen::client::imap::Imap;
 use jepsen::server::{Ports, Server, processor_time};
 
 use crate::stores;
-use crate::subject::ask;
+use crate::subject::run_command;
 
 /// An operation is repeated until the server has used this much processor time, which the kernel counts in steps of 10 ms.
-const ENOUGH: Duration = Duration::from_millis(400);
+const CPU_TIME_MIN: Duration = Duration::from_millis(400);
 
 /// One measurement, and the highest ratio that it may have between the two sizes.
 pub(super) struct Figure {
@@ -50,7 +50,7 @@ impl Probe {
     ) -> Result<Figure> {
         let before = processor_time(self.pid)?;
         let (mut rounds, mut used) = (0, Duration::ZERO);
-        while used < ENOUGH && rounds < rounds_max {
+        while used < CPU_TIME_MIN && rounds < rounds_max {
             let until = rounds_max.min(rounds + rounds / 2 + 1);
             (rounds..until).try_for_each(&mut work)?;
             (rounds, used) = (until, processor_time(self.pid)?.saturating_sub(before));
@@ -81,7 +81,7 @@ impl Probe {
     /// A session with INBOX selected.
     pub(super) fn session(&self, user: usize) -> Result<Imap> {
         let mut imap = self.ports.imap(user)?;
-        ask(&mut imap, "SELECT INBOX")?;
+        run_command(&mut imap, "SELECT INBOX")?;
         Ok(imap)
     }
 

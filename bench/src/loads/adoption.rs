@@ -4,35 +4,35 @@ use std::fmt::Write as _;
 use std::fs;
 use std::path::Path;
 
-use super::{Load, Stage, Step};
+use super::{InitialMail, Load, Step};
 use crate::servers::Format;
 use crate::stores;
-use crate::subject::{Subject, Turn};
+use crate::subject::{BenchServer, RoundResult};
 
-const LIST: &str = "dovecot-uidlist";
+const UIDLIST: &str = "dovecot-uidlist";
 const UIDVALIDITY: u32 = 1_700_000_000;
 
 pub(super) const LOAD: Load = Load {
     name: "adoption",
     about: |scale| {
         format!(
-            "A Maildir of {} messages with `{LIST}`: login and SELECT, before any index is there",
+            "A Maildir of {} messages with `{UIDLIST}`: login and SELECT, before any index is there",
             scale.adopted
         )
     },
-    stage: |scale| Stage { format: Format::Maildir, users: 1, mailboxes: vec![(0, scale.adopted)] },
+    stage: |scale| InitialMail { format: Format::Maildir, users: 1, mailboxes: vec![(0, scale.adopted)] },
     side_by_side: 1,
     steps: &[Step { name: "adoption", rounds_max: 5, is_observed: true, act: adopt }],
 };
 
-fn adopt(subject: &mut Subject) -> anyhow::Result<Turn> {
-    subject.begin_anew(write_list)?;
+fn adopt(subject: &mut BenchServer) -> anyhow::Result<RoundResult> {
+    subject.start_fresh(write_uidlist)?;
     subject.measure(1, |subject| subject.session(0).map(drop))
 }
 
 /// Writes a version 3 `dovecot-uidlist` that assigns UIDs in file name order. See
 /// `https://doc.dovecot.org/2.3/admin_manual/mailbox_formats/maildir/`.
-fn write_list(maildir: &Path) -> anyhow::Result<()> {
+fn write_uidlist(maildir: &Path) -> anyhow::Result<()> {
     let mut names = Vec::new();
     for entry in fs::read_dir(maildir.join("cur"))? {
         names.push(entry?.file_name().to_string_lossy().into_owned());
@@ -42,5 +42,5 @@ fn write_list(maildir: &Path) -> anyhow::Result<()> {
     for (at, name) in names.iter().enumerate() {
         writeln!(list, "{} :{}", at + 1, name.split(':').next().unwrap_or_default())?;
     }
-    stores::write(&maildir.join(LIST), &list)
+    stores::write(&maildir.join(UIDLIST), &list)
 }

@@ -3,10 +3,10 @@
 use jepsen::client::{Result, in_parallel};
 use jepsen::server::user;
 
-use super::{Load, Scale, Stage, Step};
+use super::{InitialMail, Load, Scale, Step};
 use crate::mail::message;
 use crate::servers::Format;
-use crate::subject::{Subject, Turn};
+use crate::subject::{BenchServer, RoundResult};
 
 const CONNECTIONS_MAX: usize = 50;
 const ROUNDS_MAX: usize = 9;
@@ -55,31 +55,31 @@ fn about(scale: Scale, format: &str) -> String {
     )
 }
 
-fn stage(format: Format) -> Stage {
-    Stage { format, users: CONNECTIONS_MAX, mailboxes: Vec::new() }
+fn stage(format: Format) -> InitialMail {
+    InitialMail { format, users: CONNECTIONS_MAX, mailboxes: Vec::new() }
 }
 
-fn deliver(subject: &mut Subject, connections: usize) -> anyhow::Result<Turn> {
+fn deliver(subject: &mut BenchServer, connections: usize) -> anyhow::Result<RoundResult> {
     // Warm up, so that opening accounts and starting processes is not measured.
     subject.once("deliveries", |subject| {
-        let deliveries = at_once(subject, CONNECTIONS_MAX, 2)?;
+        let deliveries = prepare_deliveries(subject, CONNECTIONS_MAX, 2)?;
         deliveries()
     })?;
     let each = subject.scale.delivered.div_ceil(connections as u64);
-    let deliveries = at_once(subject, connections, each)?;
+    let deliveries = prepare_deliveries(subject, connections, each)?;
     subject.measure(each * connections as u64, |_| deliveries())
 }
 
 /// Generates the messages and returns a closure that delivers them in parallel.
-fn at_once(
-    subject: &mut Subject,
+fn prepare_deliveries(
+    subject: &mut BenchServer,
     connections: usize,
     each: u64,
 ) -> anyhow::Result<impl FnOnce() -> anyhow::Result<()> + use<>> {
     let ports = subject.ports();
     let shares: Vec<Vec<Vec<u8>>> = (0..connections)
         .map(|_| {
-            let first = subject.unsent(each);
+            let first = subject.reserve_numbers(each);
             (first..first + each).map(message).collect()
         })
         .collect();

@@ -10,13 +10,13 @@ use jepsen::client::imap::Imap;
 use jepsen::server::{processes, raise_file_limit};
 use jepsen::wait;
 
-use super::{Load, Stage, Step};
+use super::{InitialMail, Load, Step};
 use crate::mail::message;
 use crate::observed::resident_kib;
 use crate::servers::Format;
-use crate::subject::{Subject, Turn};
+use crate::subject::{BenchServer, RoundResult};
 
-const PER_USER: usize = 25;
+const SESSIONS_PER_USER: usize = 25;
 /// Sessions opened in one wave. Until Dovecot hibernates a session, it needs a process and several inotify
 /// instances.
 const WAVE: usize = 200;
@@ -24,7 +24,7 @@ const HIBERNATED_AFTER: Duration = Duration::from_secs(7);
 /// Dovecot hibernates a session after 5 idle seconds. The freed process then waits a minute for another
 /// client.
 const QUIET_WITHIN: Duration = Duration::from_secs(150);
-const LOOK_EVERY: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// A server with more processes than this has not settled yet.
 const PROCESSES_MAX: usize = 30;
 
@@ -36,46 +36,46 @@ pub(super) const LOAD: Load = Load {
             "{idle} sessions, each with INBOX selected and in IDLE; times are for login, SELECT and IDLE of one"
         )
     },
-    stage: |scale| Stage {
+    stage: |scale| InitialMail {
         format: Format::Maildir,
-        users: scale.idle.div_ceil(PER_USER),
+        users: scale.idle.div_ceil(SESSIONS_PER_USER),
         mailboxes: Vec::new(),
     },
     side_by_side: 1,
     steps: &[Step { name: "an idle session", rounds_max: 3, is_observed: true, act: idle }],
 };
 
-fn idle(subject: &mut Subject) -> anyhow::Result<Turn> {
+fn idle(subject: &mut BenchServer) -> anyhow::Result<RoundResult> {
     raise_file_limit()?;
     let (sessions, ports) = (subject.scale.idle, subject.ports());
-    may_hibernate(sessions)?;
+    check_inotify_limit(sessions)?;
     subject.once("accounts", |subject| {
-        for user in 0..sessions.div_ceil(PER_USER) {
+        for user in 0..sessions.div_ceil(SESSIONS_PER_USER) {
             ports.deliver(user, &message(user as u64))?;
             subject.session(user)?.logout()?;
         }
         Ok(())
     })?;
-    let before = settled(subject.group()?)?;
+    let before = settled_kib(subject.process_group()?)?;
     let mut waiting = Vec::new();
     let first = sessions.min(WAVE);
-    let turn = subject.measure(first as u64, |subject| enter(subject, 0..first, &mut waiting))?;
+    let turn = subject.measure(first as u64, |subject| start_idling(subject, 0..first, &mut waiting))?;
     for from in (first..sessions).step_by(WAVE) {
         std::thread::sleep(HIBERNATED_AFTER);
-        enter(subject, from..sessions.min(from + WAVE), &mut waiting)?;
+        start_idling(subject, from..sessions.min(from + WAVE), &mut waiting)?;
     }
-    let held = settled(subject.group()?)?.saturating_sub(before);
+    let held = settled_kib(subject.process_group()?)?.saturating_sub(before);
     for (mut imap, tag) in waiting {
         // Check that every session is still alive.
         imap.idle_end(&tag)?;
         imap.logout()?;
     }
-    Ok(Turn { held_kib: Some(held as f64 / sessions as f64), ..turn })
+    Ok(RoundResult { held_kib: Some(held as f64 / sessions as f64), ..turn })
 }
 
 /// Dovecot keeps an inotify instance for each session, even a hibernated one. All of them count against one
 /// system user's limit.
-fn may_hibernate(sessions: usize) -> anyhow::Result<()> {
+fn check_inotify_limit(sessions: usize) -> anyhow::Result<()> {
     const LIMIT: &str = "fs.inotify.max_user_instances";
     let limit = fs::read_to_string(Path::new("/proc/sys").join(LIMIT.replace('.', "/")))?;
     let wanted = 2 * sessions;
@@ -87,9 +87,13 @@ fn may_hibernate(sessions: usize) -> anyhow::Result<()> {
 }
 
 /// Logs in, selects INBOX and starts IDLE for each session.
-fn enter(subject: &Subject, numbers: Range<usize>, waiting: &mut Vec<(Imap, String)>) -> anyhow::Result<()> {
+fn start_idling(
+    subject: &BenchServer,
+    numbers: Range<usize>,
+    waiting: &mut Vec<(Imap, String)>,
+) -> anyhow::Result<()> {
     for number in numbers {
-        let mut imap = subject.session(number / PER_USER)?;
+        let mut imap = subject.session(number / SESSIONS_PER_USER)?;
         let tag = imap.idle()?;
         waiting.push((imap, tag));
     }
@@ -97,9 +101,9 @@ fn enter(subject: &Subject, numbers: Range<usize>, waiting: &mut Vec<(Imap, Stri
 }
 
 /// Waits until memory use is stable and the per-session processes have exited, then returns the memory use.
-fn settled(group: u32) -> anyhow::Result<u64> {
+fn settled_kib(group: u32) -> anyhow::Result<u64> {
     let mut last = u64::MAX;
-    let quiet = wait::until_every(LOOK_EVERY, QUIET_WITHIN, || {
+    let quiet = wait::until_every(POLL_INTERVAL, QUIET_WITHIN, || {
         let now = resident_kib(group).ok()?;
         let is_quiet = now.abs_diff(last) <= now / 100 && processes(group).ok()?.len() <= PROCESSES_MAX;
         last = now;

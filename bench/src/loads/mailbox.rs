@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use jepsen::server::user;
 
-use super::{Load, Scale, Stage, Step};
+use super::{InitialMail, Load, Scale, Step};
 use crate::mail::message;
 use crate::servers::Format;
-use crate::subject::{Subject, Turn, ask};
+use crate::subject::{BenchServer, RoundResult, run_command};
 
 /// Long enough for the first delivery, which has to open the account.
-const PATIENCE: Duration = Duration::from_secs(600);
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(600);
 
 const FLAGS: &str = "FETCH 1:* (FLAGS)";
 const ENVELOPE: &str = "FETCH 1:* (ENVELOPE)";
@@ -42,38 +42,38 @@ pub(super) const MDBOX: Load = Load {
 };
 
 const STEPS: &[Step] = &[
-    seldom("first open, no index", first_open),
-    seldom("restart to SELECT", restart),
-    often("SELECT, warm", |subject| warm(subject, "SELECT INBOX")),
-    seldom("FETCH FLAGS, cold", |subject| cold(subject, FLAGS)),
-    often("FETCH FLAGS, warm", |subject| warm(subject, FLAGS)),
-    seldom("FETCH ENVELOPE, cold", |subject| cold(subject, ENVELOPE)),
-    often("FETCH ENVELOPE, warm", |subject| warm(subject, ENVELOPE)),
-    like_another(seldom("SEARCH SUBJECT, cold", |subject| cold(subject, SEARCH))),
-    often("SEARCH SUBJECT, warm", |subject| warm(subject, SEARCH)),
-    like_another(seldom("SORT by date, cold", |subject| cold(subject, SORT))),
-    often("SORT by date, warm", |subject| warm(subject, SORT)),
-    like_another(seldom("THREAD, cold", |subject| cold(subject, THREAD))),
-    often("THREAD, warm", |subject| warm(subject, THREAD)),
-    like_another(seldom("SEARCH BODY", |subject| cold(subject, SEARCH_BODY))),
-    often("FETCH of 1000 bodies, warm", |subject| warm(subject, BODIES)),
-    often("STORE of one flag", |subject| store(subject, 0)),
-    often("one delivery", |subject| deliver(subject, 0)),
+    slow("first open, no index", first_open),
+    slow("restart to SELECT", restart),
+    fast("SELECT, warm", |subject| warm(subject, "SELECT INBOX")),
+    slow("FETCH FLAGS, cold", |subject| cold(subject, FLAGS)),
+    fast("FETCH FLAGS, warm", |subject| warm(subject, FLAGS)),
+    slow("FETCH ENVELOPE, cold", |subject| cold(subject, ENVELOPE)),
+    fast("FETCH ENVELOPE, warm", |subject| warm(subject, ENVELOPE)),
+    untraced(slow("SEARCH SUBJECT, cold", |subject| cold(subject, SEARCH))),
+    fast("SEARCH SUBJECT, warm", |subject| warm(subject, SEARCH)),
+    untraced(slow("SORT by date, cold", |subject| cold(subject, SORT))),
+    fast("SORT by date, warm", |subject| warm(subject, SORT)),
+    untraced(slow("THREAD, cold", |subject| cold(subject, THREAD))),
+    fast("THREAD, warm", |subject| warm(subject, THREAD)),
+    untraced(slow("SEARCH BODY", |subject| cold(subject, SEARCH_BODY))),
+    fast("FETCH of 1000 bodies, warm", |subject| warm(subject, BODIES)),
+    fast("STORE of one flag", |subject| store(subject, 0)),
+    fast("one delivery", |subject| deliver(subject, 0)),
 ];
 
-type Act = fn(&mut Subject) -> anyhow::Result<Turn>;
+type StepFn = fn(&mut BenchServer) -> anyhow::Result<RoundResult>;
 
-const fn often(name: &'static str, act: Act) -> Step {
+const fn fast(name: &'static str, act: StepFn) -> Step {
     Step { name, rounds_max: 9, is_observed: true, act }
 }
 
 /// A step that takes many seconds, and so runs fewer rounds.
-const fn seldom(name: &'static str, act: Act) -> Step {
+const fn slow(name: &'static str, act: StepFn) -> Step {
     Step { name, rounds_max: 3, is_observed: true, act }
 }
 
 /// Skips the traced run, for a step that makes the same system calls as an earlier one.
-const fn like_another(step: Step) -> Step {
+const fn untraced(step: Step) -> Step {
     Step { is_observed: false, ..step }
 }
 
@@ -81,18 +81,18 @@ fn about(scale: Scale, format: &str) -> String {
     format!("A mailbox of {} messages ({format}); figures are for one command", scale.mailbox)
 }
 
-fn stage(scale: Scale, format: Format) -> Stage {
-    Stage { format, users: 1, mailboxes: vec![(0, scale.mailbox)] }
+fn stage(scale: Scale, format: Format) -> InitialMail {
+    InitialMail { format, users: 1, mailboxes: vec![(0, scale.mailbox)] }
 }
 
 /// Measures login and SELECT on a Maildir that no server has opened before.
-fn first_open(subject: &mut Subject) -> anyhow::Result<Turn> {
-    subject.begin_anew(|_| Ok(()))?;
+fn first_open(subject: &mut BenchServer) -> anyhow::Result<RoundResult> {
+    subject.start_fresh(|_| Ok(()))?;
     subject.measure(1, |subject| subject.session(0).map(drop))
 }
 
 /// Measures from SIGTERM until the mailbox is selected again. CPU time covers only the new processes.
-fn restart(subject: &mut Subject) -> anyhow::Result<Turn> {
+fn restart(subject: &mut BenchServer) -> anyhow::Result<RoundResult> {
     subject.once("restart", |subject| subject.session(0).map(drop))?;
     subject.measure(1, |subject| {
         subject.restart()?;
@@ -100,48 +100,48 @@ fn restart(subject: &mut Subject) -> anyhow::Result<Turn> {
     })
 }
 
-fn cold(subject: &mut Subject, command: &str) -> anyhow::Result<Turn> {
+fn cold(subject: &mut BenchServer, command: &str) -> anyhow::Result<RoundResult> {
     subject.restart_without_cache()?;
     let mut imap = subject.session(0)?;
-    subject.measure(1, |_| ask(&mut imap, command))
+    subject.measure(1, |_| run_command(&mut imap, command))
 }
 
-fn warm(subject: &mut Subject, command: &str) -> anyhow::Result<Turn> {
+fn warm(subject: &mut BenchServer, command: &str) -> anyhow::Result<RoundResult> {
     // Warm up twice: Dovecot decides what to cache on the first run and caches it on the second.
     subject.once(command, |subject| {
         let mut imap = subject.session(0)?;
-        (0..2).try_for_each(|_| ask(&mut imap, command))
+        (0..2).try_for_each(|_| run_command(&mut imap, command))
     })?;
     let mut imap = subject.session(0)?;
-    subject.repeat(|_| ask(&mut imap, command))
+    subject.repeat(|_| run_command(&mut imap, command))
 }
 
 /// Toggles a flag on messages spread over the mailbox, choosing different messages in each round. No STORE is
 /// a no-op.
-pub(super) fn store(subject: &mut Subject, account: usize) -> anyhow::Result<Turn> {
+pub(super) fn store(subject: &mut BenchServer, account: usize) -> anyhow::Result<RoundResult> {
     let mut imap = subject.session(account)?;
     let exists = u64::from(imap.select("INBOX")?.exists);
     // The first change after a start triggers a full scan, so it is not measured.
-    ask(&mut imap, "STORE 1 +FLAGS (\\Seen)")?;
-    let (first, mut drafts) = (subject.unsent(100_003), BTreeSet::new());
+    run_command(&mut imap, "STORE 1 +FLAGS (\\Seen)")?;
+    let (first, mut drafts) = (subject.reserve_numbers(100_003), BTreeSet::new());
     let turn = subject.repeat(|time| {
         let number = (first + time) * 7919 % exists + 1;
         let sign = if drafts.remove(&number) { '-' } else { '+' };
         drafts.extend((sign == '+').then_some(number));
-        ask(&mut imap, &format!("STORE {number} {sign}FLAGS (\\Draft)"))
+        run_command(&mut imap, &format!("STORE {number} {sign}FLAGS (\\Draft)"))
     })?;
     for some in drafts.iter().map(u64::to_string).collect::<Vec<_>>().chunks(500) {
-        ask(&mut imap, &format!("STORE {} -FLAGS.SILENT (\\Draft)", some.join(",")))?;
+        run_command(&mut imap, &format!("STORE {} -FLAGS.SILENT (\\Draft)", some.join(",")))?;
     }
     Ok(turn)
 }
 
 /// Delivers messages sequentially over one connection.
-pub(super) fn deliver(subject: &mut Subject, account: usize) -> anyhow::Result<Turn> {
+pub(super) fn deliver(subject: &mut BenchServer, account: usize) -> anyhow::Result<RoundResult> {
     // Reserve more message numbers than one round can use.
-    let first = subject.unsent(1_000_000);
+    let first = subject.reserve_numbers(1_000_000);
     let mut lmtp = subject.ports().lmtp()?;
-    lmtp.wire().set_patience(PATIENCE)?;
+    lmtp.wire().set_read_timeout(DELIVERY_TIMEOUT)?;
     let mut one = |number: u64| -> anyhow::Result<()> {
         let verdicts = lmtp.deliver("list@example.net", &[&user(account)], &message(number))?;
         Ok(verdicts.into_iter().collect::<jepsen::client::Result<()>>()?)

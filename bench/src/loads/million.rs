@@ -2,7 +2,7 @@
 //! ten.
 
 use super::mailbox::{deliver, store};
-use super::{Load, Stage, Step};
+use super::{InitialMail, Load, Step};
 use crate::servers::Format;
 
 const ROUNDS_MAX: usize = 9;
@@ -13,7 +13,11 @@ pub(super) const LOAD: Load = Load {
     about: |scale| {
         format!("A Maildir of {} messages beside one of {FEW}; figures are for one change", scale.million)
     },
-    stage: |scale| Stage { format: Format::Maildir, users: 2, mailboxes: vec![(0, scale.million), (1, FEW)] },
+    stage: |scale| InitialMail {
+        format: Format::Maildir,
+        users: 2,
+        mailboxes: vec![(0, scale.million), (1, FEW)],
+    },
     side_by_side: 2,
     steps: &[
         Step {

@@ -4,17 +4,17 @@ use jepsen::client::{Result, in_parallel};
 use jepsen::server::{Ports, user};
 use jepsen::workload::session;
 
-use super::{Load, Stage, Step};
+use super::{InitialMail, Load, Step};
 use crate::mail::message;
 use crate::servers::Format;
-use crate::subject::{Subject, Turn};
+use crate::subject::{BenchServer, RoundResult};
 
 const SESSIONS: usize = 8;
 const ACCOUNTS: usize = 4;
 /// Messages that stay in each mailbox.
 const MESSAGES: u64 = 200;
 /// Iterations of the command mix per session in one measurement.
-const TIMES: u64 = 25;
+const ITERATIONS: u64 = 25;
 
 pub(super) const MAILDIR: Load = Load {
     name: "mixed-maildir",
@@ -41,13 +41,13 @@ fn about(format: &str) -> String {
     )
 }
 
-fn stage(format: Format) -> Stage {
-    Stage { format, users: ACCOUNTS, mailboxes: Vec::new() }
+fn stage(format: Format) -> InitialMail {
+    InitialMail { format, users: ACCOUNTS, mailboxes: Vec::new() }
 }
 
-fn work(subject: &mut Subject) -> anyhow::Result<Turn> {
+fn work(subject: &mut BenchServer) -> anyhow::Result<RoundResult> {
     let ports = subject.ports();
-    let times = subject.scale.delivered.min(TIMES);
+    let times = subject.scale.delivered.min(ITERATIONS);
     subject.once("sessions", |subject| {
         // The mailboxes are already filled when the server restarts for the traced run.
         if subject.login(0)?.select("INBOX")?.exists == 0 {

@@ -14,14 +14,14 @@ mod mixed;
 use std::time::Duration;
 
 use crate::servers::Format;
-use crate::subject::{Subject, Turn};
+use crate::subject::{BenchServer, RoundResult};
 
 pub(crate) struct Load {
     /// The name that `--only` matches.
     pub name: &'static str,
     /// The description shown in the report.
     pub about: fn(Scale) -> String,
-    pub stage: fn(Scale) -> Stage,
+    pub stage: fn(Scale) -> InitialMail,
     /// Number of consecutive steps that are interleaved, because they are compared with each other.
     pub side_by_side: usize,
     pub steps: &'static [Step],
@@ -34,12 +34,12 @@ pub(crate) struct Step {
     /// True if the step runs once more to record system calls and memory. False for a slow step that
     /// resembles another.
     pub is_observed: bool,
-    pub act: fn(&mut Subject) -> anyhow::Result<Turn>,
+    pub act: fn(&mut BenchServer) -> anyhow::Result<RoundResult>,
 }
 
 /// The users and mail that exist before the servers start.
 #[derive(Clone, Debug)]
-pub(crate) struct Stage {
+pub(crate) struct InitialMail {
     pub format: Format,
     pub users: usize,
     /// Pairs of a user number and the number of messages in that user's INBOX.

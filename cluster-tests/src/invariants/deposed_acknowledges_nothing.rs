@@ -1,12 +1,12 @@
 //! J4, L-CM2: an owner whose epoch is over acknowledges no change.
 
-use account::door::Done;
+use account::door::AccountResponse;
 use account::{Refused, Reply};
 
 /// `lsn` is what the deposed owner last showed.
-pub fn check(lsn: u64, answers: &[Result<Done, Refused>]) -> Result<(), String> {
+pub fn check(lsn: u64, answers: &[Result<AccountResponse, Refused>]) -> Result<(), String> {
     let changed = answers.iter().flatten().find(|done| done.snapshot.lsn > lsn);
-    let Some(Done { reply, snapshot }) = changed else { return Ok(()) };
+    let Some(AccountResponse { reply, snapshot }) = changed else { return Ok(()) };
     let what = match reply {
         Reply::Appended { .. } => "an append",
         Reply::Copied { .. } => "a copy or move",

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use account::door::{Done, EditFlags, FlagEdit};
+use account::door::{AccountResponse, EditFlags, FlagEdit};
 use account::{Reply, Request};
 use model::rights::Right;
 use model::{ContentId, Flag, MailboxId};
@@ -13,7 +13,12 @@ use model::{ContentId, Flag, MailboxId};
 use crate::oracle::{Known, Oracle, flags_of};
 
 /// `before` is the oracle as it was when the request was made; `is_last`: nothing came after it.
-pub fn check(oracle: &Oracle, request: &Request, done: &Done, is_last: bool) -> Result<(), String> {
+pub fn check(
+    oracle: &Oracle,
+    request: &Request,
+    done: &AccountResponse,
+    is_last: bool,
+) -> Result<(), String> {
     let failed = |what: String| format!("promised_is_shown (L-CM1): {what}");
     match (request, &done.reply) {
         (Request::Append(append), Reply::Appended { uids, .. }) => {
@@ -73,7 +78,7 @@ pub fn check(oracle: &Oracle, request: &Request, done: &Done, is_last: bool) -> 
     }
 }
 
-fn shows(done: &Done, mailbox: MailboxId, uid: model::Uid) -> bool {
+fn shows(done: &AccountResponse, mailbox: MailboxId, uid: model::Uid) -> bool {
     done.snapshot
         .by_id(mailbox)
         .and_then(|(_, entry)| entry.view.as_ref())
@@ -85,13 +90,13 @@ fn is_at(known: &Known, mailbox: MailboxId, uid: model::Uid) -> bool {
 }
 
 /// There, or there once and removed since: a delivery that is tried again is not stored again.
-fn is_stored(oracle: &Oracle, done: &Done, content: ContentId) -> bool {
+fn is_stored(oracle: &Oracle, done: &AccountResponse, content: ContentId) -> bool {
     let views = done.snapshot.mailboxes.values().filter_map(|entry| entry.view.as_ref());
     let is_there = views.flat_map(|view| view.iter()).any(|message| message.content.id() == content);
     is_there || oracle.tokens.get(&content).is_some_and(|token| !token.entries.is_empty())
 }
 
-fn edited(edit: &EditFlags, uid: model::Uid, done: &Done) -> Result<(), String> {
+fn edited(edit: &EditFlags, uid: model::Uid, done: &AccountResponse) -> Result<(), String> {
     let view = done.snapshot.by_id(edit.mailbox.mailbox).and_then(|(_, entry)| entry.view.as_ref());
     let Some(message) = view.and_then(|view| view.by_uid(uid)) else { return Ok(()) };
     let (flags, wanted) = (flags_of(&message), edit.flags.iter().cloned().collect::<BTreeSet<Flag>>());

@@ -15,7 +15,7 @@
 
 use std::collections::BTreeMap;
 
-use locking::command::{Command, NodeId, SessionId, Wanted};
+use locking::command::{Command, GrantScope, NodeId, SessionId};
 use locking::state::Holder;
 use model::Epoch;
 
@@ -107,8 +107,9 @@ impl World {
         // One that is remembered for its bucket, and one that is forgotten.
         let known = self.state.sessions.keys().copied().filter(|session| !self.state.is_live(*session));
         let sessions = known.chain([SessionId(1)]);
-        commands
-            .extend(sessions.map(|session| Command::Grant { session, wanted: Wanted::These(vec![BUCKET]) }));
+        commands.extend(
+            sessions.map(|session| Command::Grant { session, wanted: GrantScope::These(vec![BUCKET]) }),
+        );
         for command in commands {
             let said = format!("{command:?}");
             world.ask(command);

@@ -52,7 +52,7 @@ impl Fixture {
             self.write_data(binary, release)?;
         }
         let facts = self.observe(binary, release)?;
-        self.observe(binary, release)?.ensure_keeps(&facts).context("the facts differ from run to run")?;
+        self.observe(binary, release)?.ensure_includes(&facts).context("the facts differ from run to run")?;
         facts.write(&self.file(release))
     }
 
@@ -74,7 +74,7 @@ impl Fixture {
     pub fn check(&self, binary: &Path, release: &Path) -> Result<()> {
         let file = self.file(release);
         let checked =
-            Facts::read(&file).and_then(|released| self.observe(binary, release)?.ensure_keeps(&released));
+            Facts::read(&file).and_then(|released| self.observe(binary, release)?.ensure_includes(&released));
         checked.with_context(|| format!("this build is incompatible with {}", file.display()))
     }
 

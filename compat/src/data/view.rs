@@ -8,7 +8,7 @@ use jepsen::client::imap_value::{Fetched, Value};
 use jepsen::client::pop3::Pop3;
 use sha2::{Digest as _, Sha256};
 
-use crate::deployment::{Node, PASSWORD, PATIENCE};
+use crate::deployment::{Node, PASSWORD, TIMEOUT};
 use crate::facts::Facts;
 
 /// A longer list of messages is stated as one digest.
@@ -23,7 +23,7 @@ pub(super) fn account(node: &Node, user: &str, scope: &str, facts: &mut Facts) -
     facts.add(format!("{scope}: mailboxes {mailboxes:?}"));
     facts.add(format!("{scope}: subscriptions {}", node.json(&format!("mailbox list {user} --subscribed"))?));
     responses(&mut imap, "GETMETADATA \"\" (/private/comment)", "METADATA", scope, facts)?;
-    for entry in imap.command("LIST \"\" * RETURN (SPECIAL-USE)")?.others("LIST") {
+    for entry in imap.command("LIST \"\" * RETURN (SPECIAL-USE)")?.responses("LIST") {
         let attributes = entry[0].list().unwrap_or_default().iter().map(text);
         for attribute in attributes.filter(|name| !name.to_lowercase().ends_with("marked")) {
             facts.add(format!("{scope}: {} has attribute {attribute}", text(&entry[2])));
@@ -42,7 +42,7 @@ pub(super) fn account(node: &Node, user: &str, scope: &str, facts: &mut Facts) -
         add_list(facts, &format!("{scope}: {mailbox}"), messages(&mut imap, mailbox, &MESSAGE_ITEMS)?);
     }
     imap.logout()?;
-    let mut pop3 = Pop3::login(node.pop3, user, PASSWORD, PATIENCE)?;
+    let mut pop3 = Pop3::login(node.pop3, user, PASSWORD, TIMEOUT)?;
     let uidls = pop3.uidl()?.into_iter().map(|(number, uidl)| format!("{number} {uidl}"));
     add_list(facts, &format!("{scope}: POP3"), uidls.collect());
     pop3.quit()?;
@@ -110,7 +110,7 @@ fn mailboxes(imap: &mut Imap) -> Result<Vec<String>> {
     let reply = imap.command("LIST \"\" *")?;
     let is_selectable = |entry: &&[Value]| !text(&entry[0]).to_lowercase().contains("\\noselect");
     let mut names: Vec<String> =
-        reply.others("LIST").into_iter().filter(is_selectable).map(|entry| text(&entry[2])).collect();
+        reply.responses("LIST").into_iter().filter(is_selectable).map(|entry| text(&entry[2])).collect();
     names.sort();
     Ok(names)
 }
@@ -143,7 +143,7 @@ fn add_list(facts: &mut Facts, scope: &str, messages: Vec<String>) {
 }
 
 fn responses(imap: &mut Imap, command: &str, name: &str, scope: &str, facts: &mut Facts) -> Result<()> {
-    for values in imap.command(command)?.others(name) {
+    for values in imap.command(command)?.responses(name) {
         facts.add(format!("{scope}: {name} {}", values.iter().map(text).collect::<Vec<_>>().join(" ")));
     }
     Ok(())

@@ -6,7 +6,7 @@ use std::path::Path;
 use anyhow::Result;
 use jepsen::client::Wire;
 
-use crate::deployment::{ADA, Deployment, Layout, PASSWORD, PATIENCE};
+use crate::deployment::{ADA, Deployment, Layout, PASSWORD, TIMEOUT};
 use crate::facts::Facts;
 
 pub(super) fn observe(binary: &Path) -> Result<Facts> {
@@ -47,7 +47,7 @@ fn add_line(facts: &mut Facts, protocol: &str, line: &str) {
 
 /// Sends `commands` after the first line of the greeting, and returns all lines up to one that starts with `last`.
 fn converse(address: SocketAddr, commands: &str, last: &str) -> Result<Vec<String>> {
-    let mut wire = Wire::connect(address, PATIENCE)?;
+    let mut wire = Wire::connect(address, TIMEOUT)?;
     let mut lines = vec![String::from_utf8(wire.line()?)?];
     wire.send(commands.as_bytes())?;
     while !lines[lines.len() - 1].starts_with(last) {

@@ -91,7 +91,7 @@ mod tests {
 
     #[test]
     fn wording_and_additions_are_free_but_flags_and_values_are_pinned() {
-        let passes = |old, new| facts(&HELP.replace(old, new)).ensure_keeps(&facts(HELP)).is_ok();
+        let passes = |old, new| facts(&HELP.replace(old, new)).ensure_includes(&facts(HELP)).is_ok();
         for (old, new) in [("All users", "Every account"), ("<USER>", "[LOGIN]"), ("mdbox]", "mdbox, mbox]")]
         {
             assert!(passes(old, new), "{old} to {new}");

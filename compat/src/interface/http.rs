@@ -5,7 +5,7 @@ use std::net::{SocketAddr, TcpStream};
 
 use anyhow::{Context, Result, ensure};
 
-use crate::deployment::{PATIENCE, eventually};
+use crate::deployment::{TIMEOUT, eventually};
 use crate::facts::Facts;
 
 pub(super) fn routes(address: SocketAddr, facts: &mut Facts) -> Result<()> {
@@ -36,7 +36,7 @@ pub(super) fn metrics(address: SocketAddr, facts: &mut Facts) -> Result<()> {
 fn get(address: SocketAddr, route: &str) -> Result<String> {
     eventually(&format!("{route} returns 200"), || {
         let mut stream = TcpStream::connect(address)?;
-        stream.set_read_timeout(Some(PATIENCE))?;
+        stream.set_read_timeout(Some(TIMEOUT))?;
         write!(stream, "GET {route} HTTP/1.0\r\n\r\n")?;
         let mut response = String::new();
         stream.read_to_string(&mut response)?;

@@ -17,26 +17,26 @@ use anyhow::{Context, Result, ensure};
 
 use crate::facts::Facts;
 
-pub struct Part {
+pub struct InterfacePart {
     pub name: &'static str,
     observe: fn(&Path) -> Result<Facts>,
 }
 
-pub const PARTS: [Part; 4] = [
-    Part { name: "commands", observe: commands::observe },
-    Part { name: "configuration", observe: configuration::observe },
-    Part { name: "capabilities", observe: capabilities::observe },
-    Part { name: "outputs", observe: scenario::observe },
+pub const PARTS: [InterfacePart; 4] = [
+    InterfacePart { name: "commands", observe: commands::observe },
+    InterfacePart { name: "configuration", observe: configuration::observe },
+    InterfacePart { name: "capabilities", observe: capabilities::observe },
+    InterfacePart { name: "outputs", observe: scenario::observe },
 ];
 
-impl Part {
+impl InterfacePart {
     pub fn file(&self, release: &Path) -> PathBuf {
         release.join("interface").join(format!("{}.txt", self.name))
     }
 
     pub fn record(&self, binary: &Path, release: &Path) -> Result<()> {
         let facts = (self.observe)(binary)?;
-        (self.observe)(binary)?.ensure_keeps(&facts).context("the facts differ from run to run")?;
+        (self.observe)(binary)?.ensure_includes(&facts).context("the facts differ from run to run")?;
         facts.write(&self.file(release))
     }
 
@@ -44,7 +44,7 @@ impl Part {
     pub fn check(&self, binary: &Path, releases: &[PathBuf]) -> Result<()> {
         let facts = (self.observe)(binary)?;
         releases.iter().map(|release| self.file(release)).try_for_each(|file| {
-            let checked = facts.ensure_keeps(&Facts::read(&file)?);
+            let checked = facts.ensure_includes(&Facts::read(&file)?);
             checked.with_context(|| format!("this build is incompatible with {}", file.display()))
         })
     }

@@ -10,7 +10,7 @@ use jepsen::client::Wire;
 use serde_json::Value;
 
 use super::{http, json};
-use crate::deployment::{ADA, Deployment, GRACE, Layout, Node, PATIENCE, eventually, message};
+use crate::deployment::{ADA, Deployment, GRACE, Layout, Node, TIMEOUT, eventually, message};
 use crate::facts::Facts;
 
 /// The exit code for a temporary failure, such as a leader election.
@@ -149,7 +149,7 @@ pub(super) fn observe(binary: &Path) -> Result<Facts> {
 fn exceed_connection_limit(node: &Node) -> Result<()> {
     let mut accepted = Vec::new();
     loop {
-        let mut wire = Wire::connect(node.imap, PATIENCE)?;
+        let mut wire = Wire::connect(node.imap, TIMEOUT)?;
         if !wire.line().is_ok_and(|greeting| greeting.starts_with(b"* OK")) {
             return Ok(());
         }
@@ -193,7 +193,7 @@ impl Scenario {
             let (code, ran) = eventually(&format!("`roost {typed}` has a final result"), || {
                 let ran = node.run(&typed, &input)?;
                 let code = ran.status.code().context("a signal ended the command")?;
-                ensure!(code != TRY_AGAIN, "{}", ran.said());
+                ensure!(code != TRY_AGAIN, "{}", ran.combined_output());
                 Ok((code, ran))
             })?;
             // The list of fields makes one line very long.
@@ -206,7 +206,10 @@ impl Scenario {
                 json::add_shape(&mut self.facts, &command, "", &value);
             }
             if code != 0 {
-                println!("{command} exits with {code}: {}", ran.said().lines().next().unwrap_or_default());
+                println!(
+                    "{command} exits with {code}: {}",
+                    ran.combined_output().lines().next().unwrap_or_default()
+                );
             }
         }
         Ok(())

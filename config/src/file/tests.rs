@@ -45,7 +45,7 @@ fn the_samples_load() {
 }
 
 #[test]
-fn the_keys_of_the_interface_are_known() {
+fn documented_keys_are_accepted() {
     let config = loaded(
         r#"
         [node]
@@ -115,7 +115,7 @@ fn the_keys_of_the_interface_are_known() {
 }
 
 #[test]
-fn a_configured_mailbox_has_a_name_of_its_own_and_a_purpose_that_there_is() {
+fn a_configured_mailbox_needs_a_unique_name_and_a_valid_special_use() {
     let sent = "[[mail.mailbox]]\nname = \"Sent\"\n";
     assert!(loaded(&format!("{sent}special_use = \"Sent\"\ncreate = true")).mail.mailbox[0].create);
     refused(&format!("{sent}special_use = \"all\""), 3, &["\"sent\""]);
@@ -124,7 +124,7 @@ fn a_configured_mailbox_has_a_name_of_its_own_and_a_purpose_that_there_is() {
 }
 
 #[test]
-fn a_weight_has_its_limits() {
+fn weight_must_be_in_range() {
     assert_eq!(loaded("[node]\nweight = 1000\n").node.weight, 1000);
     for wrong in [0, 1001] {
         refused(&format!("[node]\nweight = {wrong}\n"), 2, &["node.weight", "from 1 to 1000"]);
@@ -144,20 +144,20 @@ fn a_misspelt_key_is_refused_with_the_nearest_one() {
 }
 
 #[test]
-fn a_mistake_says_file_line_and_column() {
+fn an_error_names_file_line_and_column() {
     let mistakes = load("[node]\n  id = \"x\"\n", Path::new("dir/roost.toml")).unwrap_err();
     assert!(mistakes[0].to_string().starts_with("dir/roost.toml:2:8: node.id: write a number from 1 to 255"));
 }
 
 #[test]
-fn all_mistakes_are_told_at_once_in_order() {
+fn all_errors_are_reported_at_once_in_file_order() {
     let found = mistakes("[log]\nlevel = \"loud\"\n[node]\nid = 300\nx = 1\n");
     let lines: Vec<&str> = found.iter().map(|mistake| &mistake[..1]).collect();
     assert_eq!(lines, ["2", "4", "5"], "{found:?}");
 }
 
 #[test]
-fn broken_toml_is_told_with_its_line() {
+fn invalid_toml_is_reported_with_its_line() {
     for text in ["[node]\nid = \n", "[node]\nid = 1\nid = 2\n", "[node\n", "\u{0}", "[node]\nid = 1 1"] {
         assert!(!mistakes(text).is_empty(), "{text:?}");
     }
@@ -189,7 +189,7 @@ fn durations_and_sizes_are_read_with_their_units() {
 }
 
 #[test]
-fn what_this_version_cannot_serve_is_refused_with_advice() {
+fn unsupported_settings_are_refused_with_advice() {
     refused("[mail]\nformat = \"mbox\"\n", 2, &["maildir", "mdbox", "sdbox"]);
     refused(
         "[mail]\nlocation = \"maildir:~/Maildir:CONTROL=~/control\"\n",
@@ -217,7 +217,7 @@ fn what_this_version_cannot_serve_is_refused_with_advice() {
 }
 
 #[test]
-fn another_site_is_named_with_all_that_it_takes_to_know_it() {
+fn a_peer_site_needs_complete_and_consistent_settings() {
     let tls = "[cluster.tls]\nca = \"a\"\ncertificate = \"b\"\nkey = \"c\"\n";
     let own = &format!("[listen]\npeer = \"127.0.0.1:7001\"\n{tls}");
     let site = "[[replication.site]]\nname = \"b\"\nslot = 1\npeers = [\"127.0.0.1:7101\"]\n";
@@ -243,8 +243,16 @@ fn a_static_user_database_refuses_a_password_it_cannot_check() {
 #[test]
 fn keys_that_contradict_each_other_are_refused() {
     refused("[node]\nstate_dir = \"/srv/mail/state\"\n", 2, &["must not contain each other"]);
-    refused("[mail]\nalternative = \"/srv/mail/old\"\n", 2, &["mail.alternative and mail.root must not contain"]);
-    refused("[node]\nid = 2\n[[cluster.member]]\nid = 1\npeer = \"a:1\"\n", 3, &["id 2", "not among the members"]);
+    refused(
+        "[mail]\nalternative = \"/srv/mail/old\"\n",
+        2,
+        &["mail.alternative and mail.root must not contain"],
+    );
+    refused(
+        "[node]\nid = 2\n[[cluster.member]]\nid = 1\npeer = \"a:1\"\n",
+        3,
+        &["id 2", "not among the members"],
+    );
     refused("[tls]\ncertificate = \"c\"\n", 2, &["key"]);
     refused(
         "[listen]\npeer = \"127.0.0.1:1\"\nadmin_http = [\"127.0.0.1:1\"]\n",

@@ -8,7 +8,7 @@ pub mod views;
 
 /// How a run treats local changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Mode {
+pub enum DsyncMode {
     /// Applies the source's changes and keeps local changes.
     Sync,
     /// Makes the local account match the source.

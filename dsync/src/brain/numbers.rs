@@ -2,11 +2,11 @@
 //!
 //! The account makes the actual decision in `account::import`.
 
-use crate::source::{Status, UNNUMBERED};
+use crate::source::{SYNTHETIC_UID_VALIDITY, SourceStatus};
 
 /// The UID state of an existing local mailbox.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Here {
+pub struct LocalUidState {
     pub uid_validity: u32,
     pub uid_next: u32,
     pub messages: u32,
@@ -14,7 +14,7 @@ pub struct Here {
 
 /// Why imported messages get new UIDs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Renumbered {
+pub enum RenumberReason {
     Unnumbered,
     HasMail,
     LowerUidValidity,
@@ -24,7 +24,7 @@ pub enum Renumbered {
     },
 }
 
-impl std::fmt::Display for Renumbered {
+impl std::fmt::Display for RenumberReason {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Unnumbered => f.write_str("nothing there says which UIDs they had"),
@@ -41,18 +41,22 @@ impl std::fmt::Display for Renumbered {
 
 /// Returns why the messages cannot keep their UIDs, or `None` if they can. `first` is the lowest UID to
 /// import.
-pub fn renumbered(here: Option<Here>, there: &Status, first: u32) -> Option<Renumbered> {
-    if there.uid_validity >= UNNUMBERED {
-        return Some(Renumbered::Unnumbered);
+pub fn renumber_reason(
+    here: Option<LocalUidState>,
+    there: &SourceStatus,
+    first: u32,
+) -> Option<RenumberReason> {
+    if there.uid_validity >= SYNTHETIC_UID_VALIDITY {
+        return Some(RenumberReason::Unnumbered);
     }
     let here = here?;
     if here.uid_validity == there.uid_validity {
-        return (first < here.uid_next).then_some(Renumbered::TakenHere { below: here.uid_next });
+        return (first < here.uid_next).then_some(RenumberReason::TakenHere { below: here.uid_next });
     }
     if here.messages > 0 || here.uid_next > 1 {
-        return Some(Renumbered::HasMail);
+        return Some(RenumberReason::HasMail);
     }
-    (here.uid_validity > there.uid_validity).then_some(Renumbered::LowerUidValidity)
+    (here.uid_validity > there.uid_validity).then_some(RenumberReason::LowerUidValidity)
 }
 
 #[cfg(test)]
@@ -60,20 +64,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_stay_where_nobody_knows_others() {
-        let there = Status { uid_validity: 10, uid_next: 6, messages: 5, modseq: None };
-        let here = |uid_validity, uid_next, messages| Some(Here { uid_validity, uid_next, messages });
+    fn uids_are_kept_unless_they_conflict_with_local_ones() {
+        let there = SourceStatus { uid_validity: 10, uid_next: 6, messages: 5, modseq: None };
+        let here =
+            |uid_validity, uid_next, messages| Some(LocalUidState { uid_validity, uid_next, messages });
         for (here, first, expected) in [
             (None, 1, None),
             (here(5, 1, 0), 1, None),
             (here(10, 4, 3), 4, None),
-            (here(10, 9, 3), 4, Some(Renumbered::TakenHere { below: 9 })),
-            (here(11, 1, 0), 1, Some(Renumbered::LowerUidValidity)),
-            (here(5, 2, 0), 1, Some(Renumbered::HasMail)),
+            (here(10, 9, 3), 4, Some(RenumberReason::TakenHere { below: 9 })),
+            (here(11, 1, 0), 1, Some(RenumberReason::LowerUidValidity)),
+            (here(5, 2, 0), 1, Some(RenumberReason::HasMail)),
         ] {
-            assert_eq!(renumbered(here, &there, first), expected, "{here:?}");
+            assert_eq!(renumber_reason(here, &there, first), expected, "{here:?}");
         }
-        let there = Status { uid_validity: UNNUMBERED + 1, ..there };
-        assert_eq!(renumbered(None, &there, 1), Some(Renumbered::Unnumbered));
+        let there = SourceStatus { uid_validity: SYNTHETIC_UID_VALIDITY + 1, ..there };
+        assert_eq!(renumber_reason(None, &there, 1), Some(RenumberReason::Unnumbered));
     }
 }

@@ -9,24 +9,24 @@
 
 use std::collections::{HashMap, HashSet};
 
-use crate::source::Facts;
+use crate::source::DateAndSize;
 
 /// The attributes of a message that are the same in every mailbox that shows it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Identity {
-    pub facts: Facts,
+pub struct MessageIdentity {
+    pub facts: DateAndSize,
     /// The server's ID for the message, or its Message-ID field.
     pub id: Option<Vec<u8>>,
 }
 
 /// The messages of one mailbox, by UID.
-pub type Identities = HashMap<u32, Identity>;
+pub type Identities = HashMap<u32, MessageIdentity>;
 
 /// For each identity, the largest number of messages that share it within one mailbox.
 #[derive(Debug, Default)]
-pub struct Elsewhere(HashMap<Identity, usize>);
+pub struct IdentityCounts(HashMap<MessageIdentity, usize>);
 
-impl Elsewhere {
+impl IdentityCounts {
     pub fn add(&mut self, mailbox: &Identities) {
         for (identity, count) in counts(mailbox) {
             let most = self.0.entry(identity.clone()).or_default();
@@ -37,7 +37,7 @@ impl Elsewhere {
     /// The UIDs of the view's messages that an added mailbox holds too.
     pub fn duplicates(&self, view: &Identities) -> HashSet<u32> {
         let in_view = counts(view);
-        let is_duplicate = |identity: &Identity| {
+        let is_duplicate = |identity: &MessageIdentity| {
             // Different messages can share a date and a size.
             self.0
                 .get(identity)
@@ -47,7 +47,7 @@ impl Elsewhere {
     }
 }
 
-fn counts(mailbox: &Identities) -> HashMap<&Identity, usize> {
+fn counts(mailbox: &Identities) -> HashMap<&MessageIdentity, usize> {
     let mut counts = HashMap::new();
     mailbox.values().for_each(|identity| *counts.entry(identity).or_default() += 1);
     counts
@@ -59,8 +59,10 @@ mod tests {
 
     /// One message for each letter, all of the same date and size. `?` has no ID.
     fn mailbox(ids: &str) -> Identities {
-        let facts = Facts { internal_date: 60, size: 100 };
-        (1..).zip(ids.bytes().map(|id| Identity { facts, id: (id != b'?').then(|| vec![id]) })).collect()
+        let facts = DateAndSize { internal_date: 60, size: 100 };
+        (1..)
+            .zip(ids.bytes().map(|id| MessageIdentity { facts, id: (id != b'?').then(|| vec![id]) }))
+            .collect()
     }
 
     #[test]
@@ -72,7 +74,7 @@ mod tests {
             (&["?", "?"], "??", &[]),
             (&[], "a?", &[]),
         ] {
-            let mut elsewhere = Elsewhere::default();
+            let mut elsewhere = IdentityCounts::default();
             others.iter().for_each(|other| elsewhere.add(&mailbox(other)));
             let expected: HashSet<u32> = expected.iter().copied().collect();
             assert_eq!(elsewhere.duplicates(&mailbox(view)), expected, "{view} beside {others:?}");

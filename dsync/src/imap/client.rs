@@ -1,7 +1,7 @@
 //! The IMAP client state machine: greeting, TLS, login, then pipelined commands.
 //!
 //! Invariants:
-//! - A password is sent only over TLS, unless the caller chose [`Protection::IfOffered`].
+//! - A password is sent only over TLS, unless the caller chose [`SourceTlsMode::IfOffered`].
 //! - Plaintext that is still buffered when TLS starts is never processed (RFC 3501 §6.2.1).
 //! - Each command completes with one [`Event::Done`]. The server decides the order.
 
@@ -12,10 +12,10 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 
-use super::command::{Abilities, Command, Written, login};
+use super::command::{Command, EncodedCommand, SourceExtensions, login};
 use super::refusal::backoff;
-use super::response::{Response, code, read};
-use super::wire::{Piece, Reader, WireError};
+use super::response::{Response, code, parse};
+use super::wire::{Reader, ResponseFrame, WireError};
 
 /// Login details for the source server.
 #[derive(Clone)]
@@ -37,7 +37,7 @@ pub enum Secret {
 
 /// How the connection must be encrypted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Protection {
+pub enum SourceTlsMode {
     /// The connection uses implicit TLS.
     Encrypted,
     /// STARTTLS must succeed before login.
@@ -49,15 +49,15 @@ pub enum Protection {
 #[derive(Clone)]
 pub struct Options {
     pub credentials: Credentials,
-    pub protection: Protection,
+    pub protection: SourceTlsMode,
 }
 
 /// Matches a completion to its command.
-pub type Ticket = u32;
+pub type CommandTag = u32;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// The caller must perform the TLS handshake and then call [`Client::encrypted`].
+    /// The caller must perform the TLS handshake and then call [`Client::tls_established`].
     StartTls,
     /// Login has succeeded, and the caller may send commands.
     Ready,
@@ -65,12 +65,12 @@ pub enum Event {
     /// A chunk of a message body. The FETCH response that identifies the message follows the last chunk.
     Octets(Bytes),
     /// A command has completed. Carries the server's error text if it failed.
-    Done(Ticket, Option<String>),
+    Done(CommandTag, Option<String>),
 }
 
 /// An error that ends the connection.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Trouble {
+pub enum ImapClientError {
     #[error(transparent)]
     Wire(#[from] WireError),
     #[error("the server hung up: {0}")]
@@ -107,15 +107,15 @@ pub struct Client {
     reader: Reader,
     phase: Phase,
     /// The command whose completion ends the current phase.
-    awaited: Ticket,
-    last: Ticket,
+    awaited: CommandTag,
+    last: CommandTag,
     capabilities: Option<BTreeSet<String>>,
     encrypted: bool,
     logged_in: bool,
-    can: Abilities,
+    can: SourceExtensions,
     out: Vec<u8>,
     /// Commands that have not been written completely.
-    writing: VecDeque<(Ticket, VecDeque<Vec<u8>>)>,
+    writing: VecDeque<(CommandTag, VecDeque<Vec<u8>>)>,
     /// True while waiting for the server's continuation request.
     waits: bool,
     events: VecDeque<Event>,
@@ -123,7 +123,7 @@ pub struct Client {
 
 impl Client {
     pub fn new(options: Options) -> Self {
-        let encrypted = options.protection == Protection::Encrypted;
+        let encrypted = options.protection == SourceTlsMode::Encrypted;
         Self {
             options,
             reader: Reader::default(),
@@ -133,7 +133,7 @@ impl Client {
             capabilities: None,
             encrypted,
             logged_in: false,
-            can: Abilities::default(),
+            can: SourceExtensions::default(),
             out: Vec::new(),
             writing: VecDeque::new(),
             waits: false,
@@ -152,7 +152,7 @@ impl Client {
     }
 
     /// Returns the next event, or `None` if more input is needed.
-    pub fn poll(&mut self) -> Result<Option<Event>, Trouble> {
+    pub fn poll(&mut self) -> Result<Option<Event>, ImapClientError> {
         loop {
             if let Some(event) = self.events.pop_front() {
                 return Ok(Some(event));
@@ -161,21 +161,21 @@ impl Client {
                 return Ok(None);
             }
             match self.reader.next()? {
-                Some(piece) => self.hear(piece)?,
+                Some(piece) => self.handle_frame(piece)?,
                 None => return Ok(None),
             }
         }
     }
 
     /// Continues the login after the TLS handshake has completed.
-    pub fn encrypted(&mut self) -> Result<(), Trouble> {
+    pub fn tls_established(&mut self) -> Result<(), ImapClientError> {
         self.encrypted = true;
         self.capabilities = None;
-        self.go_on()
+        self.advance_login()
     }
 
     /// Whether the server supports mod-sequences (RFC 7162).
-    pub fn counts_changes(&self) -> bool {
+    pub fn has_condstore(&self) -> bool {
         self.can.modseq
     }
 
@@ -185,11 +185,11 @@ impl Client {
     }
 
     pub fn has_namespaces(&self) -> bool {
-        self.has("NAMESPACE")
+        self.has_capability("NAMESPACE")
     }
 
     /// Queues a command. Call this only after [`Event::Ready`].
-    pub fn ask(&mut self, command: &Command) -> Ticket {
+    pub fn send_command(&mut self, command: &Command) -> CommandTag {
         if *command == Command::Logout {
             self.phase = Phase::Leaving;
         }
@@ -197,19 +197,19 @@ impl Client {
         self.send(|tag| command.write(tag, can))
     }
 
-    fn has(&self, capability: &str) -> bool {
+    fn has_capability(&self, capability: &str) -> bool {
         self.capabilities.as_ref().is_some_and(|known| known.contains(capability))
     }
 
-    fn send(&mut self, write: impl FnOnce(&str) -> Written) -> Ticket {
+    fn send(&mut self, write: impl FnOnce(&str) -> EncodedCommand) -> CommandTag {
         self.last += 1;
         let written = write(&tag_of(self.last));
         self.writing.push_back((self.last, written.into()));
-        self.write_on();
+        self.write_pending();
         self.last
     }
 
-    fn write_on(&mut self) {
+    fn write_pending(&mut self) {
         while !self.waits
             && let Some((_, pieces)) = self.writing.front_mut()
         {
@@ -222,16 +222,16 @@ impl Client {
         }
     }
 
-    fn hear(&mut self, piece: Piece) -> Result<(), Trouble> {
+    fn handle_frame(&mut self, piece: ResponseFrame) -> Result<(), ImapClientError> {
         match piece {
-            Piece::Octets(octets) => self.events.push_back(Event::Octets(octets)),
+            ResponseFrame::Octets(octets) => self.events.push_back(Event::Octets(octets)),
             // XOAUTH2 reports a failure as a challenge. The tagged NO follows the client's empty response.
-            Piece::Continue if self.phase == Phase::Login && !self.waits => self.out.extend(b"\r\n"),
-            Piece::Continue => {
+            ResponseFrame::Continue if self.phase == Phase::Login && !self.waits => self.out.extend(b"\r\n"),
+            ResponseFrame::Continue => {
                 self.waits = false;
-                self.write_on();
+                self.write_pending();
             }
-            Piece::Data(values) => match read(&values) {
+            ResponseFrame::Data(values) => match parse(&values) {
                 Response::Capability(known) => self.capabilities = Some(known.into_iter().collect()),
                 response @ (Response::Enabled(_)
                 | Response::Listed(_)
@@ -249,7 +249,7 @@ impl Client {
                     }
                 }
             },
-            Piece::Status { tag, word, text } => {
+            ResponseFrame::Status { tag, word, text } => {
                 let code = code(&text);
                 if let Some(("CAPABILITY", known)) =
                     code.split_first().map(|(name, rest)| (name.as_str(), rest))
@@ -259,25 +259,25 @@ impl Client {
                 let told = String::from_utf8_lossy(&text).into_owned();
                 let is_refusal = if tag == b"*" { word == b"BYE" } else { word != b"OK" };
                 if is_refusal && let Some(wait) = backoff(&told) {
-                    return Err(Trouble::Throttled(wait, told));
+                    return Err(ImapClientError::Throttled(wait, told));
                 }
                 return if tag == b"*" {
                     self.untagged(&word, &code, told)
                 } else {
-                    self.done(&tag, &word, told)
+                    self.tagged(&tag, &word, told)
                 };
             }
         }
         Ok(())
     }
 
-    fn untagged(&mut self, word: &[u8], code: &[String], told: String) -> Result<(), Trouble> {
+    fn untagged(&mut self, word: &[u8], code: &[String], told: String) -> Result<(), ImapClientError> {
         match (word, self.phase) {
             (b"BYE", Phase::Leaving) => Ok(()),
-            (b"BYE", _) => Err(Trouble::Bye(told)),
+            (b"BYE", _) => Err(ImapClientError::Bye(told)),
             (_, Phase::Greeting) => {
                 self.logged_in = word == b"PREAUTH";
-                self.go_on()
+                self.advance_login()
             }
             (_, Phase::Ready) => {
                 if let [name, rest @ ..] = code {
@@ -298,13 +298,13 @@ impl Client {
         }
     }
 
-    fn done(&mut self, tag: &[u8], word: &[u8], told: String) -> Result<(), Trouble> {
+    fn tagged(&mut self, tag: &[u8], word: &[u8], told: String) -> Result<(), ImapClientError> {
         let Some(ticket) = ticket_of(tag) else { return Ok(()) };
         if self.writing.front().is_some_and(|(writing, _)| *writing == ticket) {
             // The server ended the command early, so drop its unsent part.
             self.writing.pop_front();
             self.waits = false;
-            self.write_on();
+            self.write_pending();
         }
         let refused = (word != b"OK").then_some(told);
         if ticket != self.awaited {
@@ -312,7 +312,7 @@ impl Client {
             return Ok(());
         }
         match (self.phase, refused) {
-            (Phase::StartTls, Some(why)) => return Err(Trouble::EncryptionRefused(why)),
+            (Phase::StartTls, Some(why)) => return Err(ImapClientError::EncryptionRefused(why)),
             (Phase::StartTls, None) => {
                 if self.reader.has_more() {
                     return Err(WireError::NoImap.into());
@@ -321,7 +321,7 @@ impl Client {
                 self.events.push_back(Event::StartTls);
                 return Ok(());
             }
-            (Phase::Login, Some(why)) => return Err(Trouble::LoginRefused(why)),
+            (Phase::Login, Some(why)) => return Err(ImapClientError::LoginRefused(why)),
             (Phase::Login, None) => self.logged_in = true,
             // If the server lists no capabilities, assume that it has none.
             (Phase::Capability, _) => _ = self.capabilities.get_or_insert_default(),
@@ -335,11 +335,11 @@ impl Client {
             }
             (Phase::Greeting | Phase::Handshake | Phase::Ready | Phase::Leaving, _) => return Ok(()),
         }
-        self.go_on()
+        self.advance_login()
     }
 
     /// Takes the next step of the login sequence.
-    fn go_on(&mut self) -> Result<(), Trouble> {
+    fn advance_login(&mut self) -> Result<(), ImapClientError> {
         if self.capabilities.is_none() {
             self.phase = Phase::Capability;
             self.awaited = self.send(|tag| vec![format!("{tag} CAPABILITY\r\n").into_bytes()]);
@@ -347,31 +347,33 @@ impl Client {
             self.enable();
         } else if self.encrypted {
             self.log_in()?;
-        } else if self.has("STARTTLS") {
+        } else if self.has_capability("STARTTLS") {
             self.phase = Phase::StartTls;
             self.awaited = self.send(|tag| vec![format!("{tag} STARTTLS\r\n").into_bytes()]);
-        } else if self.options.protection == Protection::IfOffered {
+        } else if self.options.protection == SourceTlsMode::IfOffered {
             self.log_in()?;
         } else {
-            return Err(Trouble::NoEncryption);
+            return Err(ImapClientError::NoEncryption);
         }
         Ok(())
     }
 
-    fn log_in(&mut self) -> Result<(), Trouble> {
+    fn log_in(&mut self) -> Result<(), ImapClientError> {
         self.phase = Phase::Login;
-        self.can.literal_plus = self.has("LITERAL+");
+        self.can.literal_plus = self.has_capability("LITERAL+");
         let Credentials { user, secret } = self.options.credentials.clone();
         match secret {
-            Secret::Token(token) if self.has("AUTH=XOAUTH2") => {
+            Secret::Token(token) if self.has_capability("AUTH=XOAUTH2") => {
                 self.authenticate("XOAUTH2", &format!("user={user}\x01auth=Bearer {token}\x01\x01"));
             }
-            Secret::Token(_) => return Err(Trouble::NoTokens),
-            Secret::Password { password, master } if self.has("AUTH=PLAIN") => {
+            Secret::Token(_) => return Err(ImapClientError::NoTokens),
+            Secret::Password { password, master } if self.has_capability("AUTH=PLAIN") => {
                 let (as_whom, who) = master.as_deref().map_or(("", &*user), |master| (&user, master));
                 self.authenticate("PLAIN", &format!("{as_whom}\0{who}\0{password}"));
             }
-            Secret::Password { .. } if self.has("LOGINDISABLED") => return Err(Trouble::LoginDisabled),
+            Secret::Password { .. } if self.has_capability("LOGINDISABLED") => {
+                return Err(ImapClientError::LoginDisabled);
+            }
             Secret::Password { password, master } => {
                 // LOGIN has no authorization identity, so use the conventional `user*master` form.
                 let user = master.map_or(user.clone(), |master| format!("{user}*{master}"));
@@ -386,7 +388,7 @@ impl Client {
 
     fn authenticate(&mut self, mechanism: &str, response: &str) {
         let proof = STANDARD.encode(response);
-        let at_once = self.has("SASL-IR");
+        let at_once = self.has_capability("SASL-IR");
         self.awaited = self.send(|tag| match at_once {
             true => vec![format!("{tag} AUTHENTICATE {mechanism} {proof}\r\n").into_bytes()],
             false => {
@@ -397,13 +399,13 @@ impl Client {
     }
 
     fn enable(&mut self) {
-        self.can = Abilities {
-            vanished: self.has("QRESYNC"),
-            modseq: self.has("QRESYNC") || self.has("CONDSTORE"),
-            save_date: self.has("SAVEDATE"),
-            gmail: self.has("X-GM-EXT-1"),
-            literal_plus: self.has("LITERAL+"),
-            utf8: self.has("UTF8=ACCEPT") || self.has("UTF8=ONLY"),
+        self.can = SourceExtensions {
+            vanished: self.has_capability("QRESYNC"),
+            modseq: self.has_capability("QRESYNC") || self.has_capability("CONDSTORE"),
+            save_date: self.has_capability("SAVEDATE"),
+            gmail: self.has_capability("X-GM-EXT-1"),
+            literal_plus: self.has_capability("LITERAL+"),
+            utf8: self.has_capability("UTF8=ACCEPT") || self.has_capability("UTF8=ONLY"),
         };
         let wanted = [(self.can.vanished, " QRESYNC"), (self.can.utf8, " UTF8=ACCEPT")];
         let wanted: String = wanted.iter().filter(|(can, _)| *can).map(|(_, name)| *name).collect();
@@ -417,10 +419,10 @@ impl Client {
     }
 }
 
-fn tag_of(ticket: Ticket) -> String {
+fn tag_of(ticket: CommandTag) -> String {
     format!("r{ticket}")
 }
 
-fn ticket_of(tag: &[u8]) -> Option<Ticket> {
+fn ticket_of(tag: &[u8]) -> Option<CommandTag> {
     std::str::from_utf8(tag).ok()?.strip_prefix('r')?.parse().ok()
 }

@@ -4,7 +4,7 @@ use codec::imap::set::runs;
 
 /// An encoded command. Each segment after the first must wait for a continuation request (literals, RFC 3501
 /// §4.3).
-pub(super) type Written = Vec<Vec<u8>>;
+pub(super) type EncodedCommand = Vec<Vec<u8>>;
 
 /// A command sent after login. Mailbox names are in the server's wire encoding.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,7 +38,7 @@ pub enum Command {
 
 /// The extensions that the source server supports.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Abilities {
+pub(super) struct SourceExtensions {
     /// CONDSTORE: the server keeps mod-sequences.
     pub(super) modseq: bool,
     /// QRESYNC: the server reports expunged UIDs.
@@ -52,7 +52,7 @@ pub(super) struct Abilities {
 }
 
 impl Command {
-    pub(super) fn write(&self, tag: &str, can: Abilities) -> Written {
+    pub(super) fn write(&self, tag: &str, can: SourceExtensions) -> EncodedCommand {
         let mut written = Writer { pieces: vec![tag.as_bytes().to_vec()], can };
         match self {
             Self::Namespace => written.word("NAMESPACE"),
@@ -99,7 +99,7 @@ impl Command {
 }
 
 /// `TAG LOGIN user password`
-pub(super) fn login(tag: &str, user: &str, password: &str, can: Abilities) -> Written {
+pub(super) fn login(tag: &str, user: &str, password: &str, can: SourceExtensions) -> EncodedCommand {
     let mut written = Writer { pieces: vec![tag.as_bytes().to_vec()], can };
     written.word("LOGIN");
     written.string(user.as_bytes());
@@ -108,8 +108,8 @@ pub(super) fn login(tag: &str, user: &str, password: &str, can: Abilities) -> Wr
 }
 
 struct Writer {
-    pieces: Written,
-    can: Abilities,
+    pieces: EncodedCommand,
+    can: SourceExtensions,
 }
 
 impl Writer {
@@ -148,7 +148,7 @@ impl Writer {
         }
     }
 
-    fn finish(mut self) -> Written {
+    fn finish(mut self) -> EncodedCommand {
         self.put(b"\r\n");
         self.pieces
     }

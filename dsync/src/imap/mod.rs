@@ -16,8 +16,8 @@ mod response;
 mod tests;
 mod wire;
 
-pub use client::{Client, Credentials, Event, Options, Protection, Secret, Ticket, Trouble};
+pub use client::{Client, CommandTag, Credentials, Event, ImapClientError, Options, Secret, SourceTlsMode};
 pub use command::Command;
 pub use refusal::is_temporary;
-pub use response::{Fetched, Listed, Namespace, Response, Space, Text};
+pub use response::{FetchedBody, FetchedItems, Namespace, Response, SourceListEntry, SourceNamespaceKind};
 pub use wire::WireError;

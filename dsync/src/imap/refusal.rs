@@ -28,7 +28,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn throttling_and_temporary_refusals_are_told_from_lasting_ones() {
+    fn throttling_and_temporary_refusals_are_recognised() {
         for (text, wait_ms, temporary) in [
             ("Request is throttled. Suggested Backoff Time: 7250 milliseconds", Some(7250), false),
             ("suggested backoff time:3 seconds", Some(3000), false),

@@ -15,14 +15,14 @@ pub enum Response {
     Capability(Vec<String>),
     Enabled(Vec<String>),
     /// LIST.
-    Listed(Listed),
+    Listed(SourceListEntry),
     /// LSUB: a subscribed mailbox and its hierarchy separator.
-    Subscribed(Listed),
+    Subscribed(SourceListEntry),
     Namespace(Namespace),
     /// STATUS: the mailbox name and its status items.
     Status(Vec<u8>, Vec<(String, u64)>),
     Exists(u32),
-    Fetched(Fetched),
+    Fetched(FetchedItems),
     /// The first and last UID of each expunged range (RFC 7162 §3.2.10).
     Vanished(Vec<(u32, u32)>),
     Found(Vec<u32>),
@@ -32,7 +32,7 @@ pub enum Response {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Listed {
+pub struct SourceListEntry {
     pub wire: Vec<u8>,
     pub separator: Option<char>,
     /// True if the name is `\Noselect` or `\NonExistent`.
@@ -51,7 +51,7 @@ pub struct Namespace {
 
 /// The kind of namespace that a mailbox is in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Space {
+pub enum SourceNamespaceKind {
     Personal,
     /// A namespace of shared or public mailboxes that has a prefix.
     Shared,
@@ -63,7 +63,7 @@ pub enum Space {
 
 impl Namespace {
     /// The longest matching prefix decides. INBOX is always personal (RFC 2342 §5).
-    pub fn space_of(&self, wire: &[u8]) -> Space {
+    pub fn kind_of(&self, wire: &[u8]) -> SourceNamespaceKind {
         let is_below = |prefix: &&Vec<u8>| {
             wire.get(..prefix.len()).is_some_and(|start| start.eq_ignore_ascii_case(prefix))
         };
@@ -71,16 +71,18 @@ impl Namespace {
         let own = own.or(self.own.is_empty().then_some(0));
         let foreign = self.foreign.iter().filter(|prefix| wire.starts_with(prefix)).map(Vec::len).max();
         match foreign {
-            _ if wire.eq_ignore_ascii_case(b"INBOX") || (own.is_some() && own >= foreign) => Space::Personal,
-            Some(0) => Space::SharedAtRoot,
-            Some(_) => Space::Shared,
-            None => Space::Undeclared,
+            _ if wire.eq_ignore_ascii_case(b"INBOX") || (own.is_some() && own >= foreign) => {
+                SourceNamespaceKind::Personal
+            }
+            Some(0) => SourceNamespaceKind::SharedAtRoot,
+            Some(_) => SourceNamespaceKind::Shared,
+            None => SourceNamespaceKind::Undeclared,
         }
     }
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Fetched {
+pub struct FetchedItems {
     pub uid: Option<u32>,
     pub flags: Option<Flags>,
     /// UNIX seconds.
@@ -91,11 +93,11 @@ pub struct Fetched {
     /// Gmail's X-GM-MSGID, or the Message-ID field.
     pub id: Option<Vec<u8>>,
     /// The message body. A quoted string is held inline; a literal has already been streamed to the caller.
-    pub text: Option<Text>,
+    pub text: Option<FetchedBody>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Text {
+pub enum FetchedBody {
     WasHandedOn,
     Here(Vec<u8>),
 }
@@ -129,16 +131,16 @@ impl Value {
 }
 
 /// Parses an untagged response.
-pub(super) fn read(values: &[Value]) -> Response {
-    understood(values).unwrap_or(Response::Other)
+pub(super) fn parse(values: &[Value]) -> Response {
+    try_parse(values).unwrap_or(Response::Other)
 }
 
-fn understood(values: &[Value]) -> Option<Response> {
+fn try_parse(values: &[Value]) -> Option<Response> {
     let [_, first, rest @ ..] = values else { return None };
     if let Some(number) = first.number() {
         return match (rest.first()?.atom()?.to_ascii_uppercase().as_str(), rest.get(1)) {
             ("EXISTS", _) => Some(Response::Exists(u32::try_from(number).ok()?)),
-            ("FETCH", Some(items)) => Some(Response::Fetched(fetched(items.list()))),
+            ("FETCH", Some(items)) => Some(Response::Fetched(parse_fetch(items.list()))),
             _ => None,
         };
     }
@@ -148,8 +150,8 @@ fn understood(values: &[Value]) -> Option<Response> {
     match first.atom()?.to_ascii_uppercase().as_str() {
         "CAPABILITY" => Some(Response::Capability(words(rest))),
         "ENABLED" => Some(Response::Enabled(words(rest))),
-        "LIST" => listed(rest).map(Response::Listed),
-        "LSUB" => listed(rest).map(Response::Subscribed),
+        "LIST" => parse_list(rest).map(Response::Listed),
+        "LSUB" => parse_list(rest).map(Response::Subscribed),
         "NAMESPACE" => Some(Response::Namespace(namespace(rest))),
         "STATUS" => {
             let items = rest.get(1)?.list().chunks_exact(2);
@@ -172,11 +174,11 @@ fn understood(values: &[Value]) -> Option<Response> {
     }
 }
 
-fn listed(rest: &[Value]) -> Option<Listed> {
+fn parse_list(rest: &[Value]) -> Option<SourceListEntry> {
     let [attributes, separator, name, ..] = rest else { return None };
     let attributes: Vec<&str> = attributes.list().iter().filter_map(Value::atom).collect();
     let has = |wanted: &str| attributes.iter().any(|attribute| attribute.eq_ignore_ascii_case(wanted));
-    Some(Listed {
+    Some(SourceListEntry {
         wire: name.name()?.to_vec(),
         separator: separator.text().and_then(|text| text.first()).map(|byte| char::from(*byte)),
         is_empty_name: has("\\Noselect") || has("\\NonExistent"),
@@ -198,8 +200,8 @@ fn namespace(rest: &[Value]) -> Namespace {
     }
 }
 
-fn fetched(items: &[Value]) -> Fetched {
-    let mut fetched = Fetched::default();
+fn parse_fetch(items: &[Value]) -> FetchedItems {
+    let mut fetched = FetchedItems::default();
     for pair in items.chunks_exact(2) {
         let [name, value] = pair else { continue };
         let Some(name) = name.atom().map(str::to_ascii_uppercase) else { continue };
@@ -215,9 +217,9 @@ fn fetched(items: &[Value]) -> Fetched {
             "RFC822.SIZE" => fetched.size = value.number(),
             "BODY[]" | "RFC822" => {
                 fetched.text = match value {
-                    Value::Octets => Some(Text::WasHandedOn),
+                    Value::Octets => Some(FetchedBody::WasHandedOn),
                     Value::Text(_) | Value::Atom(_) | Value::List(_) => {
-                        value.text().map(|text| Text::Here(text.to_vec()))
+                        value.text().map(|text| FetchedBody::Here(text.to_vec()))
                     }
                 };
             }

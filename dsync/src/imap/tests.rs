@@ -6,7 +6,7 @@ use rand::{RngExt, SeedableRng};
 use super::*;
 use crate::Flags;
 
-fn options(protection: Protection, master: Option<&str>) -> Options {
+fn options(protection: SourceTlsMode, master: Option<&str>) -> Options {
     let master = master.map(str::to_owned);
     let secret = Secret::Password { password: "se\"cret".into(), master };
     let credentials = Credentials { user: "ada".into(), secret };
@@ -15,7 +15,7 @@ fn options(protection: Protection, master: Option<&str>) -> Options {
 
 /// Runs a script. `S:` lines are server input, `C:` lines are expected output, and `E:` lines are expected
 /// events.
-fn converse(client: &mut Client, script: &str) {
+fn run_script(client: &mut Client, script: &str) {
     for line in script.lines().map(str::trim).filter(|line| !line.is_empty()) {
         let (who, text) = line.split_at(2);
         let text = text.trim_start();
@@ -35,16 +35,16 @@ fn converse(client: &mut Client, script: &str) {
 
 #[test]
 fn passwords_wait_for_encryption() {
-    let mut client = Client::new(options(Protection::Required, None));
-    converse(
+    let mut client = Client::new(options(SourceTlsMode::Required, None));
+    run_script(
         &mut client,
         "S: * OK [CAPABILITY IMAP4rev1 SASL-IR STARTTLS AUTH=PLAIN] hello {5}
          C: r1 STARTTLS
          S: r1 OK begin
          E: StartTls",
     );
-    client.encrypted().unwrap();
-    converse(
+    client.tls_established().unwrap();
+    run_script(
         &mut client,
         "C: r2 CAPABILITY
          S: * CAPABILITY IMAP4rev1 SASL-IR AUTH=PLAIN
@@ -56,23 +56,23 @@ fn passwords_wait_for_encryption() {
          S: r4 OK
          E: Ready",
     );
-    assert!(client.counts_changes());
+    assert!(client.has_condstore());
 
-    let mut client = Client::new(options(Protection::Required, None));
+    let mut client = Client::new(options(SourceTlsMode::Required, None));
     client.received(b"* OK [CAPABILITY IMAP4rev1] hello\r\n");
-    assert_eq!(client.poll(), Err(Trouble::NoEncryption));
+    assert_eq!(client.poll(), Err(ImapClientError::NoEncryption));
 
-    let mut client = Client::new(options(Protection::IfOffered, None));
+    let mut client = Client::new(options(SourceTlsMode::IfOffered, None));
     client.received(b"* OK [CAPABILITY IMAP4rev1 STARTTLS] hello\r\n");
     assert_eq!(client.poll(), Ok(None));
     client.received(b"r1 OK begin\r\n* OK injected\r\n");
-    assert_eq!(client.poll(), Err(Trouble::Wire(WireError::NoImap)));
+    assert_eq!(client.poll(), Err(ImapClientError::Wire(WireError::NoImap)));
 }
 
 #[test]
-fn old_servers_and_masters_log_in_by_the_way_that_there_is() {
-    let mut client = Client::new(options(Protection::IfOffered, Some("root")));
-    converse(
+fn master_login_uses_whichever_mechanism_is_offered() {
+    let mut client = Client::new(options(SourceTlsMode::IfOffered, Some("root")));
+    run_script(
         &mut client,
         "S: * OK old
          C: r1 CAPABILITY
@@ -84,8 +84,8 @@ fn old_servers_and_masters_log_in_by_the_way_that_there_is() {
          S: r3 OK
          E: Ready",
     );
-    let mut client = Client::new(options(Protection::Encrypted, Some("root")));
-    converse(
+    let mut client = Client::new(options(SourceTlsMode::Encrypted, Some("root")));
+    run_script(
         &mut client,
         "S: * OK [CAPABILITY IMAP4rev1 AUTH=PLAIN] x
          C: r1 AUTHENTICATE PLAIN
@@ -100,10 +100,10 @@ fn old_servers_and_masters_log_in_by_the_way_that_there_is() {
 fn a_token_is_sent_by_xoauth2_and_a_failure_challenge_is_answered() {
     let with_token = || {
         let credentials = Credentials { user: "ada".into(), secret: Secret::Token("t0k".into()) };
-        Client::new(Options { credentials, protection: Protection::Encrypted })
+        Client::new(Options { credentials, protection: SourceTlsMode::Encrypted })
     };
     let mut client = with_token();
-    converse(
+    run_script(
         &mut client,
         "S: * OK [CAPABILITY IMAP4rev1 AUTH=PLAIN AUTH=XOAUTH2] x
          C: r1 AUTHENTICATE XOAUTH2
@@ -114,7 +114,7 @@ fn a_token_is_sent_by_xoauth2_and_a_failure_challenge_is_answered() {
          S: r1 NO expired
          E: LoginRefused(\"expired\")",
     );
-    converse(&mut with_token(), "S: * OK [CAPABILITY IMAP4rev1 AUTH=PLAIN] x\nE: NoTokens");
+    run_script(&mut with_token(), "S: * OK [CAPABILITY IMAP4rev1 AUTH=PLAIN] x\nE: NoTokens");
 }
 
 #[test]
@@ -135,21 +135,21 @@ fn brackets_group_words_only_in_the_names_of_fetch_items() {
 }
 
 #[test]
-fn the_longest_prefix_decides_whose_a_mailbox_is() {
+fn the_longest_prefix_selects_the_namespace() {
     let prefixes = |all: &[&str]| all.iter().map(|prefix| prefix.as_bytes().to_vec()).collect();
     for (own, foreign, wire, space) in [
-        (&["INBOX."][..], &["user.", ""][..], "inbox", Space::Personal),
-        (&["INBOX."], &["user.", ""], "INBOX.Plans", Space::Personal),
-        (&["INBOX."], &["user.", ""], "Plans", Space::SharedAtRoot),
-        (&["INBOX."], &["user.", ""], "user.bob", Space::Shared),
-        (&["INBOX.", "Old."], &[], "Old.2019", Space::Personal),
-        (&["INBOX."], &[], "Plans", Space::Undeclared),
-        (&["INBOX."], &["INBOX.shared."], "INBOX.shared.bob", Space::Shared),
-        (&[""], &["", "Public/"], "Plans", Space::Personal),
-        (&[], &[], "Plans", Space::Personal),
+        (&["INBOX."][..], &["user.", ""][..], "inbox", SourceNamespaceKind::Personal),
+        (&["INBOX."], &["user.", ""], "INBOX.Plans", SourceNamespaceKind::Personal),
+        (&["INBOX."], &["user.", ""], "Plans", SourceNamespaceKind::SharedAtRoot),
+        (&["INBOX."], &["user.", ""], "user.bob", SourceNamespaceKind::Shared),
+        (&["INBOX.", "Old."], &[], "Old.2019", SourceNamespaceKind::Personal),
+        (&["INBOX."], &[], "Plans", SourceNamespaceKind::Undeclared),
+        (&["INBOX."], &["INBOX.shared."], "INBOX.shared.bob", SourceNamespaceKind::Shared),
+        (&[""], &["", "Public/"], "Plans", SourceNamespaceKind::Personal),
+        (&[], &[], "Plans", SourceNamespaceKind::Personal),
     ] {
         let namespace = Namespace { own: prefixes(own), foreign: prefixes(foreign) };
-        assert_eq!(namespace.space_of(wire.as_bytes()), space, "{wire} in {own:?} {foreign:?}");
+        assert_eq!(namespace.kind_of(wire.as_bytes()), space, "{wire} in {own:?} {foreign:?}");
     }
 }
 
@@ -158,30 +158,30 @@ fn ready() -> Client {
 }
 
 fn ready_with(capabilities: &str) -> Client {
-    let mut client = Client::new(options(Protection::Encrypted, None));
-    converse(&mut client, &format!("S: * PREAUTH [CAPABILITY {capabilities}] x\nE: Ready"));
+    let mut client = Client::new(options(SourceTlsMode::Encrypted, None));
+    run_script(&mut client, &format!("S: * PREAUTH [CAPABILITY {capabilities}] x\nE: Ready"));
     client
 }
 
 #[test]
-fn when_a_message_was_saved_is_asked_of_servers_that_know_it() {
+fn savedate_is_fetched_if_the_server_supports_it() {
     let mut client = ready_with("IMAP4rev1 SAVEDATE");
-    client.ask(&Command::Bodies(vec![4]));
+    client.send_command(&Command::Bodies(vec![4]));
     assert_eq!(client.output(), b"r1 UID FETCH 4 (UID INTERNALDATE SAVEDATE BODY.PEEK[])\r\n");
 }
 
 #[test]
-fn names_that_are_no_strings_are_sent_as_literals_when_the_server_wants_them() {
+fn unquotable_names_are_sent_as_literals_after_a_continuation() {
     let mut client = ready();
-    client.ask(&Command::Examine("caf\u{e9}".into()));
-    client.ask(&Command::Present);
+    client.send_command(&Command::Examine("caf\u{e9}".into()));
+    client.send_command(&Command::Present);
     assert_eq!(client.output(), b"r1 EXAMINE {5}\r\n");
     client.received(b"+ go on\r\n");
     assert_eq!(client.poll(), Ok(None));
     assert_eq!(client.output(), "caf\u{e9}\r\nr2 UID SEARCH ALL\r\n".as_bytes());
 
-    client.ask(&Command::Status(b"a\0".to_vec()));
-    client.ask(&Command::Bodies(vec![1, 2, 3, 7]));
+    client.send_command(&Command::Status(b"a\0".to_vec()));
+    client.send_command(&Command::Bodies(vec![1, 2, 3, 7]));
     assert_eq!(client.output(), b"r3 STATUS {2}\r\n");
     client.received(b"r3 BAD no such thing\r\n");
     assert_eq!(client.poll(), Ok(Some(Event::Done(3, Some("no such thing".into())))));
@@ -189,7 +189,7 @@ fn names_that_are_no_strings_are_sent_as_literals_when_the_server_wants_them() {
 }
 
 /// Sample responses in the forms that different servers use.
-const SAID: &str = "* NAMESPACE ((\"INBOX.\" \".\")) NIL ((\"Shared.\" \".\"))\r\n\
+const RESPONSES: &str = "* NAMESPACE ((\"INBOX.\" \".\")) NIL ((\"Shared.\" \".\"))\r\n\
     * LIST (\\HasNoChildren \\Sent) \".\" \"INBOX.Sent \\\"x\\\"\"\r\n* LIST (\\Noselect) NIL {3}\r\nA B\r\n\
     * LSUB () \"/\" Plain\r\n* STATUS \"A\" (MESSAGES 3 UIDNEXT 9 UIDVALIDITY 77 HIGHESTMODSEQ 12)\n\
     * OK [UIDVALIDITY 77] yes\r\n* OK [NOMODSEQ] no\r\n* 3 EXISTS\r\n* VANISHED (EARLIER) 41,43:116\r\n* SEARCH 2 84 882\r\n\
@@ -198,7 +198,7 @@ const SAID: &str = "* NAMESPACE ((\"INBOX.\" \".\")) NIL ((\"Shared.\" \".\"))\r
     * 3 FETCH (BODY[] \"short\" SAVEDATE NIL UID 7)\r\n* 4 FETCH (BODY[] {0}\r\n UID 8)\r\n* 5 FETCH (BODY[] NIL UID 9)\r\nr1 OK done\r\n";
 
 /// Returns the pending events and, separately, the concatenated body bytes.
-fn heard(client: &mut Client) -> (Vec<Event>, Vec<u8>) {
+fn drain_events(client: &mut Client) -> (Vec<Event>, Vec<u8>) {
     let (mut events, mut octets) = (Vec::new(), Vec::new());
     while let Some(event) = client.poll().unwrap() {
         match event {
@@ -212,18 +212,18 @@ fn heard(client: &mut Client) -> (Vec<Event>, Vec<u8>) {
 }
 
 #[test]
-fn what_servers_say_is_understood_however_it_is_cut() {
+fn responses_parse_the_same_however_the_input_is_split() {
     let mut whole = ready();
-    whole.ask(&Command::Present);
-    whole.received(SAID.as_bytes());
-    let (events, octets) = heard(&mut whole);
+    whole.send_command(&Command::Present);
+    whole.received(RESPONSES.as_bytes());
+    let (events, octets) = drain_events(&mut whole);
     assert_eq!(octets, b"{5}\r\nhello\r\n");
     let responses: Vec<&Response> = events
         .iter()
         .filter_map(|event| if let Event::Heard(heard) = event { Some(heard) } else { None })
         .collect();
     let flags: Flags = ["\\Seen", "work"].iter().map(|flag| model::Flag::parse(flag).unwrap()).collect();
-    let first = Fetched {
+    let first = FetchedItems {
         uid: Some(5),
         flags: Some(flags),
         internal_date: Some(837_596_665),
@@ -232,8 +232,8 @@ fn what_servers_say_is_understood_however_it_is_cut() {
         id: None,
         text: None,
     };
-    let with = |uid, text| Fetched { uid: Some(uid), text, ..Fetched::default() };
-    let listed = |wire: &str, separator, is_empty_name, special_use| Listed {
+    let with = |uid, text| FetchedItems { uid: Some(uid), text, ..FetchedItems::default() };
+    let listed = |wire: &str, separator, is_empty_name, special_use| SourceListEntry {
         wire: wire.into(),
         separator,
         is_empty_name,
@@ -256,13 +256,13 @@ fn what_servers_say_is_understood_however_it_is_cut() {
         Response::Vanished(vec![(41, 41), (43, 116)]),
         Response::Found(vec![2, 84, 882]),
         Response::Fetched(first),
-        Response::Fetched(Fetched {
+        Response::Fetched(FetchedItems {
             internal_date: Some(1),
             save_date: Some(9),
-            ..with(6, Some(Text::WasHandedOn))
+            ..with(6, Some(FetchedBody::WasHandedOn))
         }),
-        Response::Fetched(with(7, Some(Text::Here(b"short".to_vec())))),
-        Response::Fetched(with(8, Some(Text::WasHandedOn))),
+        Response::Fetched(with(7, Some(FetchedBody::Here(b"short".to_vec())))),
+        Response::Fetched(with(8, Some(FetchedBody::WasHandedOn))),
         Response::Fetched(with(9, None)),
     ];
     assert_eq!(responses, expected.iter().collect::<Vec<_>>());
@@ -271,13 +271,13 @@ fn what_servers_say_is_understood_however_it_is_cut() {
     let mut random = StdRng::seed_from_u64(testkit::seed(0));
     for _ in 0..200 {
         let mut client = ready();
-        client.ask(&Command::Present);
+        client.send_command(&Command::Present);
         let (mut events_cut, mut octets_cut) = (Vec::new(), Vec::new());
-        let mut rest = SAID.as_bytes();
+        let mut rest = RESPONSES.as_bytes();
         while !rest.is_empty() {
             let (now, later) = rest.split_at(random.random_range(0..=rest.len().min(40)));
             client.received(now);
-            let (events, octets) = heard(&mut client);
+            let (events, octets) = drain_events(&mut client);
             events_cut.extend(events);
             octets_cut.extend(octets);
             rest = later;
@@ -287,12 +287,12 @@ fn what_servers_say_is_understood_however_it_is_cut() {
 }
 
 #[test]
-fn garbage_ends_in_an_error_or_in_nothing() {
+fn garbage_is_rejected_or_ignored_without_a_panic() {
     let mut random = StdRng::seed_from_u64(testkit::seed(0));
     for _ in 0..5000 {
         let mut client = ready();
-        client.ask(&Command::Present);
-        let mut said = SAID.as_bytes().to_vec();
+        client.send_command(&Command::Present);
+        let mut said = RESPONSES.as_bytes().to_vec();
         for _ in 0..random.random_range(1..6) {
             let at = random.random_range(0..said.len());
             let odd = b"(){}\"\\\r\n *+[]0\xff"[random.random_range(0..15)];
@@ -305,5 +305,5 @@ fn garbage_ends_in_an_error_or_in_nothing() {
     client.received(b"* LIST (");
     client.received(&b"(".repeat(100_000)[..]);
     client.received(b"\r\n");
-    assert_eq!(client.poll(), Err(Trouble::Wire(WireError::NoImap)));
+    assert_eq!(client.poll(), Err(ImapClientError::Wire(WireError::NoImap)));
 }

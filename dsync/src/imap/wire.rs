@@ -20,7 +20,7 @@ pub enum WireError {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Piece {
+pub(super) enum ResponseFrame {
     /// A chunk of a message body. The response that contains the body follows the last chunk.
     Octets(Bytes),
     /// `+ TEXT`
@@ -74,10 +74,10 @@ impl Reader {
         !self.waiting.is_empty()
     }
 
-    pub(super) fn next(&mut self) -> Result<Option<Piece>, WireError> {
+    pub(super) fn next(&mut self) -> Result<Option<ResponseFrame>, WireError> {
         loop {
             if self.literal.is_some() {
-                match self.go_on_with_literal() {
+                match self.continue_literal() {
                     Some(piece) => return Ok(Some(piece)),
                     None if self.literal.is_some() => return Ok(None),
                     None => {}
@@ -98,7 +98,7 @@ impl Reader {
                     self.segments.push(Segment::Plain(line));
                     self.length = 0;
                     return values(std::mem::take(&mut self.segments))
-                        .map(|values| Some(Piece::Data(values)));
+                        .map(|values| Some(ResponseFrame::Data(values)));
                 }
             }
         }
@@ -143,7 +143,7 @@ impl Reader {
 
     /// Consumes buffered literal bytes and returns them if they belong to a message body. Clears `literal`
     /// once it is complete.
-    fn go_on_with_literal(&mut self) -> Option<Piece> {
+    fn continue_literal(&mut self) -> Option<ResponseFrame> {
         let literal = self.literal.as_mut()?;
         let here = usize::try_from(literal.left).unwrap_or(usize::MAX).min(self.waiting.len());
         let octets = self.waiting.split_to(here);
@@ -154,7 +154,7 @@ impl Reader {
                 gathered.extend_from_slice(&octets);
                 None
             }
-            None => (!octets.is_empty()).then(|| Piece::Octets(octets.freeze())),
+            None => (!octets.is_empty()).then(|| ResponseFrame::Octets(octets.freeze())),
         };
         if is_complete {
             let gathered = self.literal.take().and_then(|literal| literal.gathered);
@@ -187,15 +187,15 @@ fn literal_length(line: &[u8]) -> Option<(&[u8], u64)> {
 }
 
 /// Parses a status response or continuation request. Their text is free-form and must not be tokenized.
-fn status(line: &[u8]) -> Option<Piece> {
+fn status(line: &[u8]) -> Option<ResponseFrame> {
     if line == b"+" || line.starts_with(b"+ ") {
-        return Some(Piece::Continue);
+        return Some(ResponseFrame::Continue);
     }
     let mut words = line.splitn(3, |byte| *byte == b' ');
     let (tag, word, text) = (words.next()?, words.next()?, words.next().unwrap_or_default());
     let is_status =
         [&b"OK"[..], b"NO", b"BAD", b"BYE", b"PREAUTH"].iter().any(|known| word.eq_ignore_ascii_case(known));
-    is_status.then(|| Piece::Status {
+    is_status.then(|| ResponseFrame::Status {
         tag: tag.to_vec(),
         word: word.to_ascii_uppercase(),
         text: text.to_vec(),

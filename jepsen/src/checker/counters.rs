@@ -9,14 +9,14 @@
 
 use std::collections::BTreeMap;
 
-use super::{Mark, Violation, mark};
+use super::{HistoryEntryId, Violation, entry_id};
 use crate::history::{Entry, Op, Outcome};
 
 /// A lower bound on the counter for reads that begin after `told_us`.
 struct Bound {
     told_us: u64,
     counter: u64,
-    mark: Mark,
+    mark: HistoryEntryId,
 }
 
 struct Read {
@@ -25,7 +25,7 @@ struct Read {
     session: u64,
     frozen: bool,
     counter: u64,
-    mark: Mark,
+    mark: HistoryEntryId,
 }
 
 #[derive(Default)]
@@ -40,10 +40,10 @@ pub fn check(account: usize, entries: &[&Entry]) -> Vec<Violation> {
     let mut messages: BTreeMap<&str, Message> = BTreeMap::new();
     for entry in entries {
         match &entry.op {
-            Op::Raise { token, counter } => messages.entry(token).or_default().raised(entry, *counter),
+            Op::Raise { token, counter } => messages.entry(token).or_default().record_write(entry, *counter),
             Op::Counters { session, frozen, counters } if entry.outcome == Outcome::Ok => {
                 for (token, counter) in counters {
-                    messages.entry(token).or_default().read(entry, *session, *frozen, *counter);
+                    messages.entry(token).or_default().record_read(entry, *session, *frozen, *counter);
                 }
             }
             Op::Add { .. } | Op::Move { .. } | Op::Expunge { .. } | Op::Flag { .. } | Op::Met { .. } => {}
@@ -53,7 +53,7 @@ pub fn check(account: usize, entries: &[&Entry]) -> Vec<Violation> {
         }
     }
     let each = messages.into_iter().flat_map(|(token, message)| {
-        message.wrong().into_iter().map(move |(what, marks)| {
+        message.violations().into_iter().map(move |(what, marks)| {
             let what = format!("{token}: {what}");
             Violation { rule: "flags", account, what, marks }
         })
@@ -62,23 +62,23 @@ pub fn check(account: usize, entries: &[&Entry]) -> Vec<Violation> {
 }
 
 impl Message {
-    fn raised(&mut self, entry: &Entry, counter: u64) {
+    fn record_write(&mut self, entry: &Entry, counter: u64) {
         if entry.outcome != Outcome::Fail {
             let begun = self.written.entry(counter).or_insert(entry.begun_us);
             *begun = entry.begun_us.min(*begun);
         }
         if entry.outcome == Outcome::Ok {
-            self.bounds.push(Bound { told_us: entry.told_us, counter, mark: mark(entry) });
+            self.bounds.push(Bound { told_us: entry.told_us, counter, mark: entry_id(entry) });
         }
     }
 
-    fn read(&mut self, entry: &Entry, session: u64, frozen: bool, counter: u64) {
-        let (begun_us, told_us, mark) = (entry.begun_us, entry.told_us, mark(entry));
+    fn record_read(&mut self, entry: &Entry, session: u64, frozen: bool, counter: u64) {
+        let (begun_us, told_us, mark) = (entry.begun_us, entry.told_us, entry_id(entry));
         self.bounds.push(Bound { told_us, counter, mark });
         self.reads.push(Read { begun_us, told_us, session, frozen, counter, mark });
     }
 
-    fn wrong(mut self) -> Vec<(String, Vec<Mark>)> {
+    fn violations(mut self) -> Vec<(String, Vec<HistoryEntryId>)> {
         self.bounds.sort_by_key(|bound| bound.told_us);
         self.reads.sort_by_key(|read| read.begun_us);
         let mut bounds = self.bounds.iter().peekable();
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn a_read_among_the_change_may_see_either() {
+    fn a_read_concurrent_with_a_write_may_see_either_value() {
         for counter in [1, 2] {
             let mut history = sequence(vec![raise(Outcome::Ok, 1), raise(Outcome::Ok, 2), sees(1, counter)]);
             history[2].begun_us = history[1].begun_us;
@@ -153,13 +153,13 @@ mod tests {
     }
 
     #[test]
-    fn an_acknowledged_value_that_is_not_there_is_caught() {
+    fn a_lost_acknowledged_value_is_caught() {
         let wrong = violations(vec![raise(Outcome::Ok, 1), raise(Outcome::Ok, 2), sees(1, 1)]);
         assert_eq!(wrong, ["a: 2 was acknowledged or read, and then 1 read"]);
     }
 
     #[test]
-    fn a_value_that_was_seen_and_is_not_there_is_caught() {
+    fn a_value_lost_after_a_read_is_caught() {
         let (ok, info) = (Outcome::Ok, Outcome::Info);
         assert_eq!(violations(vec![raise(ok, 1), raise(info, 2), sees(1, 2), sees(2, 1)]).len(), 1);
     }

@@ -7,30 +7,30 @@
 
 use std::collections::BTreeMap;
 
-use super::{Mark, Violation, mark};
-use crate::history::{Entry, Op, Outcome, Place};
+use super::{HistoryEntryId, Violation, entry_id};
+use crate::history::{Entry, Op, Outcome, UidLocation};
 
 /// Lower bounds for requests that begin after `told_us`.
 struct Bound {
     told_us: u64,
     uidnext: u32,
     modseq: u64,
-    mark: Mark,
+    mark: HistoryEntryId,
 }
 
 /// A response to check against the earlier bounds.
-struct Answer {
+struct CheckedResponse {
     begun_us: u64,
     uidnext: u32,
     /// `None` if the response has no mod-sequence, as when `uidnext` holds a newly assigned UID.
     modseq: Option<u64>,
-    mark: Mark,
+    mark: HistoryEntryId,
 }
 
 #[derive(Default)]
 struct Mailbox {
     bounds: Vec<Bound>,
-    answers: Vec<Answer>,
+    answers: Vec<CheckedResponse>,
 }
 
 type Mailboxes<'a> = BTreeMap<(&'a str, u32), Mailbox>;
@@ -40,18 +40,18 @@ pub fn check(account: usize, entries: &[&Entry]) -> Vec<Violation> {
     for entry in entries.iter().filter(|entry| entry.outcome == Outcome::Ok) {
         match &entry.op {
             Op::Glance { frozen, mailbox, uidvalidity, uidnext, modseq } => {
-                seen(&mut mailboxes, entry, (mailbox, *uidvalidity), (*uidnext, *modseq), *frozen);
+                record_status(&mut mailboxes, entry, (mailbox, *uidvalidity), (*uidnext, *modseq), *frozen);
             }
             Op::Read { mailboxes: views } => {
                 for view in views {
                     let name = (view.mailbox.as_str(), view.uidvalidity);
-                    seen(&mut mailboxes, entry, name, (view.uidnext, view.modseq), false);
+                    record_status(&mut mailboxes, entry, name, (view.uidnext, view.modseq), false);
                 }
             }
             Op::Add { placed: Some(place), .. } | Op::Move { placed: Some(place), .. } => {
-                given(&mut mailboxes, entry, place);
+                record_assigned_uid(&mut mailboxes, entry, place);
             }
-            Op::Met { place, .. } => met(&mut mailboxes, entry, place),
+            Op::Met { place, .. } => record_observed_uid(&mut mailboxes, entry, place),
             Op::Add { .. } | Op::Move { .. } | Op::Expunge { .. } | Op::Flag { .. } | Op::Popped { .. } => {}
             Op::Raise { .. } | Op::Counters { .. } | Op::Kill | Op::Nemesis(_) => {}
             Op::MaildropOpened { .. } | Op::MaildropAnswered { .. } => {}
@@ -59,7 +59,7 @@ pub fn check(account: usize, entries: &[&Entry]) -> Vec<Violation> {
         }
     }
     let each = mailboxes.into_iter().flat_map(|((name, validity), mailbox)| {
-        mailbox.falls().into_iter().map(move |(what, marks)| {
+        mailbox.regressions().into_iter().map(move |(what, marks)| {
             let what = format!("{name}, UIDVALIDITY {validity}: {what}");
             Violation { rule: "uid", account, what, marks }
         })
@@ -67,35 +67,35 @@ pub fn check(account: usize, entries: &[&Entry]) -> Vec<Violation> {
     each.collect()
 }
 
-fn seen<'a>(
+fn record_status<'a>(
     mailboxes: &mut Mailboxes<'a>,
     entry: &Entry,
     name: (&'a str, u32),
     (uidnext, modseq): (u32, Option<u64>),
     frozen: bool,
 ) {
-    let (mailbox, mark) = (mailboxes.entry(name).or_default(), mark(entry));
+    let (mailbox, mark) = (mailboxes.entry(name).or_default(), entry_id(entry));
     mailbox.bounds.push(Bound { told_us: entry.told_us, uidnext, modseq: modseq.unwrap_or(0), mark });
     if !frozen {
-        mailbox.answers.push(Answer { begun_us: entry.begun_us, uidnext, modseq, mark });
+        mailbox.answers.push(CheckedResponse { begun_us: entry.begun_us, uidnext, modseq, mark });
     }
 }
 
-fn given<'a>(mailboxes: &mut Mailboxes<'a>, entry: &Entry, place: &'a Place) {
-    met(mailboxes, entry, place);
+fn record_assigned_uid<'a>(mailboxes: &mut Mailboxes<'a>, entry: &Entry, place: &'a UidLocation) {
+    record_observed_uid(mailboxes, entry, place);
     let mailbox = mailboxes.entry((&place.mailbox, place.uidvalidity)).or_default();
-    let (begun_us, mark) = (entry.begun_us, mark(entry));
-    mailbox.answers.push(Answer { begun_us, uidnext: place.uid, modseq: None, mark });
+    let (begun_us, mark) = (entry.begun_us, entry_id(entry));
+    mailbox.answers.push(CheckedResponse { begun_us, uidnext: place.uid, modseq: None, mark });
 }
 
-fn met<'a>(mailboxes: &mut Mailboxes<'a>, entry: &Entry, place: &'a Place) {
+fn record_observed_uid<'a>(mailboxes: &mut Mailboxes<'a>, entry: &Entry, place: &'a UidLocation) {
     let mailbox = mailboxes.entry((&place.mailbox, place.uidvalidity)).or_default();
     let (told_us, uidnext) = (entry.told_us, place.uid.saturating_add(1));
-    mailbox.bounds.push(Bound { told_us, uidnext, modseq: 0, mark: mark(entry) });
+    mailbox.bounds.push(Bound { told_us, uidnext, modseq: 0, mark: entry_id(entry) });
 }
 
 impl Mailbox {
-    fn falls(mut self) -> Vec<(String, Vec<Mark>)> {
+    fn regressions(mut self) -> Vec<(String, Vec<HistoryEntryId>)> {
         self.bounds.sort_by_key(|bound| bound.told_us);
         self.answers.sort_by_key(|answer| answer.begun_us);
         let mut bounds = self.bounds.iter().peekable();
@@ -134,7 +134,7 @@ mod tests {
     use super::super::histories::{place, refs, sequence};
     use super::*;
 
-    fn glance(uidnext: u32, modseq: u64, frozen: bool) -> (Outcome, Op) {
+    fn status(uidnext: u32, modseq: u64, frozen: bool) -> (Outcome, Op) {
         let mailbox = "INBOX".to_owned();
         (Outcome::Ok, Op::Glance { frozen, mailbox, uidvalidity: 1, uidnext, modseq: Some(modseq) })
     }
@@ -150,36 +150,36 @@ mod tests {
 
     #[test]
     fn good_histories_pass() {
-        let rising = vec![glance(3, 7, false), added(3), glance(4, 9, false), glance(4, 9, false), added(10)];
+        let rising = vec![status(3, 7, false), added(3), status(4, 9, false), status(4, 9, false), added(10)];
         assert_eq!(violations(rising), Vec::<String>::new());
-        let frozen = vec![glance(5, 9, false), glance(4, 8, true), glance(5, 9, false)];
+        let frozen = vec![status(5, 9, false), status(4, 8, true), status(5, 9, false)];
         assert_eq!(violations(frozen), Vec::<String>::new());
     }
 
     #[test]
-    fn answers_to_questions_at_once_may_differ_either_way() {
-        let mut history = sequence(vec![glance(5, 9, false), glance(4, 8, false)]);
+    fn concurrent_requests_may_be_answered_in_either_order() {
+        let mut history = sequence(vec![status(5, 9, false), status(4, 8, false)]);
         history[1].begun_us = history[0].begun_us;
         assert_eq!(check(0, &refs(&history)), []);
     }
 
     #[test]
     fn a_uidnext_that_falls_is_caught() {
-        let wrong = violations(vec![glance(5, 9, false), glance(4, 9, false)]);
+        let wrong = violations(vec![status(5, 9, false), status(4, 9, false)]);
         assert_eq!(wrong, ["INBOX, UIDVALIDITY 1: UIDNEXT fell from 5 to 4"]);
-        assert_eq!(violations(vec![added(7), glance(7, 9, false)]).len(), 1, "below a UID that was given");
-        assert_eq!(violations(vec![glance(6, 9, true), glance(5, 9, false)]).len(), 1, "frozen, but said");
+        assert_eq!(violations(vec![added(7), status(7, 9, false)]).len(), 1, "below a UID that was given");
+        assert_eq!(violations(vec![status(6, 9, true), status(5, 9, false)]).len(), 1, "frozen, but said");
     }
 
     #[test]
     fn a_modseq_that_falls_is_caught() {
-        let wrong = violations(vec![glance(5, 9, false), glance(6, 8, false)]);
+        let wrong = violations(vec![status(5, 9, false), status(6, 8, false)]);
         assert_eq!(wrong, ["INBOX, UIDVALIDITY 1: HIGHESTMODSEQ fell from 9 to 8"]);
     }
 
     #[test]
-    fn a_uid_that_is_given_again_is_caught() {
+    fn a_reused_uid_is_caught() {
         assert_eq!(violations(vec![added(7), added(7)]).len(), 1);
-        assert_eq!(violations(vec![glance(9, 1, false), added(8)]).len(), 1);
+        assert_eq!(violations(vec![status(9, 1, false), added(8)]).len(), 1);
     }
 }

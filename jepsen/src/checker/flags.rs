@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Unanswered, Violation, mark};
+use super::{Unanswered, Violation, entry_id};
 use crate::history::{Entry, Op, Outcome};
 
 #[derive(Clone, Copy, Debug)]
@@ -40,12 +40,12 @@ pub fn check(account: usize, entries: &[&Entry], unanswered: Unanswered) -> Vec<
                 changes.retain(|(token, _), _| seen.contains_key(token));
                 for ((token, flag), made) in &mut changes {
                     let set = seen.get(token).is_some_and(|seen| seen.flags.contains(*flag));
-                    if !may_be(set, made) {
+                    if !is_possible(set, made) {
                         let what = format!(
                             "{token}: {flag} is {}, which contradicts {made:?}",
                             if set { "set" } else { "unset" }
                         );
-                        let marks = vec![mark(entry)];
+                        let marks = vec![entry_id(entry)];
                         violations.push(Violation { rule: "flags", account, what, marks });
                     }
                     // No other client was active during this read, so its value is the new baseline.
@@ -72,7 +72,7 @@ pub fn check(account: usize, entries: &[&Entry], unanswered: Unanswered) -> Vec<
     violations
 }
 
-fn may_be(set: bool, changes: &[Change]) -> bool {
+fn is_possible(set: bool, changes: &[Change]) -> bool {
     let undone = |change: &Change| {
         changes
             .iter()
@@ -112,12 +112,12 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_change_that_was_not_there_does_not_come_later() {
+    fn an_unknown_change_that_appears_after_a_full_read_is_caught() {
         assert_eq!(violations(&sequence(vec![(Outcome::Info, flag("a", true)), sees("a"), sees("a!")])), 1);
     }
 
     #[test]
-    fn where_answers_may_come_late_an_unknown_change_may_show_after_a_read_and_a_lost_one_may_not() {
+    fn allowing_late_changes_does_not_excuse_lost_ones() {
         let late = |steps| check(0, &refs(&sequence(steps)), Unanswered::MayComeLate).len();
         assert_eq!(late(vec![(Outcome::Info, flag("a", true)), sees("a"), sees("a!")]), 0);
         assert_eq!(late(vec![(Outcome::Ok, flag("a", true)), sees("a")]), 1);

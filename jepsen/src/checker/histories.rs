@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::history::{Entry, MailboxView, Op, Outcome, Place, Seen};
+use crate::history::{Entry, MailboxView, ObservedMessage, Op, Outcome, UidLocation};
 
 /// Builds a sequential history: each entry begins after the previous one has completed.
 pub(super) fn sequence(steps: Vec<(Outcome, Op)>) -> Vec<Entry> {
@@ -17,8 +17,8 @@ pub(super) fn sequence(steps: Vec<(Outcome, Op)>) -> Vec<Entry> {
     (0..).zip(steps).map(entry).collect()
 }
 
-pub(super) fn place(mailbox: &str, uid: u32) -> Place {
-    Place { mailbox: mailbox.to_owned(), uidvalidity: 1, uid }
+pub(super) fn place(mailbox: &str, uid: u32) -> UidLocation {
+    UidLocation { mailbox: mailbox.to_owned(), uidvalidity: 1, uid }
 }
 
 pub(super) fn add(token: &str) -> Op {
@@ -39,7 +39,7 @@ pub(super) fn flag(token: &str, set: bool) -> Op {
 
 /// Builds a mailbox with UIDVALIDITY 1 from UIDs and tokens. A trailing `!` on a token sets `\Seen`.
 pub(super) fn mailbox(name: &str, uidnext: u32, messages: &[(u32, &str)]) -> MailboxView {
-    let seen = |(uid, token): &(u32, &str)| Seen {
+    let seen = |(uid, token): &(u32, &str)| ObservedMessage {
         uid: *uid,
         token: token.trim_end_matches('!').to_owned(),
         flags: token.ends_with('!').then(|| "\\Seen".to_owned()).into_iter().collect::<BTreeSet<_>>(),

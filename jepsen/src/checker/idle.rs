@@ -1,26 +1,26 @@
 //! Checks the notifications that sessions receive in IDLE.
 //!
 //! - While the cluster is healthy, a session is notified of each delivery to its mailbox within
-//!   [`heard_within`].
+//!   [`notify_limit`].
 //! - No message is announced twice.
 //! - Every sequence number is valid.
 //! - A planned operation never disconnects a session.
 //!
 //! The cluster is healthy if no host, network or file server fault is active or ended within the last
-//! [`SETTLED`]. Moves, drains and leader transfers are planned operations and must not affect clients.
+//! [`SETTLE_TIME`]. Moves, drains and leader transfers are planned operations and must not affect clients.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::{Mark, Violation, mark};
-use crate::history::{Entry, Fault, Idling, NEVER, Op, Outcome, Phase};
+use super::{HistoryEntryId, Violation, entry_id};
+use crate::history::{Entry, Fault, IdleSessionEvent, NEVER, Op, Outcome, Phase};
 
 /// Target time from the acknowledgement of a delivery to its notification.
-const HEARD_WITHIN: Duration = Duration::from_secs(5);
+const NOTIFY_TARGET: Duration = Duration::from_secs(5);
 /// A session that is not notified within this time has missed the delivery, however loaded the machine is.
-const HEARD_DEADLINE: Duration = Duration::from_secs(20);
+const NOTIFY_DEADLINE: Duration = Duration::from_secs(20);
 /// Time allowed after a fault for connections to retransmit and for nodes to reconnect.
-pub const SETTLED: Duration = Duration::from_secs(15);
+pub const SETTLE_TIME: Duration = Duration::from_secs(15);
 /// Prefixes of the fault kinds that are planned operations.
 const PLANNED: [&str; 4] = ["move", "drain", "leader", "healed"];
 
@@ -34,8 +34,8 @@ pub enum Renumbering {
 
 /// The time within which a session must be notified of a delivery. Only a run that enforces time limits uses
 /// the tight bound.
-pub fn heard_within() -> Duration {
-    if std::env::var_os(testkit::TIME_LIMITS_VARIABLE).is_some() { HEARD_WITHIN } else { HEARD_DEADLINE }
+pub fn notify_limit() -> Duration {
+    if std::env::var_os(testkit::TIME_LIMITS_VARIABLE).is_some() { NOTIFY_TARGET } else { NOTIFY_DEADLINE }
 }
 
 pub(super) fn us(time: Duration) -> u64 {
@@ -44,7 +44,7 @@ pub(super) fn us(time: Duration) -> u64 {
 
 /// A session's knowledge of the message at one sequence number.
 #[derive(Clone, Copy, Default)]
-struct Known<'a> {
+struct SequenceSlot<'a> {
     /// When the message was announced, or `None` if it existed before the session began.
     heard_us: Option<u64>,
     named: Option<(u32, &'a str)>,
@@ -55,20 +55,20 @@ struct Session<'a> {
     renumbering: Renumbering,
     /// When the session's SELECT completed.
     begun_us: u64,
-    begun: Mark,
+    begun: HistoryEntryId,
     uidnext: u32,
-    known: Vec<Known<'a>>,
+    known: Vec<SequenceSlot<'a>>,
     /// When each message was first announced, including messages expunged since.
     heard: BTreeMap<&'a str, u64>,
     uids: BTreeSet<u32>,
     /// True if an announced message was expunged before the session could identify it.
     lost_names: bool,
     last_us: u64,
-    ended: Option<(&'a str, Mark)>,
+    ended: Option<(&'a str, HistoryEntryId)>,
 }
 
 pub fn check(history: &[Entry], renumbering: Renumbering, within: Duration) -> Vec<Violation> {
-    let mut troubles = troubles(history);
+    let mut troubles = fault_intervals(history);
     if renumbering == Renumbering::AfterACut {
         // Two sites may each create an account, and then renumber its mailboxes on first contact.
         troubles.extend(history.first().map(|first| (0, first.begun_us)));
@@ -77,37 +77,44 @@ pub fn check(history: &[Entry], renumbering: Renumbering, within: Duration) -> V
     let mut wrong = Vec::new();
     for entry in history {
         let Op::Idle { session: id, event } = &entry.op else { continue };
-        if let Idling::Begins { exists, uidnext } = event {
+        if let IdleSessionEvent::Begins { exists, uidnext } = event {
             sessions.insert(*id, Session::new(entry, renumbering, *exists, *uidnext));
         } else if let Some(session) = sessions.get_mut(id) {
-            let what = session.told(entry, event);
-            wrong.extend(what.map(|what| violation(session, *id, &what, vec![session.begun, mark(entry)])));
+            let what = session.apply(entry, event);
+            wrong.extend(
+                what.map(|what| violation(session, *id, &what, vec![session.begun, entry_id(entry)])),
+            );
         }
     }
     for (id, session) in &sessions {
         wrong.extend(
             session
-                .unheard(history, &troubles, within)
+                .missed_deliveries(history, &troubles, within)
                 .into_iter()
                 .map(|(what, at)| violation(session, *id, &what, vec![at])),
         );
         if let Some((said, at)) = session.ended
             && !troubles.iter().any(|(from, to)| {
-                *from <= session.last_us && session.last_us <= to.saturating_add(us(SETTLED))
+                *from <= session.last_us && session.last_us <= to.saturating_add(us(SETTLE_TIME))
             })
         {
-            wrong.push(violation(session, *id, &format!("was disconnected without a fault: {said}"), vec![at]));
+            wrong.push(violation(
+                session,
+                *id,
+                &format!("was disconnected without a fault: {said}"),
+                vec![at],
+            ));
         }
     }
     wrong
 }
 
-fn violation(session: &Session<'_>, id: u64, what: &str, marks: Vec<Mark>) -> Violation {
+fn violation(session: &Session<'_>, id: u64, what: &str, marks: Vec<HistoryEntryId>) -> Violation {
     Violation { rule: "idle", account: session.account, what: format!("session {id} {what}"), marks }
 }
 
 /// Returns the start and end time of each unplanned fault.
-pub(super) fn troubles(history: &[Entry]) -> Vec<(u64, u64)> {
+pub(super) fn fault_intervals(history: &[Entry]) -> Vec<(u64, u64)> {
     let mut under_way: BTreeMap<(&str, &[String]), u64> = BTreeMap::new();
     let mut troubles = Vec::new();
     for entry in history {
@@ -131,7 +138,7 @@ pub(super) fn troubles(history: &[Entry]) -> Vec<(u64, u64)> {
 fn deadline(acknowledged_us: u64, troubles: &[(u64, u64)], within: Duration) -> Option<u64> {
     let mut deadline = acknowledged_us.checked_add(us(within))?;
     let disturbed = |until: u64| {
-        let after = |to: u64| to.saturating_add(us(SETTLED) + us(within));
+        let after = |to: u64| to.saturating_add(us(SETTLE_TIME) + us(within));
         troubles
             .iter()
             .filter(|(from, _)| *from <= until)
@@ -150,9 +157,9 @@ impl<'a> Session<'a> {
             account: entry.account,
             renumbering,
             begun_us: entry.told_us,
-            begun: mark(entry),
+            begun: entry_id(entry),
             uidnext,
-            known: vec![Known::default(); exists as usize],
+            known: vec![SequenceSlot::default(); exists as usize],
             heard: BTreeMap::new(),
             uids: BTreeSet::new(),
             lost_names: false,
@@ -162,20 +169,20 @@ impl<'a> Session<'a> {
     }
 
     /// Applies an event to the session. Returns a description of the violation, if there is one.
-    fn told(&mut self, entry: &'a Entry, event: &'a Idling) -> Option<String> {
+    fn apply(&mut self, entry: &'a Entry, event: &'a IdleSessionEvent) -> Option<String> {
         self.last_us = entry.told_us;
         let count = self.known.len();
         match event {
-            Idling::Begins { .. } | Idling::Left => None,
-            Idling::Exists(exists) if (*exists as usize) < count => {
+            IdleSessionEvent::Begins { .. } | IdleSessionEvent::Left => None,
+            IdleSessionEvent::Exists(exists) if (*exists as usize) < count => {
                 Some(format!("received {exists} EXISTS with {count} messages and no EXPUNGE"))
             }
-            Idling::Exists(exists) => {
+            IdleSessionEvent::Exists(exists) => {
                 let heard_us = Some(entry.told_us);
-                self.known.resize(*exists as usize, Known { heard_us, named: None });
+                self.known.resize(*exists as usize, SequenceSlot { heard_us, named: None });
                 None
             }
-            Idling::Expunge(number) => match self.place(*number) {
+            IdleSessionEvent::Expunge(number) => match self.index_of(*number) {
                 Some(place) => {
                     let gone = self.known.remove(place);
                     self.lost_names |= gone.heard_us.is_some() && gone.named.is_none();
@@ -183,27 +190,27 @@ impl<'a> Session<'a> {
                 }
                 None => Some(format!("received EXPUNGE for message {number} of {count}")),
             },
-            Idling::Flags(number) => {
-                let is_none = self.place(*number).is_none();
+            IdleSessionEvent::Flags(number) => {
+                let is_none = self.index_of(*number).is_none();
                 is_none.then(|| format!("received flags for message {number} of {count}"))
             }
-            Idling::Named { number, uid, token } => self.named(*number, *uid, token),
-            Idling::Ended(said) => {
-                self.ended = Some((said, mark(entry)));
+            IdleSessionEvent::Named { number, uid, token } => self.identify(*number, *uid, token),
+            IdleSessionEvent::Ended(said) => {
+                self.ended = Some((said, entry_id(entry)));
                 None
             }
         }
     }
 
-    fn place(&self, number: u32) -> Option<usize> {
+    fn index_of(&self, number: u32) -> Option<usize> {
         (number as usize).checked_sub(1).filter(|place| *place < self.known.len())
     }
 
-    fn named(&mut self, number: u32, uid: u32, token: &'a str) -> Option<String> {
-        let Some(place) = self.place(number) else {
+    fn identify(&mut self, number: u32, uid: u32, token: &'a str) -> Option<String> {
+        let Some(place) = self.index_of(number) else {
             return Some(format!("was shown {token} as message {number} of {}", self.known.len()));
         };
-        let uids = |known: &[Known<'_>]| {
+        let uids = |known: &[SequenceSlot<'_>]| {
             known.iter().filter_map(|known| known.named).map(|(uid, _)| uid).collect::<Vec<_>>()
         };
         let (before, after) = (uids(self.known.get(..place)?), uids(self.known.get(place + 1..)?));
@@ -229,7 +236,12 @@ impl<'a> Session<'a> {
     }
 
     /// Returns the deliveries that were not announced to this session in time.
-    fn unheard(&self, history: &[Entry], troubles: &[(u64, u64)], within: Duration) -> Vec<(String, Mark)> {
+    fn missed_deliveries(
+        &self,
+        history: &[Entry],
+        troubles: &[(u64, u64)],
+        within: Duration,
+    ) -> Vec<(String, HistoryEntryId)> {
         let ours = || history.iter().filter(|entry| entry.account == self.account);
         let mut first: BTreeMap<&str, u64> = BTreeMap::new();
         let mut gone = BTreeSet::new();
@@ -267,7 +279,7 @@ impl<'a> Session<'a> {
                 Some(heard) => format!("{:.1} s later", (heard - entry.told_us) as f64 / 1e6),
                 None => "never".to_owned(),
             };
-            Some((format!("missed acknowledged delivery {token} (notified: {what})"), mark(entry)))
+            Some((format!("missed acknowledged delivery {token} (notified: {what})"), entry_id(entry)))
         };
         ours().filter_map(late).collect()
     }
@@ -287,26 +299,26 @@ mod tests {
             Entry { client: 1, account: 0, begun_us: at, told_us: at, outcome: Outcome::Ok, op }
         };
         let history: Vec<Entry> = steps.into_iter().map(entry).collect();
-        check(&history, Renumbering::Never, HEARD_WITHIN)
+        check(&history, Renumbering::Never, NOTIFY_TARGET)
             .into_iter()
             .map(|violation| violation.what)
             .collect()
     }
 
-    fn idle(event: Idling) -> Op {
+    fn idle(event: IdleSessionEvent) -> Op {
         Op::Idle { session: 1, event }
     }
 
     fn begins(exists: u32) -> (u64, Op) {
-        (0, idle(Idling::Begins { exists, uidnext: exists + 1 }))
+        (0, idle(IdleSessionEvent::Begins { exists, uidnext: exists + 1 }))
     }
 
     fn named(number: u32, uid: u32, token: &str) -> Op {
-        idle(Idling::Named { number, uid, token: token.to_owned() })
+        idle(IdleSessionEvent::Named { number, uid, token: token.to_owned() })
     }
 
     fn ended() -> Op {
-        idle(Idling::Ended("BYE".to_owned()))
+        idle(IdleSessionEvent::Ended("BYE".to_owned()))
     }
 
     fn fault(kind: &str, phase: Phase) -> Op {
@@ -318,14 +330,14 @@ mod tests {
         let heard = vec![
             begins(2),
             (1, add("a")),
-            (2, idle(Idling::Exists(3))),
-            (2, idle(Idling::Expunge(1))),
-            (2, idle(Idling::Flags(2))),
+            (2, idle(IdleSessionEvent::Exists(3))),
+            (2, idle(IdleSessionEvent::Expunge(1))),
+            (2, idle(IdleSessionEvent::Flags(2))),
             (3, named(2, 3, "a")),
             (4, add("b")),
-            (5, idle(Idling::Exists(3))),
+            (5, idle(IdleSessionEvent::Exists(3))),
             (6, named(3, 7, "b")),
-            (60, idle(Idling::Left)),
+            (60, idle(IdleSessionEvent::Left)),
         ];
         assert_eq!(check_at(heard), Vec::<String>::new());
         let gone = vec![
@@ -333,17 +345,17 @@ mod tests {
             (1, add("a")),
             (1, Op::Expunge { token: "a".to_owned(), mailbox: "INBOX".to_owned() }),
         ];
-        assert_eq!(check_at([gone, vec![(60, idle(Idling::Left))]].concat()), Vec::<String>::new());
+        assert_eq!(check_at([gone, vec![(60, idle(IdleSessionEvent::Left))]].concat()), Vec::<String>::new());
     }
 
     #[test]
-    fn a_session_may_hear_late_or_end_while_something_is_wrong() {
+    fn a_fault_excuses_late_notifications_and_disconnects() {
         let late = vec![
             begins(0),
             (1, fault("cut", Phase::Begins)),
             (2, add("a")),
             (20, fault("cut", Phase::Ends)),
-            (30, idle(Idling::Exists(1))),
+            (30, idle(IdleSessionEvent::Exists(1))),
             (31, named(1, 1, "a")),
             (32, ended()),
         ];
@@ -353,43 +365,57 @@ mod tests {
     }
 
     #[test]
-    fn a_message_that_is_not_told_of_is_caught() {
-        let never = vec![begins(0), (1, add("a")), (7, idle(Idling::Left))];
+    fn a_missed_notification_is_caught() {
+        let never = vec![begins(0), (1, add("a")), (7, idle(IdleSessionEvent::Left))];
         assert_eq!(check_at(never), ["session 1 missed acknowledged delivery a (notified: never)"]);
-        let late = vec![begins(0), (1, add("a")), (9, idle(Idling::Exists(1))), (10, named(1, 1, "a"))];
+        let late =
+            vec![begins(0), (1, add("a")), (9, idle(IdleSessionEvent::Exists(1))), (10, named(1, 1, "a"))];
         assert_eq!(check_at(late), ["session 1 missed acknowledged delivery a (notified: 8.0 s later)"]);
         let after_a_cut = vec![
             begins(0),
             (1, fault("cut", Phase::Begins)),
             (2, add("a")),
             (3, fault("cut", Phase::Ends)),
-            (24, idle(Idling::Left)),
+            (24, idle(IdleSessionEvent::Left)),
         ];
         assert_eq!(check_at(after_a_cut).len(), 1, "it has been calm for long enough");
     }
 
     #[test]
-    fn a_message_that_is_told_of_twice_is_caught() {
-        let twice =
-            vec![begins(0), (1, idle(Idling::Exists(2))), (1, named(1, 1, "a")), (1, named(2, 2, "a"))];
+    fn a_duplicate_notification_is_caught() {
+        let twice = vec![
+            begins(0),
+            (1, idle(IdleSessionEvent::Exists(2))),
+            (1, named(1, 1, "a")),
+            (1, named(2, 2, "a")),
+        ];
         assert_eq!(check_at(twice), ["session 1 was notified of a, UID 2, twice"]);
-        let old = vec![begins(1), (1, idle(Idling::Exists(2))), (1, named(2, 1, "old"))];
+        let old = vec![begins(1), (1, idle(IdleSessionEvent::Exists(2))), (1, named(2, 1, "old"))];
         assert_eq!(check_at(old).len(), 1, "it was there when the session began");
     }
 
     #[test]
-    fn sequence_numbers_that_cannot_be_are_caught() {
-        for event in [Idling::Exists(1), Idling::Expunge(3), Idling::Expunge(0), Idling::Flags(3)] {
+    fn invalid_sequence_numbers_are_caught() {
+        for event in [
+            IdleSessionEvent::Exists(1),
+            IdleSessionEvent::Expunge(3),
+            IdleSessionEvent::Expunge(0),
+            IdleSessionEvent::Flags(3),
+        ] {
             assert_eq!(check_at(vec![begins(2), (1, idle(event.clone()))]).len(), 1, "{event:?}");
         }
         assert_eq!(check_at(vec![begins(2), (1, named(3, 3, "a"))]).len(), 1);
-        let crossed =
-            vec![begins(0), (1, idle(Idling::Exists(2))), (1, named(1, 2, "a")), (1, named(2, 1, "b"))];
+        let crossed = vec![
+            begins(0),
+            (1, idle(IdleSessionEvent::Exists(2))),
+            (1, named(1, 2, "a")),
+            (1, named(2, 1, "b")),
+        ];
         assert_eq!(check_at(crossed).len(), 1, "UIDs rise with sequence numbers");
     }
 
     #[test]
-    fn a_session_that_a_planned_move_ends_is_caught() {
+    fn a_disconnect_during_a_planned_move_is_caught() {
         let moved = vec![begins(0), (1, fault("move of account 0: done", Phase::Once)), (2, ended())];
         assert_eq!(check_at(moved), ["session 1 was disconnected without a fault: BYE"]);
         let killed = vec![begins(0), (1, fault("kill", Phase::Once)), (2, ended())];

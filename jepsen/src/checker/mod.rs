@@ -24,7 +24,7 @@ use crate::history::{Entry, Op};
 use idle::Renumbering;
 
 /// Identifies a history entry by its client and start time.
-pub type Mark = (u32, u64);
+pub type HistoryEntryId = (u32, u64);
 
 /// A violation of one of the server's guarantees.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -33,7 +33,7 @@ pub struct Violation {
     pub account: usize,
     pub what: String,
     /// The entries that demonstrate the violation.
-    pub marks: Vec<Mark>,
+    pub marks: Vec<HistoryEntryId>,
 }
 
 impl fmt::Display for Violation {
@@ -56,8 +56,8 @@ pub enum Unanswered {
 pub fn check(history: &[Entry]) -> Vec<Violation> {
     let unanswered = Unanswered::SettledByRead;
     by_account(history, |account, entries| {
-        let mut wrong = everywhere(account, entries, unanswered);
-        wrong.extend(at_one_site(account, entries));
+        let mut wrong = check_global_rules(account, entries, unanswered);
+        wrong.extend(check_local_rules(account, entries));
         wrong
     })
 }
@@ -65,16 +65,16 @@ pub fn check(history: &[Entry]) -> Vec<Violation> {
 /// Returns all violations in the history of one or two sites, whose nodes fail independently.
 pub fn check_site(history: &[Entry]) -> Vec<Violation> {
     let mut wrong =
-        by_account(history, |account, entries| everywhere(account, entries, Unanswered::MayComeLate));
+        by_account(history, |account, entries| check_global_rules(account, entries, Unanswered::MayComeLate));
     let count = sites::count(history);
     if count > 1 {
-        wrong.extend(by_account(&sites::names(history), uid::check));
+        wrong.extend(by_account(&sites::uid_mappings(history), uid::check));
     }
     for site in 0..count {
-        let own = sites::of(site, history);
-        wrong.extend(by_account(&own, at_one_site));
+        let own = sites::project(site, history);
+        wrong.extend(by_account(&own, check_local_rules));
         let renumbering = if count > 1 { Renumbering::AfterACut } else { Renumbering::Never };
-        wrong.extend(idle::check(&own, renumbering, idle::heard_within()));
+        wrong.extend(idle::check(&own, renumbering, idle::notify_limit()));
     }
     wrong
 }
@@ -93,18 +93,18 @@ fn by_account(history: &[Entry], check: impl Fn(usize, &[&Entry]) -> Vec<Violati
 }
 
 /// Checks the rules that hold across all sites.
-fn everywhere(account: usize, entries: &[&Entry], unanswered: Unanswered) -> Vec<Violation> {
+fn check_global_rules(account: usize, entries: &[&Entry], unanswered: Unanswered) -> Vec<Violation> {
     let mut wrong = set::check(account, entries, unanswered);
     wrong.extend(flags::check(account, entries, unanswered));
     wrong
 }
 
 /// Checks the rules that hold only among the responses of one site.
-fn at_one_site(account: usize, entries: &[&Entry]) -> Vec<Violation> {
+fn check_local_rules(account: usize, entries: &[&Entry]) -> Vec<Violation> {
     let rules = [uid::check, falling::check, counters::check, pop3::check];
     rules.iter().flat_map(|check| check(account, entries)).collect()
 }
 
-fn mark<O>(entry: &Entry<O>) -> Mark {
+fn entry_id<O>(entry: &Entry<O>) -> HistoryEntryId {
     (entry.client, entry.begun_us)
 }

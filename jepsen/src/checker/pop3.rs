@@ -9,16 +9,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Mark, Violation, mark};
+use super::{HistoryEntryId, Violation, entry_id};
 use crate::history::{Entry, NEVER, Op, Outcome};
 
 #[derive(Default)]
 struct Session<'a> {
-    opened: Option<(u64, u64, Mark)>,
+    opened: Option<(u64, u64, HistoryEntryId)>,
     /// Start time of the last command that was answered.
     had_until_us: u64,
     marked: Vec<&'a str>,
-    quit: Option<(Outcome, u64, Mark)>,
+    quit: Option<(Outcome, u64, HistoryEntryId)>,
     last_told_us: u64,
 }
 
@@ -26,11 +26,11 @@ struct Session<'a> {
 struct View<'a> {
     begun_us: u64,
     tokens: BTreeSet<&'a str>,
-    mark: Mark,
+    mark: HistoryEntryId,
 }
 
 #[derive(Default)]
-struct Story<'a> {
+struct MaildropHistory<'a> {
     sessions: BTreeMap<u64, Session<'a>>,
     views: Vec<View<'a>>,
     /// Messages that a move or an expunge may have removed. This checker ignores their absence.
@@ -39,20 +39,20 @@ struct Story<'a> {
 }
 
 pub fn check(account: usize, entries: &[&Entry]) -> Vec<Violation> {
-    let mut story = Story::default();
-    entries.iter().for_each(|entry| story.tell(entry));
-    let mut wrong = story.together();
+    let mut story = MaildropHistory::default();
+    entries.iter().for_each(|entry| story.record(entry));
+    let mut wrong = story.overlapping_sessions();
     wrong.extend(story.sessions.values().flat_map(|session| story.deletions(session)));
     wrong.into_iter().map(|(what, marks)| Violation { rule: "pop3", account, what, marks }).collect()
 }
 
-impl<'a> Story<'a> {
-    fn tell(&mut self, entry: &&'a Entry) {
+impl<'a> MaildropHistory<'a> {
+    fn record(&mut self, entry: &&'a Entry) {
         let ok = entry.outcome == Outcome::Ok;
         match &entry.op {
             Op::MaildropOpened { session } if ok => {
                 let session = self.sessions.entry(*session).or_default();
-                session.opened = Some((entry.begun_us, entry.told_us, mark(entry)));
+                session.opened = Some((entry.begun_us, entry.told_us, entry_id(entry)));
             }
             Op::MaildropAnswered { session } if ok => self.answered(*session, entry),
             Op::Marked { session, token } if ok => {
@@ -64,7 +64,7 @@ impl<'a> Story<'a> {
                     self.answered(*session, entry);
                 }
                 let session = self.sessions.entry(*session).or_default();
-                session.quit = Some((entry.outcome, entry.told_us, mark(entry)));
+                session.quit = Some((entry.outcome, entry.told_us, entry_id(entry)));
             }
             Op::Read { mailboxes } if ok => {
                 let inbox = mailboxes.iter().filter(|view| view.mailbox == "INBOX");
@@ -94,11 +94,11 @@ impl<'a> Story<'a> {
     }
 
     fn view(&mut self, entry: &Entry, tokens: BTreeSet<&'a str>) {
-        self.views.push(View { begun_us: entry.begun_us, tokens, mark: mark(entry) });
+        self.views.push(View { begun_us: entry.begun_us, tokens, mark: entry_id(entry) });
     }
 
     /// Reports pairs of sessions that held the maildrop at the same time.
-    fn together(&self) -> Vec<(String, Vec<Mark>)> {
+    fn overlapping_sessions(&self) -> Vec<(String, Vec<HistoryEntryId>)> {
         let mut opened: Vec<_> = self
             .sessions
             .iter()
@@ -122,7 +122,7 @@ impl<'a> Story<'a> {
         wrong
     }
 
-    fn deletions(&self, session: &Session<'a>) -> Vec<(String, Vec<Mark>)> {
+    fn deletions(&self, session: &Session<'a>) -> Vec<(String, Vec<HistoryEntryId>)> {
         let mut wrong = Vec::new();
         let after = |us: u64| self.views.iter().filter(move |view| view.begun_us > us);
         match session.quit {
@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refused_session_has_nothing() {
+    fn a_refused_session_does_not_hold_the_maildrop() {
         let refused = (Outcome::Fail, Op::MaildropOpened { session: 2 });
         assert_eq!(violations(vec![opened(1), refused, answered(1)]), Vec::<String>::new());
     }

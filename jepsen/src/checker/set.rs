@@ -10,7 +10,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Unanswered, Violation, mark};
+use super::{Unanswered, Violation, entry_id};
 use crate::history::{Entry, MailboxView, Op, Outcome};
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -45,7 +45,7 @@ impl Step {
 }
 
 #[derive(Default)]
-struct Possible {
+struct PossibleStates {
     /// The possible states of each message that may exist.
     open: BTreeMap<String, BTreeSet<State>>,
     /// Messages that a read showed to be absent (`Gone` or `NotYet`). Only an add can make them appear.
@@ -54,7 +54,7 @@ struct Possible {
     late: BTreeMap<String, Vec<Step>>,
 }
 
-impl Possible {
+impl PossibleStates {
     fn step(&mut self, token: &str, outcome: Outcome, unanswered: Unanswered, step: Step) {
         let before = self.closed.remove(token).unwrap_or(State::NotYet);
         let states = self.open.entry(token.to_owned()).or_insert_with(|| BTreeSet::from([before]));
@@ -72,7 +72,7 @@ impl Possible {
     }
 
     /// Adds every state that the unanswered operations could have produced by now.
-    fn let_come(&mut self) {
+    fn add_late_effects(&mut self) {
         for (token, steps) in &self.late {
             let closed = self.closed.remove(token);
             let states = self.open.entry(token.clone()).or_default();
@@ -90,7 +90,7 @@ impl Possible {
 }
 
 pub fn check(account: usize, entries: &[&Entry], unanswered: Unanswered) -> Vec<Violation> {
-    let mut possible = Possible::default();
+    let mut possible = PossibleStates::default();
     let mut violations = Vec::new();
     let mut last_read: Option<BTreeSet<String>> = None;
     for entry in entries {
@@ -104,7 +104,7 @@ pub fn check(account: usize, entries: &[&Entry], unanswered: Unanswered) -> Vec<
             }
             Op::Expunge { token, .. } => possible.step(token, outcome, unanswered, Step::Expunge),
             Op::Read { mailboxes } if outcome == Outcome::Ok => {
-                possible.let_come();
+                possible.add_late_effects();
                 wrong = read(&mut possible, mailboxes);
                 let inbox =
                     mailboxes.iter().filter(|view| view.mailbox == "INBOX").flat_map(|view| &view.messages);
@@ -112,14 +112,14 @@ pub fn check(account: usize, entries: &[&Entry], unanswered: Unanswered) -> Vec<
             }
             // Compare only if no late operation could have taken effect between the IMAP and POP3 reads.
             Op::Popped { messages } if outcome == Outcome::Ok && possible.late.is_empty() => {
-                wrong = popped(messages, last_read.as_ref());
+                wrong = compare_pop3(messages, last_read.as_ref());
             }
             Op::Read { .. } | Op::Popped { .. } | Op::Met { .. } | Op::Glance { .. } | Op::Kill => {}
             Op::Flag { .. } | Op::Raise { .. } | Op::Counters { .. } | Op::Nemesis(_) => {}
             Op::MaildropOpened { .. } | Op::MaildropAnswered { .. } => {}
             Op::Marked { .. } | Op::Quit { .. } | Op::Idle { .. } => {}
         }
-        let marks = vec![mark(entry)];
+        let marks = vec![entry_id(entry)];
         violations.extend(wrong.into_iter().map(|what| Violation {
             rule: "set",
             account,
@@ -130,7 +130,7 @@ pub fn check(account: usize, entries: &[&Entry], unanswered: Unanswered) -> Vec<
     violations
 }
 
-fn read(possible: &mut Possible, mailboxes: &[MailboxView]) -> Vec<String> {
+fn read(possible: &mut PossibleStates, mailboxes: &[MailboxView]) -> Vec<String> {
     let mut wrong = Vec::new();
     let mut found: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for view in mailboxes {
@@ -182,7 +182,7 @@ fn read(possible: &mut Possible, mailboxes: &[MailboxView]) -> Vec<String> {
 }
 
 /// Checks that POP3 and IMAP list the same messages in INBOX.
-fn popped(messages: &[(String, String)], inbox: Option<&BTreeSet<String>>) -> Vec<String> {
+fn compare_pop3(messages: &[(String, String)], inbox: Option<&BTreeSet<String>>) -> Vec<String> {
     let mut wrong = Vec::new();
     let tokens: BTreeSet<String> = messages.iter().map(|(_, token)| token.clone()).collect();
     if tokens.len() != messages.len() {
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_twice_is_caught() {
+    fn a_duplicate_message_is_caught() {
         assert_eq!(violations(vec![(Outcome::Info, add("a")), sees(&[(1, "a"), (2, "a")])]).len(), 1);
         let both = read(&[mailbox("INBOX", 9, &[(1, "a")]), mailbox("Archive", 9, &[(1, "a")])]);
         let half_moved = vec![(Outcome::Ok, add("a")), (Outcome::Info, moved("a", "Archive")), both];
@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_that_comes_back_or_from_nowhere_is_caught() {
+    fn a_resurrected_or_phantom_message_is_caught() {
         let back = vec![(Outcome::Ok, add("a")), (Outcome::Ok, expunge("a")), sees(&[(1, "a")])];
         assert_eq!(violations(back).len(), 1);
         assert_eq!(violations(vec![(Outcome::Fail, add("a")), sees(&[(1, "a")])]).len(), 1);
@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn where_answers_may_come_late_what_was_absent_may_appear_and_what_was_there_may_go() {
+    fn late_operations_may_add_or_remove_a_message_after_a_read() {
         let (ok, info) = (Outcome::Ok, Outcome::Info);
         let appears = || vec![(info, add("a")), sees(&[]), sees(&[(1, "a")])];
         assert_eq!(late_violations(appears()), 0);
@@ -278,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn where_answers_may_come_late_what_was_answered_is_held_to_it() {
+    fn acknowledged_operations_are_checked_when_late_ones_are_allowed() {
         let (ok, info) = (Outcome::Ok, Outcome::Info);
         assert_eq!(late_violations(vec![(ok, add("a")), (info, add("b")), sees(&[])]), 1);
         let back = vec![(info, add("a")), (ok, add("a")), (ok, expunge("a")), sees(&[(1, "a")])];
@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn pop3_that_shows_something_else_is_caught() {
+    fn a_pop3_listing_that_differs_from_imap_is_caught() {
         let popped = |tokens: &[&str]| {
             let messages = tokens.iter().map(|token| (format!("id-{token}"), (*token).to_owned())).collect();
             (Outcome::Ok, Op::Popped { messages })

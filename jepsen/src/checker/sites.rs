@@ -3,7 +3,7 @@
 //! A site may lag behind its peer, so reads at the peer do not constrain it. Changes made at the peer may
 //! become visible at any time.
 
-use crate::history::{Entry, Op, Outcome, Place, SECOND_SITE};
+use crate::history::{Entry, Op, Outcome, SECOND_SITE, UidLocation};
 
 /// Returns the zero-based number of the site that served an entry.
 pub(super) fn site(entry: &Entry) -> u32 {
@@ -16,15 +16,15 @@ pub(super) fn count(history: &[Entry]) -> u32 {
 }
 
 /// Returns the entries of site `own`, plus the parts of the peer's entries that also hold there.
-pub(super) fn of(own: u32, history: &[Entry]) -> Vec<Entry> {
+pub(super) fn project(own: u32, history: &[Entry]) -> Vec<Entry> {
     history
         .iter()
-        .filter_map(|entry| if site(entry) == own { Some(entry.clone()) } else { heard(entry) })
+        .filter_map(|entry| if site(entry) == own { Some(entry.clone()) } else { project_remote(entry) })
         .collect()
 }
 
 /// Reduces an entry of the peer site to the part that holds at both sites.
-fn heard(entry: &Entry) -> Option<Entry> {
+fn project_remote(entry: &Entry) -> Option<Entry> {
     let entry = entry.clone();
     match &entry.op {
         // The change may not have replicated yet.
@@ -45,17 +45,17 @@ fn heard(entry: &Entry) -> Option<Entry> {
 }
 
 /// Returns every observed mapping of a UID to a message, at all sites.
-pub(super) fn names(history: &[Entry]) -> Vec<Entry> {
-    history.iter().flat_map(named).collect()
+pub(super) fn uid_mappings(history: &[Entry]) -> Vec<Entry> {
+    history.iter().flat_map(entry_uid_mappings).collect()
 }
 
-fn named(entry: &Entry) -> Vec<Entry> {
+fn entry_uid_mappings(entry: &Entry) -> Vec<Entry> {
     match &entry.op {
         Op::Read { mailboxes } => {
             let seen = mailboxes.iter().flat_map(|view| {
                 view.messages.iter().map(|seen| {
                     let (mailbox, uidvalidity) = (view.mailbox.clone(), view.uidvalidity);
-                    let place = Place { mailbox, uidvalidity, uid: seen.uid };
+                    let place = UidLocation { mailbox, uidvalidity, uid: seen.uid };
                     Entry { op: Op::Met { token: seen.token.clone(), place }, ..entry.clone() }
                 })
             });
@@ -90,7 +90,7 @@ mod tests {
         read(&[mailbox("INBOX", uid + 1, &[(uid, token)])])
     }
 
-    fn glance(uidnext: u32) -> (Outcome, Op) {
+    fn status(uidnext: u32) -> (Outcome, Op) {
         let mailbox = "INBOX".to_owned();
         (Outcome::Ok, Op::Glance { frozen: false, mailbox, uidvalidity: 1, uidnext, modseq: None })
     }
@@ -105,9 +105,9 @@ mod tests {
             vec![
                 (0, ok(add("a"))),
                 (0, raised.clone()),
-                (0, glance(7)),
+                (0, status(7)),
                 (site, lags.clone()),
-                (site, glance(5)),
+                (site, status(5)),
             ]
         };
         assert_eq!(violations(told(1)), Vec::<String>::new());
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn a_uid_that_names_one_message_here_and_another_there_is_caught() {
+    fn a_uid_that_names_different_messages_at_two_sites_is_caught() {
         let met = |token: &str| (Outcome::Ok, Op::Met { token: token.to_owned(), place: place("INBOX", 1) });
         assert_eq!(violations(vec![(0, met("a")), (1, met("a"))]), Vec::<String>::new());
         assert_eq!(violations(vec![(0, met("a")), (1, met("b"))]).len(), 1);

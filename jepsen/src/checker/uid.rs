@@ -7,28 +7,28 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Mark, Violation, mark};
-use crate::history::{Entry, MailboxView, Op, Outcome, Place};
+use super::{HistoryEntryId, Violation, entry_id};
+use crate::history::{Entry, MailboxView, Op, Outcome, UidLocation};
 
 #[derive(Default)]
-struct Known<'a> {
-    names: BTreeMap<Place, &'a str>,
+struct UidChecker<'a> {
+    names: BTreeMap<UidLocation, &'a str>,
     unique_ids: BTreeMap<&'a str, &'a str>,
     last: BTreeMap<&'a str, &'a MailboxView>,
-    at: Mark,
-    wrong: Vec<(Mark, String)>,
+    at: HistoryEntryId,
+    wrong: Vec<(HistoryEntryId, String)>,
 }
 
 pub fn check(account: usize, entries: &[&Entry]) -> Vec<Violation> {
-    let mut known = Known::default();
+    let mut known = UidChecker::default();
     for entry in entries.iter().filter(|entry| entry.outcome == Outcome::Ok) {
-        known.at = mark(entry);
+        known.at = entry_id(entry);
         match &entry.op {
             Op::Add { token, placed: Some(place), .. }
             | Op::Move { token, placed: Some(place), .. }
-            | Op::Met { token, place } => known.named(place.clone(), token),
+            | Op::Met { token, place } => known.record_uid(place.clone(), token),
             Op::Read { mailboxes } => known.read(mailboxes),
-            Op::Popped { messages } => known.popped(messages),
+            Op::Popped { messages } => known.record_uidls(messages),
             Op::Add { .. } | Op::Move { .. } | Op::Expunge { .. } | Op::Flag { .. } | Op::Kill => {}
             Op::Raise { .. } | Op::Counters { .. } | Op::Glance { .. } | Op::Nemesis(_) => {}
             Op::MaildropOpened { .. } | Op::MaildropAnswered { .. } => {}
@@ -39,18 +39,18 @@ pub fn check(account: usize, entries: &[&Entry]) -> Vec<Violation> {
     known.wrong.into_iter().map(violation).collect()
 }
 
-impl<'a> Known<'a> {
-    fn tell(&mut self, what: String) {
+impl<'a> UidChecker<'a> {
+    fn report(&mut self, what: String) {
         self.wrong.push((self.at, what));
     }
 
-    fn named(&mut self, place: Place, token: &'a str) {
+    fn record_uid(&mut self, place: UidLocation, token: &'a str) {
         let Some(before) = self.names.get(&place).copied() else {
             self.names.insert(place, token);
             return;
         };
         if before != token {
-            self.tell(format!("{place:?} named {before} and now names {token}"));
+            self.report(format!("{place:?} named {before} and now names {token}"));
         }
     }
 
@@ -61,45 +61,45 @@ impl<'a> Known<'a> {
             }
             for seen in &view.messages {
                 if seen.uid >= view.uidnext {
-                    self.tell(format!("{}: UID {} with UIDNEXT {}", view.mailbox, seen.uid, view.uidnext));
+                    self.report(format!("{}: UID {} with UIDNEXT {}", view.mailbox, seen.uid, view.uidnext));
                 }
                 let (mailbox, uidvalidity) = (view.mailbox.clone(), view.uidvalidity);
-                self.named(Place { mailbox, uidvalidity, uid: seen.uid }, &seen.token);
+                self.record_uid(UidLocation { mailbox, uidvalidity, uid: seen.uid }, &seen.token);
             }
         }
         let there = |mailbox: &&str| mailboxes.iter().any(|view| view.mailbox == **mailbox);
         let vanished: Vec<&str> = self.last.keys().copied().filter(|mailbox| !there(mailbox)).collect();
         for mailbox in vanished {
-            self.tell(format!("mailbox {mailbox} has vanished"));
+            self.report(format!("mailbox {mailbox} has vanished"));
         }
     }
 
     fn compare(&mut self, before: &MailboxView, now: &MailboxView) {
         let name = &now.mailbox;
         if before.uidvalidity != now.uidvalidity {
-            self.tell(format!("{name}: UIDVALIDITY was {} and is {}", before.uidvalidity, now.uidvalidity));
+            self.report(format!("{name}: UIDVALIDITY was {} and is {}", before.uidvalidity, now.uidvalidity));
             return;
         }
         if now.uidnext < before.uidnext {
-            self.tell(format!("{name}: UIDNEXT fell from {} to {}", before.uidnext, now.uidnext));
+            self.report(format!("{name}: UIDNEXT fell from {} to {}", before.uidnext, now.uidnext));
         }
         if now.modseq < before.modseq {
-            self.tell(format!("{name}: HIGHESTMODSEQ fell from {:?} to {:?}", before.modseq, now.modseq));
+            self.report(format!("{name}: HIGHESTMODSEQ fell from {:?} to {:?}", before.modseq, now.modseq));
         }
         let old: BTreeSet<u32> = before.messages.iter().map(|seen| seen.uid).collect();
         for seen in now.messages.iter().filter(|seen| !old.contains(&seen.uid) && seen.uid < before.uidnext) {
             let (uid, token) = (seen.uid, &seen.token);
-            self.tell(format!(
+            self.report(format!(
                 "{name}: {token} appeared as UID {uid} after UIDNEXT {} had been reported",
                 before.uidnext
             ));
         }
     }
 
-    fn popped(&mut self, messages: &'a [(String, String)]) {
+    fn record_uidls(&mut self, messages: &'a [(String, String)]) {
         for (id, token) in messages {
             if let Some(before) = self.unique_ids.insert(id, token).filter(|before| *before != token) {
-                self.tell(format!("POP3 unique id {id} named {before} and now names {token}"));
+                self.report(format!("POP3 unique id {id} named {before} and now names {token}"));
             }
         }
     }
@@ -114,16 +114,16 @@ mod tests {
         check(0, &refs(&sequence(steps))).len()
     }
 
-    fn met(uid: u32, token: &str) -> (Outcome, Op) {
+    fn observed(uid: u32, token: &str) -> (Outcome, Op) {
         (Outcome::Ok, Op::Met { token: token.to_owned(), place: place("INBOX", uid) })
     }
 
     #[test]
     fn good_histories_pass() {
         let steps = vec![
-            met(1, "a"),
+            observed(1, "a"),
             read(&[mailbox("INBOX", 3, &[(1, "a")])]),
-            met(3, "b"),
+            observed(3, "b"),
             read(&[mailbox("INBOX", 4, &[(1, "a"), (3, "b")])]),
             read(&[mailbox("INBOX", 4, &[(3, "b")])]),
         ];
@@ -132,7 +132,7 @@ mod tests {
 
     #[test]
     fn a_uid_that_names_two_messages_is_caught() {
-        assert_eq!(violations(vec![met(1, "a"), met(1, "b")]), 1);
+        assert_eq!(violations(vec![observed(1, "a"), observed(1, "b")]), 1);
         let placed =
             Op::Add { token: "a".to_owned(), mailbox: "INBOX".to_owned(), placed: Some(place("INBOX", 1)) };
         // A crash lets the server reuse a UID that it had already acknowledged.
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn what_falls_is_caught() {
+    fn lower_counters_and_a_changed_uidvalidity_are_caught() {
         assert_eq!(violations(vec![read(&[mailbox("INBOX", 9, &[])]), read(&[mailbox("INBOX", 8, &[])])]), 1);
         let mut lower = mailbox("INBOX", 9, &[]);
         lower.modseq = Some(0);

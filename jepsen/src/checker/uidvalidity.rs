@@ -6,8 +6,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::idle::{SETTLED, troubles, us};
-use super::{Violation, by_account, mark, sites};
+use super::idle::{SETTLE_TIME, fault_intervals, us};
+use super::{Violation, by_account, entry_id, sites};
 use crate::history::{Entry, Op, Outcome};
 
 /// The event that a run records when every node reaches the other site.
@@ -23,10 +23,10 @@ pub fn check(history: &[Entry], first_new: usize) -> Vec<Violation> {
             history.iter().filter(move |entry| matches!(&entry.op, Op::Nemesis(fault) if fault.kind == kind));
         events.map(|entry| entry.told_us)
     };
-    let (troubles, linked): (_, Vec<u64>) = (troubles(history), times(LINKED).collect());
+    let (troubles, linked): (_, Vec<u64>) = (fault_intervals(history), times(LINKED).collect());
     let is_agreed = |entry: &Entry| {
         let Some(linked) = linked.iter().rfind(|linked| **linked <= entry.begun_us) else { return false };
-        let is_over = |to: u64| to < *linked || to.saturating_add(us(SETTLED)) < entry.begun_us;
+        let is_over = |to: u64| to < *linked || to.saturating_add(us(SETTLE_TIME)) < entry.begun_us;
         entry.outcome == Outcome::Ok
             && entry.told_us - entry.begun_us < us(AGREEMENT_WAIT)
             && troubles.iter().all(|(from, to)| *from > entry.told_us || is_over(*to))
@@ -42,15 +42,15 @@ pub fn check(history: &[Entry], first_new: usize) -> Vec<Violation> {
         if alone.collect::<BTreeSet<_>>().len() > 1 {
             return Vec::new();
         }
-        change(account, entries).into_iter().collect()
+        first_change(account, entries).into_iter().collect()
     })
 }
 
 /// Reports the first UIDVALIDITY that differs from the one first seen.
-fn change(account: usize, entries: &[&Entry]) -> Option<Violation> {
+fn first_change(account: usize, entries: &[&Entry]) -> Option<Violation> {
     let mut seen = entries.iter().filter(|entry| entry.outcome == Outcome::Ok).filter_map(|entry| {
         let Op::Glance { uidvalidity, .. } = entry.op else { return None };
-        Some((uidvalidity, mark(entry)))
+        Some((uidvalidity, entry_id(entry)))
     });
     let (before, first) = seen.next()?;
     let (after, second) = seen.find(|(uidvalidity, _)| *uidvalidity != before)?;

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use super::imap_value::{Fetched, Kind, Status, Untagged, Value, status, untagged};
-use super::{Failure, Result, Wire, shown};
+use super::{Failure, Result, Wire, printable_prefix};
 
 /// The tagged status and the untagged responses of one command.
 #[derive(Debug)]
@@ -34,7 +34,7 @@ impl Reply {
     }
 
     /// Returns the arguments of each untagged response with this name.
-    pub fn others(&self, name: &str) -> Vec<&[Value]> {
+    pub fn responses(&self, name: &str) -> Vec<&[Value]> {
         let each = self.untagged.iter().filter_map(|one| {
             let Untagged::Other(values) = one else { return None };
             let (first, rest) = values.split_first()?;
@@ -45,7 +45,7 @@ impl Reply {
 }
 
 /// The UIDVALIDITY and UID from an APPENDUID or COPYUID response code (RFC 4315).
-pub type Placed = (u32, u32);
+pub type UidPlusId = (u32, u32);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Selected {
@@ -75,8 +75,8 @@ impl Imap {
         let line = imap.logical_line()?;
         match line.strip_prefix(b"* ").and_then(status).map(|status| status.kind) {
             Some(Kind::Ok | Kind::Preauth) => Ok(imap),
-            Some(Kind::Bye) => Err(Failure::Lost(shown(&line))),
-            Some(Kind::No | Kind::Bad) | None => Err(Failure::Broken(shown(&line))),
+            Some(Kind::Bye) => Err(Failure::Lost(printable_prefix(&line))),
+            Some(Kind::No | Kind::Bad) | None => Err(Failure::Broken(printable_prefix(&line))),
         }
     }
 
@@ -131,11 +131,13 @@ impl Imap {
                 continue;
             }
             let tagged = line.strip_prefix(tag.as_bytes()).and_then(|rest| rest.strip_prefix(b" "));
-            let Some(status) = tagged.and_then(status) else { return Err(Failure::Broken(shown(&line))) };
+            let Some(status) = tagged.and_then(status) else {
+                return Err(Failure::Broken(printable_prefix(&line)));
+            };
             return match status.kind {
                 Kind::Ok => Ok(Reply { status, untagged: seen }),
-                Kind::No | Kind::Bad => Err(Failure::Refused(shown(&line))),
-                Kind::Bye | Kind::Preauth => Err(Failure::Broken(shown(&line))),
+                Kind::No | Kind::Bad => Err(Failure::Refused(printable_prefix(&line))),
+                Kind::Bye | Kind::Preauth => Err(Failure::Broken(printable_prefix(&line))),
             };
         }
     }
@@ -165,22 +167,22 @@ impl Imap {
                 return Ok(seen);
             }
             if line.starts_with(tag.as_bytes()) {
-                return Err(Failure::Refused(shown(&line)));
+                return Err(Failure::Refused(printable_prefix(&line)));
             }
-            let rest = line.strip_prefix(b"* ").ok_or_else(|| Failure::Broken(shown(&line)))?;
+            let rest = line.strip_prefix(b"* ").ok_or_else(|| Failure::Broken(printable_prefix(&line)))?;
             seen.push(self.untagged(rest)?);
         }
     }
 
     /// Appends a message with a synchronizing literal (RFC 3501 §6.3.11). Returns the APPENDUID.
-    pub fn append(&mut self, mailbox: &str, flags: &str, message: &[u8]) -> Result<Option<Placed>> {
+    pub fn append(&mut self, mailbox: &str, flags: &str, message: &[u8]) -> Result<Option<UidPlusId>> {
         let command = format!("APPEND {} ({flags}) {{{}}}", quoted(mailbox), message.len());
         let tag = self.send(command.as_bytes())?;
         self.continuation(&tag)?;
         self.wire.send(message)?;
         self.wire.send(b"\r\n")?;
         let reply = self.answer(&tag)?;
-        Ok(reply.status.code_words("APPENDUID").and_then(|words| placed(&words, 1)))
+        Ok(reply.status.code_words("APPENDUID").and_then(|words| parse_uidplus(&words, 1)))
     }
 
     pub fn select(&mut self, mailbox: &str) -> Result<Selected> {
@@ -228,21 +230,21 @@ impl Imap {
     }
 
     /// Runs UID MOVE (RFC 6851). Returns the destination UID if the server reports it.
-    pub fn uid_move(&mut self, uid: u32, to: &str) -> Result<Option<Placed>> {
+    pub fn uid_move(&mut self, uid: u32, to: &str) -> Result<Option<UidPlusId>> {
         let reply = self.command(&format!("UID MOVE {uid} {}", quoted(to)))?;
-        Ok(reply.code("COPYUID").and_then(|words| placed(&words, 2)))
+        Ok(reply.code("COPYUID").and_then(|words| parse_uidplus(&words, 2)))
     }
 
     pub fn uid_search(&mut self, query: &str) -> Result<Vec<u32>> {
         let reply = self.command(&format!("UID SEARCH {query}"))?;
-        let found = reply.others("SEARCH").into_iter().flatten();
+        let found = reply.responses("SEARCH").into_iter().flatten();
         Ok(found.filter_map(|value| value.number()?.try_into().ok()).collect())
     }
 
     /// Returns the names of all selectable mailboxes, in their wire encoding.
     pub fn list(&mut self) -> Result<Vec<String>> {
         let reply = self.command("LIST \"\" \"*\"")?;
-        let named = reply.others("LIST").into_iter().filter(|values| {
+        let named = reply.responses("LIST").into_iter().filter(|values| {
             let attributes = values.first().and_then(Value::list).unwrap_or_default();
             !attributes.iter().filter_map(Value::atom).any(|one| one.eq_ignore_ascii_case("\\Noselect"))
         });
@@ -260,19 +262,19 @@ impl Imap {
     }
 
     /// Waits for the next untagged response during IDLE.
-    pub fn idle_hear(&mut self) -> Result<Untagged> {
+    pub fn idle_next(&mut self) -> Result<Untagged> {
         if let Some(early) = self.early.pop() {
             return Ok(early);
         }
         let line = self.logical_line()?;
-        let rest = line.strip_prefix(b"* ").ok_or_else(|| Failure::Broken(shown(&line)))?;
+        let rest = line.strip_prefix(b"* ").ok_or_else(|| Failure::Broken(printable_prefix(&line)))?;
         self.untagged(rest)
     }
 
     /// Waits up to `time` for the next untagged response during IDLE.
-    pub fn idle_hear_within(&mut self, time: Duration) -> Result<Option<Untagged>> {
-        let hears = !self.early.is_empty() || self.wire.hears(time)?;
-        if hears { self.idle_hear().map(Some) } else { Ok(None) }
+    pub fn idle_next_within(&mut self, time: Duration) -> Result<Option<Untagged>> {
+        let hears = !self.early.is_empty() || self.wire.wait_for_line(time)?;
+        if hears { self.idle_next().map(Some) } else { Ok(None) }
     }
 
     /// Ends IDLE. The reply includes all untagged responses that were still unread.
@@ -290,7 +292,7 @@ impl Imap {
 }
 
 /// Parses the UIDVALIDITY from the first word and the UID from the word at index `at`.
-fn placed(words: &[&str], at: usize) -> Option<Placed> {
+fn parse_uidplus(words: &[&str], at: usize) -> Option<UidPlusId> {
     Some((words.first()?.parse().ok()?, words.get(at)?.parse().ok()?))
 }
 
@@ -313,7 +315,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_mark_holds_for_what_comes_behind_it_until_it_is_taken_away() {
+    fn the_frozen_state_lasts_until_the_server_clears_it() {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
         let address = listener.local_addr().expect("bound");
         let server = std::thread::spawn(move || {

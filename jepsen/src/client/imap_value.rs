@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{Failure, Result, shown};
+use super::{Failure, Result, printable_prefix};
 
 /// Maximum nesting depth of lists. Only a BODYSTRUCTURE can come close to it.
 const DEPTH_MAX: usize = 2000;
@@ -122,8 +122,9 @@ pub fn untagged(bytes: &[u8]) -> Result<Untagged> {
         (Some(number), Some("EXPUNGE")) => Ok(Untagged::Expunge(number)),
         (Some(number), Some("FETCH")) => {
             let list = values.get(2).and_then(Value::list);
-            let list =
-                list.ok_or_else(|| Failure::Broken(format!("FETCH without a list: {}", shown(bytes))))?;
+            let list = list.ok_or_else(|| {
+                Failure::Broken(format!("FETCH without a list: {}", printable_prefix(bytes)))
+            })?;
             Ok(Untagged::Fetch(Fetched { number, items: pairs(list, bytes)? }))
         }
         (_, _) => Ok(Untagged::Other(values)),
@@ -135,7 +136,7 @@ fn pairs(list: &[Value], bytes: &[u8]) -> Result<Vec<(String, Value)>> {
     let named = pairs.iter().map(|[name, value]| Some((name.atom()?.to_owned(), value.clone()))).collect();
     match named {
         Some(named) if odd.is_empty() => Ok(named),
-        Some(_) | None => Err(Failure::Broken(format!("FETCH not in pairs: {}", shown(bytes)))),
+        Some(_) | None => Err(Failure::Broken(format!("FETCH not in pairs: {}", printable_prefix(bytes)))),
     }
 }
 
@@ -166,19 +167,19 @@ impl Reader<'_> {
         self.bytes.get(self.at).copied()
     }
 
-    fn broken(&self, what: &str) -> Failure {
-        Failure::Broken(format!("{what} at {} of {}", self.at, shown(self.bytes)))
+    fn syntax_error(&self, what: &str) -> Failure {
+        Failure::Broken(format!("{what} at {} of {}", self.at, printable_prefix(self.bytes)))
     }
 
     fn values(&mut self, depth: usize, until: Option<u8>) -> Result<Vec<Value>> {
         if depth > DEPTH_MAX {
-            return Err(self.broken("a list nested too deeply"));
+            return Err(self.syntax_error("a list nested too deeply"));
         }
         let mut values = Vec::new();
         loop {
             match self.peek() {
                 None if until.is_none() => return Ok(values),
-                None => return Err(self.broken("an unterminated list")),
+                None => return Err(self.syntax_error("an unterminated list")),
                 Some(b' ') => self.at += 1,
                 Some(byte) if Some(byte) == until => {
                     self.at += 1;
@@ -190,7 +191,7 @@ impl Reader<'_> {
                 }
                 Some(b'"') => values.push(Value::Text(self.quoted()?)),
                 Some(b'{') => values.push(Value::Text(self.literal()?)),
-                Some(b')') => return Err(self.broken("a stray )")),
+                Some(b')') => return Err(self.syntax_error("a stray )")),
                 Some(_) => values.push(self.atom()?),
             }
         }
@@ -207,7 +208,7 @@ impl Reader<'_> {
                     text.extend(self.peek());
                 }
                 // RFC 3501 §9: a quoted string has no CR, LF or NUL.
-                None | Some(b'\r' | b'\n' | 0) => return Err(self.broken("a bad quoted string")),
+                None | Some(b'\r' | b'\n' | 0) => return Err(self.syntax_error("a bad quoted string")),
                 Some(byte) => text.push(byte),
             }
         }
@@ -222,9 +223,9 @@ impl Reader<'_> {
         let count: usize = std::str::from_utf8(digits)
             .ok()
             .and_then(|digits| digits.parse().ok())
-            .ok_or_else(|| self.broken("a bad literal"))?;
+            .ok_or_else(|| self.syntax_error("a bad literal"))?;
         let start = digits.len() + 3;
-        let text = rest.get(start..start + count).ok_or_else(|| self.broken("a short literal"))?;
+        let text = rest.get(start..start + count).ok_or_else(|| self.syntax_error("a short literal"))?;
         self.at += 1 + start + count;
         Ok(text.to_vec())
     }
@@ -244,7 +245,7 @@ impl Reader<'_> {
         }
         let atom = String::from_utf8_lossy(self.bytes.get(start..self.at).unwrap_or_default()).into_owned();
         if atom.is_empty() {
-            return Err(self.broken("a missing value"));
+            return Err(self.syntax_error("a missing value"));
         }
         Ok(if atom.eq_ignore_ascii_case("NIL") { Value::Nil } else { Value::Atom(atom) })
     }
@@ -264,18 +265,18 @@ mod tests {
     }
 
     #[test]
-    fn status_gives_up_its_code() {
+    fn a_response_code_is_parsed() {
         let Untagged::Status(status) = untagged(b"OK [UIDNEXT 4392] Predicted").unwrap() else { panic!() };
         assert_eq!(status.code_words("uidnext"), Some(vec!["4392"]));
         assert_eq!(status.text, "Predicted");
     }
 
     #[test]
-    fn what_is_not_in_the_protocol_is_broken() {
+    fn malformed_responses_are_protocol_errors() {
         for bytes in
             [&b"LIST (\\HasNoChildren"[..], b"1 FETCH (UID)", b"LIST () \"a", b"1 FETCH (A {9}\r\nx)"]
         {
-            assert!(matches!(untagged(bytes), Err(Failure::Broken(_))), "{}", shown(bytes));
+            assert!(matches!(untagged(bytes), Err(Failure::Broken(_))), "{}", printable_prefix(bytes));
         }
     }
 }

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use super::{Failure, Result, Wire, shown};
+use super::{Failure, Result, Wire, printable_prefix};
 
 #[derive(Debug)]
 pub struct Lmtp {
@@ -51,10 +51,10 @@ impl Lmtp {
             let line = self.wire.line()?;
             let told = String::from_utf8_lossy(&line).into_owned();
             let (Some(code), Some(rest)) = (told.get(..3), told.get(3..)) else {
-                return Err(Failure::Broken(shown(&line)));
+                return Err(Failure::Broken(printable_prefix(&line)));
             };
             if !code.bytes().all(|byte| byte.is_ascii_digit()) {
-                return Err(Failure::Broken(shown(&line)));
+                return Err(Failure::Broken(printable_prefix(&line)));
             }
             text.push_str(rest.get(1..).unwrap_or_default());
             if rest.starts_with('-') {
@@ -78,9 +78,9 @@ impl Lmtp {
         if accepted.iter().any(Result::is_ok) {
             self.wire.send(b"DATA\r\n")?;
             self.answer()?;
-            self.wire.send(&dotted(message))?;
+            self.wire.send(&dot_stuff(message))?;
         }
-        Ok(self.verdicts(accepted))
+        Ok(self.recipient_results(accepted))
     }
 
     /// Delivers a message with BDAT (RFC 3030), which preserves an unterminated last line.
@@ -94,7 +94,7 @@ impl Lmtp {
             self.wire.send(format!("BDAT {} LAST\r\n", last.len()).as_bytes())?;
             self.wire.send(last)?;
         }
-        Ok(self.verdicts(accepted))
+        Ok(self.recipient_results(accepted))
     }
 
     fn envelope(&mut self, from: &str, to: &[&str]) -> Result<Vec<Result<()>>> {
@@ -113,7 +113,7 @@ impl Lmtp {
         Ok(accepted)
     }
 
-    fn verdicts(&mut self, accepted: Vec<Result<()>>) -> Vec<Result<()>> {
+    fn recipient_results(&mut self, accepted: Vec<Result<()>>) -> Vec<Result<()>> {
         if self.answers_each {
             let mut lost = None;
             let each = accepted.into_iter().map(|one| {
@@ -145,7 +145,7 @@ impl Lmtp {
 }
 
 /// Dot-stuffs the message, terminates its last line and appends the final dot (RFC 5321 §4.5.2).
-fn dotted(message: &[u8]) -> Vec<u8> {
+fn dot_stuff(message: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(message.len() + 64);
     let mut at_start = true;
     for byte in message {
@@ -170,7 +170,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_answer_that_comes_late_is_not_taken_for_that_of_the_next_recipient() {
+    fn a_late_reply_is_not_attributed_to_the_next_recipient() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
         let server = std::thread::spawn(move || {
@@ -198,7 +198,7 @@ mod tests {
 
     #[test]
     fn dots_are_stuffed_and_the_last_line_ends() {
-        assert_eq!(dotted(b".a\r\n..\r\nb"), b"..a\r\n...\r\nb\r\n.\r\n");
-        assert_eq!(dotted(b""), b".\r\n");
+        assert_eq!(dot_stuff(b".a\r\n..\r\nb"), b"..a\r\n...\r\nb\r\n.\r\n");
+        assert_eq!(dot_stuff(b""), b".\r\n");
     }
 }

@@ -40,7 +40,7 @@ pub fn in_parallel<T: Send>(count: usize, act: impl Fn(usize) -> Result<T> + Syn
 }
 
 /// Truncates and escapes bytes for use in an error message.
-pub fn shown(bytes: &[u8]) -> String {
+pub fn printable_prefix(bytes: &[u8]) -> String {
     const SHOWN_MAX: usize = 200;
     let cut = bytes.get(..SHOWN_MAX).unwrap_or(bytes);
     String::from_utf8_lossy(cut).escape_debug().to_string()

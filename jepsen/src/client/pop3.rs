@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use super::{Failure, Result, Wire, shown};
+use super::{Failure, Result, Wire, printable_prefix};
 
 /// Marks the responses of a server that is read-only and may be stale.
 pub const FROZEN: &str = "read-only for now";
@@ -43,9 +43,9 @@ impl Pop3 {
             return Ok(String::from_utf8_lossy(rest).trim().to_owned());
         }
         if line.starts_with(b"-ERR") {
-            Err(Failure::Refused(shown(&line)))
+            Err(Failure::Refused(printable_prefix(&line)))
         } else {
-            Err(Failure::Broken(shown(&line)))
+            Err(Failure::Broken(printable_prefix(&line)))
         }
     }
 

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use nix::sys::socket::{setsockopt, sockopt};
 
-use super::{Failure, Result, shown};
+use super::{Failure, Result, printable_prefix};
 
 /// No test produces a longer line, so a longer response is a server bug.
 const LINE_MAX: usize = 64 << 20;
@@ -27,7 +27,7 @@ impl Wire {
         Ok(Self { stream, buffer: Vec::new(), taken: 0 })
     }
 
-    pub fn set_patience(&self, patience: Duration) -> Result<()> {
+    pub fn set_read_timeout(&self, patience: Duration) -> Result<()> {
         self.stream.set_read_timeout(Some(patience)).map_err(lost)
     }
 
@@ -41,7 +41,7 @@ impl Wire {
     }
 
     /// Waits up to `within` for a complete line, without consuming it. Returns whether one is available.
-    pub fn hears(&mut self, within: Duration) -> Result<bool> {
+    pub fn wait_for_line(&mut self, within: Duration) -> Result<bool> {
         let patience = self.stream.read_timeout().map_err(lost)?;
         let deadline = Instant::now() + within;
         let heard = loop {
@@ -70,7 +70,7 @@ impl Wire {
 
     /// Writes until done or until a write fails, and returns the bytes sent. Use it for invalid input, to
     /// which the server may react by disconnecting.
-    pub fn send_while_taken(&mut self, bytes: &[u8]) -> usize {
+    pub fn send_until_error(&mut self, bytes: &[u8]) -> usize {
         let mut sent = 0;
         while let Some(rest) = bytes.get(sent..).filter(|rest| !rest.is_empty()) {
             match self.stream.write(rest) {
@@ -89,7 +89,7 @@ impl Wire {
             if let Some(at) = fresh.iter().position(|byte| *byte == b'\n') {
                 let line = self.buffer.get(self.taken..searched + at).unwrap_or_default();
                 let Some(line) = line.strip_suffix(b"\r") else {
-                    return Err(Failure::Broken(format!("bare LF after {}", shown(line))));
+                    return Err(Failure::Broken(format!("bare LF after {}", printable_prefix(line))));
                 };
                 let line = line.to_vec();
                 self.taken = searched + at + 1;

@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
-use super::servers::Door;
+use super::servers::GuestEndpoint;
 use crate::client::imap::Imap;
 use crate::client::{Result, in_parallel};
-use crate::corpus::letter;
+use crate::corpus::typical_message;
 
 /// Number of accounts that receive deliveries. The accounts with sessions are numbered after them.
-pub(super) const DELIVERED_TO: usize = 4;
+pub(super) const DELIVERY_ACCOUNTS: usize = 4;
 /// Number of accounts with IMAP sessions.
-pub(super) const READ: usize = 4;
+pub(super) const SESSION_ACCOUNTS: usize = 4;
 /// Initial number of messages in each INBOX.
 pub(super) const MESSAGES: usize = 25;
 const MINUTE: Duration = Duration::from_secs(60);
@@ -20,7 +20,7 @@ pub(super) struct Action {
     pub(super) times: usize,
     /// Number of sessions that select INBOX and fetch its flags before counting starts.
     pub(super) sessions: usize,
-    pub(super) act: fn(&Door, &mut [Imap], usize) -> Result<()>,
+    pub(super) act: fn(&GuestEndpoint, &mut [Imap], usize) -> Result<()>,
 }
 
 pub(super) static ACTIONS: [Action; 10] = [
@@ -65,7 +65,9 @@ pub(super) static ACTIONS: [Action; 10] = [
         times: 20,
         sessions: 1,
         act: |_, sessions, times| {
-            each(sessions, times, |imap, number| imap.append("INBOX", "\\Seen", &letter(number)).map(drop))
+            each(sessions, times, |imap, number| {
+                imap.append("INBOX", "\\Seen", &typical_message(number)).map(drop)
+            })
         },
     },
     Action {
@@ -103,11 +105,11 @@ fn each(
 }
 
 /// Splits the deliveries among the connections. Each connection delivers to one account.
-fn deliver(door: &Door, connections: usize, times: usize) -> Result<()> {
+fn deliver(door: &GuestEndpoint, connections: usize, times: usize) -> Result<()> {
     let share = |connection: usize| -> Result<()> {
         let mut lmtp = door.lmtp()?;
         for number in 0..times / connections {
-            deliver_one(&mut lmtp, connection % DELIVERED_TO, number)?;
+            deliver_one(&mut lmtp, connection % DELIVERY_ACCOUNTS, number)?;
         }
         lmtp.quit()
     };
@@ -116,7 +118,7 @@ fn deliver(door: &Door, connections: usize, times: usize) -> Result<()> {
 
 pub(super) fn deliver_one(lmtp: &mut crate::client::lmtp::Lmtp, account: usize, number: usize) -> Result<()> {
     let recipient = crate::server::user(account);
-    lmtp.deliver("s@example.net", &[&recipient], &letter(number))?.into_iter().collect()
+    lmtp.deliver("s@example.net", &[&recipient], &typical_message(number))?.into_iter().collect()
 }
 
 fn idle(sessions: &mut [Imap]) -> Result<()> {

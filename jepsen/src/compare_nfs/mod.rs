@@ -5,7 +5,7 @@
 //!
 //! Invariants:
 //! - The counts come from the kernel's NFS client. They are read before an action, and again once the server
-//!   has had time to finish deferred work ([`SETTLED`]).
+//!   has had time to finish deferred work ([`SETTLE_TIME`]).
 //! - Throughput rounds alternate between the servers, so both see the same background load. The median is
 //!   reported.
 
@@ -21,16 +21,16 @@ use anyhow::Context as _;
 use clap::Args;
 
 use crate::client::imap::Imap;
-use crate::hosts::Number;
+use crate::hosts::HostNumber;
 use crate::lab;
 use crate::site::{MAILDIR, OBSERVE};
-use actions::{ACTIONS, Action, DELIVERED_TO, MESSAGES, READ};
+use actions::{ACTIONS, Action, DELIVERY_ACCOUNTS, MESSAGES, SESSION_ACCOUNTS};
 use operations::Operations;
-use servers::{BOTH, Servers, Which};
+use servers::{BOTH, ComparedServer, Servers};
 use speed::TASKS;
 
 /// Time allowed for deferred work. Maildir files are renamed a few seconds after their flags change.
-const SETTLED: Duration = Duration::from_secs(5);
+const SETTLE_TIME: Duration = Duration::from_secs(5);
 
 #[derive(Args, Clone, Debug)]
 pub struct Options {
@@ -38,7 +38,7 @@ pub struct Options {
     pub vers: lab::Version,
     /// Run this many Roost nodes and sum their counts
     #[arg(long, default_value_t = 1)]
-    pub nodes: Number,
+    pub nodes: HostNumber,
     /// Measure each throughput this many times per server
     #[arg(long, default_value_t = 5)]
     pub rounds: usize,
@@ -56,7 +56,7 @@ pub struct Options {
     pub only: String,
 }
 
-struct Counted {
+struct ActionCounts {
     action: &'static Action,
     /// The NFS operations of each server, in the order of [`BOTH`].
     asked: [Operations; 2],
@@ -69,11 +69,11 @@ struct Speed {
 
 /// Runs the comparison and returns Markdown tables. Must run inside the private namespaces.
 pub fn run(options: &Options) -> anyhow::Result<String> {
-    let servers = Servers::start(options, DELIVERED_TO + READ)?;
+    let servers = Servers::start(options, DELIVERY_ACCOUNTS + SESSION_ACCOUNTS)?;
     for which in BOTH {
         fill(&servers, which).with_context(|| format!("{which:?}"))?;
     }
-    let counted: anyhow::Result<Vec<Counted>> = ACTIONS
+    let counted: anyhow::Result<Vec<ActionCounts>> = ACTIONS
         .iter()
         .filter(|one| one.name.contains(&options.only))
         .map(|one| count(&servers, one))
@@ -83,10 +83,10 @@ pub fn run(options: &Options) -> anyhow::Result<String> {
     table(&counted, &speeds)
 }
 
-fn fill(servers: &Servers, which: Which) -> anyhow::Result<()> {
-    let door = servers.door(which)?;
+fn fill(servers: &Servers, which: ComparedServer) -> anyhow::Result<()> {
+    let door = servers.endpoint(which)?;
     let mut lmtp = door.lmtp()?;
-    for account in 0..DELIVERED_TO + READ {
+    for account in 0..DELIVERY_ACCOUNTS + SESSION_ACCOUNTS {
         for number in 0..MESSAGES {
             actions::deliver_one(&mut lmtp, account, number)?;
         }
@@ -95,29 +95,29 @@ fn fill(servers: &Servers, which: Which) -> anyhow::Result<()> {
 }
 
 /// Counts an action's NFS operations on both servers. Nothing is timed, so they run concurrently.
-fn count(servers: &Servers, action: &'static Action) -> anyhow::Result<Counted> {
+fn count(servers: &Servers, action: &'static Action) -> anyhow::Result<ActionCounts> {
     let asked = std::thread::scope(|scope| {
         let counting = BOTH.map(|which| scope.spawn(move || count_at(servers, which, action)));
         counting.map(|one| one.join().unwrap_or_else(|_| Err(anyhow::anyhow!("a client panicked"))))
     });
     let [dovecot, roost] = asked;
     let asked = [dovecot.context("Dovecot")?, roost.context("Roost")?];
-    Ok(Counted { action, asked })
+    Ok(ActionCounts { action, asked })
 }
 
-fn count_at(servers: &Servers, which: Which, action: &Action) -> anyhow::Result<Operations> {
-    let door = servers.door(which)?;
+fn count_at(servers: &Servers, which: ComparedServer, action: &Action) -> anyhow::Result<Operations> {
+    let door = servers.endpoint(which)?;
     let mut sessions = Vec::new();
     for number in 0..action.sessions {
-        let mut imap = door.imap(DELIVERED_TO + number % READ)?;
+        let mut imap = door.imap(DELIVERY_ACCOUNTS + number % SESSION_ACCOUNTS)?;
         imap.select("INBOX")?;
         imap.command("FETCH 1:* (FLAGS)")?;
         sessions.push(imap);
     }
-    std::thread::sleep(SETTLED);
+    std::thread::sleep(SETTLE_TIME);
     let before = servers.operations(which)?;
     (action.act)(&door, &mut sessions, action.times).context(action.name)?;
-    std::thread::sleep(if action.times == 1 { Duration::ZERO } else { SETTLED });
+    std::thread::sleep(if action.times == 1 { Duration::ZERO } else { SETTLE_TIME });
     let asked = servers.operations(which)?.since(&before);
     sessions.into_iter().try_for_each(Imap::logout)?;
     Ok(asked)
@@ -125,7 +125,7 @@ fn count_at(servers: &Servers, which: Which, action: &Action) -> anyhow::Result<
 
 fn measure(servers: &Servers, options: &Options) -> anyhow::Result<Vec<Speed>> {
     let lasting = Duration::from_secs(options.seconds);
-    let doors = [servers.door(Which::Dovecot)?, servers.door(Which::Roost)?];
+    let doors = [servers.endpoint(ComparedServer::Dovecot)?, servers.endpoint(ComparedServer::Roost)?];
     let mut speeds = Vec::new();
     for task in TASKS.iter().filter(|_| options.rounds > 0) {
         let mut rates = [Vec::new(), Vec::new()];
@@ -146,14 +146,14 @@ fn median(mut rates: Vec<f64>) -> f64 {
     rates.get(rates.len() / 2).copied().unwrap_or_default()
 }
 
-fn table(counted: &[Counted], speeds: &[Speed]) -> anyhow::Result<String> {
+fn table(counted: &[ActionCounts], speeds: &[Speed]) -> anyhow::Result<String> {
     let mut told = "| NFS operations | Dovecot | Roost | share |\n|---|---|---|---|\n".to_owned();
     let mut row = |name: &str, figures: [f64; 2]| {
         let [dovecot, roost] = figures;
         writeln!(told, "| {name} | {dovecot:.1} | {roost:.1} | {:.2} |", roost / dovecot.max(0.1))
     };
     let mut all = [0.0; 2];
-    for Counted { action, asked } in counted {
+    for ActionCounts { action, asked } in counted {
         let totals = [0, 1].map(|which| asked[which].total() as f64);
         all = [0, 1].map(|which| all[which] + totals[which]);
         row(action.name, totals.map(|total| total / action.times as f64))?;
@@ -164,9 +164,9 @@ fn table(counted: &[Counted], speeds: &[Speed]) -> anyhow::Result<String> {
         writeln!(told, "| {task} | {dovecot:.0} | {roost:.0} | {:.1} |", roost / dovecot.max(0.1))?;
     }
     writeln!(told, "\n| by name | Dovecot | Roost |\n|---|---|---|")?;
-    for Counted { action, asked: [dovecot, roost] } in counted {
+    for ActionCounts { action, asked: [dovecot, roost] } in counted {
         let times = action.times;
-        writeln!(told, "| {} | {} | {} |", action.name, dovecot.each(times), roost.each(times))?;
+        writeln!(told, "| {} | {} | {} |", action.name, dovecot.per_action(times), roost.per_action(times))?;
     }
     Ok(told)
 }

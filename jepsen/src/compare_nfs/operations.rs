@@ -6,7 +6,7 @@ use std::fmt;
 use anyhow::Context as _;
 
 /// Operations that the client sends even on an idle mount, to keep its lease. They are not counted.
-const OWN: [&str; 3] = ["NULL", "RENEW", "SEQUENCE"];
+const HOUSEKEEPING: [&str; 3] = ["NULL", "RENEW", "SEQUENCE"];
 
 /// The number of calls of each NFS operation.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -26,7 +26,7 @@ impl Operations {
             Some((name.to_owned(), figures.split(' ').next()?.parse().ok()?))
         });
         let counts: BTreeMap<String, u64> =
-            counts.filter(|(name, _)| !OWN.contains(&name.as_str())).collect();
+            counts.filter(|(name, _)| !HOUSEKEEPING.contains(&name.as_str())).collect();
         anyhow::ensure!(!counts.is_empty(), "the mount at {path} has no operation counters");
         Ok(Self(counts))
     }
@@ -50,17 +50,17 @@ impl Operations {
     }
 
     /// Displays the average counts over `times` actions, most frequent first.
-    pub(super) fn each(&self, times: usize) -> Each<'_> {
-        Each { operations: self, times }
+    pub(super) fn per_action(&self, times: usize) -> PerActionCounts<'_> {
+        PerActionCounts { operations: self, times }
     }
 }
 
-pub(super) struct Each<'a> {
+pub(super) struct PerActionCounts<'a> {
     operations: &'a Operations,
     times: usize,
 }
 
-impl fmt::Display for Each<'_> {
+impl fmt::Display for PerActionCounts<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut all: Vec<(&String, &u64)> = self.operations.0.iter().collect();
         all.sort_by_key(|(_, count)| std::cmp::Reverse(**count));
@@ -84,12 +84,12 @@ mod tests {
         \t        READ: 700 3 0 0 0 0 0 0 0\n";
 
     #[test]
-    fn what_one_mount_asked_for_between_two_readings_is_counted_by_name() {
+    fn operations_of_one_mount_are_counted_between_two_samples() {
         let before = Operations::of_mount(BEFORE, "/mnt/nfs").unwrap();
         assert_eq!(before.total(), 8, "neither the lease of the client nor another mount counts");
         let after = BEFORE.replace("WRITE: 5 6", "WRITE: 11 12").replace("READ: 3 3", "READ: 6 3");
         let asked = Operations::of_mount(&after, "/mnt/nfs").unwrap().since(&before);
-        assert_eq!((asked.total(), asked.each(2).to_string()), (9, "WRITE 3.0, READ 1.5".to_owned()));
+        assert_eq!((asked.total(), asked.per_action(2).to_string()), (9, "WRITE 3.0, READ 1.5".to_owned()));
         assert!(Operations::of_mount(BEFORE, "/mnt").is_err());
     }
 }

@@ -10,45 +10,45 @@ use super::operations::Operations;
 use crate::client::Result;
 use crate::client::imap::Imap;
 use crate::client::lmtp::Lmtp;
-use crate::hosts::{Number, tool};
-use crate::lab::{MOUNTED, Running};
+use crate::hosts::{HostNumber, tool};
+use crate::lab::{GuestProcess, MOUNT_POINT};
 use crate::server::{password, user};
 use crate::shared::{System, dovecot};
 use crate::site::{self, Site};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const IMAP: u16 = 143;
 const LMTP: u16 = 24;
 const DOVECOT_LOG: &str = "dovecot.log";
 
 /// The address at which clients reach a server.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Door(Ipv4Addr);
+pub(super) struct GuestEndpoint(Ipv4Addr);
 
-impl Door {
+impl GuestEndpoint {
     pub(super) fn imap(&self, account: usize) -> Result<Imap> {
-        Imap::login((self.0, IMAP).into(), &user(account), &password(account), PATIENCE)
+        Imap::login((self.0, IMAP).into(), &user(account), &password(account), TIMEOUT)
     }
 
     pub(super) fn lmtp(&self) -> Result<Lmtp> {
-        Lmtp::connect((self.0, LMTP).into(), PATIENCE)
+        Lmtp::connect((self.0, LMTP).into(), TIMEOUT)
     }
 }
 
 pub(super) struct Servers {
     site: Site,
-    _dovecot: Running,
-    dovecot_guest: Number,
+    _dovecot: GuestProcess,
+    dovecot_guest: HostNumber,
 }
 
 /// The servers, in the order of the table columns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Which {
+pub(super) enum ComparedServer {
     Dovecot,
     Roost,
 }
 
-pub(super) const BOTH: [Which; 2] = [Which::Dovecot, Which::Roost];
+pub(super) const BOTH: [ComparedServer; 2] = [ComparedServer::Dovecot, ComparedServer::Roost];
 
 impl Servers {
     pub(super) fn start(options: &Options, accounts: usize) -> anyhow::Result<Self> {
@@ -59,11 +59,11 @@ impl Servers {
             neighbours: 1,
             observe: observe.clone(),
             format: format.clone(),
-            ..site::Options::calm(1, 5, accounts)
+            ..site::Options::without_faults(1, 5, accounts)
         })?;
         let lab = site.lab()?;
         let line = "mkdir -p /srv/export/dovecot && chown nobody /srv/export/dovecot";
-        lab.server().shell(line, PATIENCE)?;
+        lab.server().shell(line, TIMEOUT)?;
         let dir = site.dir().join("dovecot");
         std::fs::create_dir(&dir)?;
         // Dovecot's unprivileged processes must be able to read their configuration.
@@ -78,24 +78,24 @@ impl Servers {
     }
 
     /// Returns a server's address. For Roost, this is the first node.
-    pub(super) fn door(&self, which: Which) -> anyhow::Result<Door> {
+    pub(super) fn endpoint(&self, which: ComparedServer) -> anyhow::Result<GuestEndpoint> {
         let guest = match which {
-            Which::Dovecot => self.dovecot_guest,
-            Which::Roost => 1,
+            ComparedServer::Dovecot => self.dovecot_guest,
+            ComparedServer::Roost => 1,
         };
-        Ok(Door(self.site.lab()?.client(guest)?.address()))
+        Ok(GuestEndpoint(self.site.lab()?.client(guest)?.address()))
     }
 
     /// Returns the NFS operations that a server has issued so far, summed over its nodes.
-    pub(super) fn operations(&self, which: Which) -> anyhow::Result<Operations> {
+    pub(super) fn operations(&self, which: ComparedServer) -> anyhow::Result<Operations> {
         let guests = match which {
-            Which::Dovecot => self.dovecot_guest..=self.dovecot_guest,
-            Which::Roost => 1..=self.dovecot_guest - 1,
+            ComparedServer::Dovecot => self.dovecot_guest..=self.dovecot_guest,
+            ComparedServer::Roost => 1..=self.dovecot_guest - 1,
         };
         let mut all = Operations::default();
         for guest in guests {
-            let told = self.site.lab()?.client(guest)?.shell("cat /proc/self/mountstats", PATIENCE)?;
-            all.add(&Operations::of_mount(&told, MOUNTED)?);
+            let told = self.site.lab()?.client(guest)?.shell("cat /proc/self/mountstats", TIMEOUT)?;
+            all.add(&Operations::of_mount(&told, MOUNT_POINT)?);
         }
         Ok(all)
     }

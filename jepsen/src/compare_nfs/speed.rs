@@ -2,10 +2,10 @@
 
 use std::time::{Duration, Instant};
 
-use super::actions::{DELIVERED_TO, READ, deliver_one};
-use super::servers::Door;
+use super::actions::{DELIVERY_ACCOUNTS, SESSION_ACCOUNTS, deliver_one};
+use super::servers::GuestEndpoint;
 use crate::client::{Result, in_parallel};
-use crate::corpus::letter;
+use crate::corpus::typical_message;
 use crate::workload::session;
 
 /// Number of concurrent sessions in the mixed IMAP load.
@@ -14,7 +14,7 @@ const SESSIONS: usize = 8;
 pub(super) struct Task {
     pub(super) name: &'static str,
     /// Runs until the deadline and returns the number of completed operations.
-    pub(super) work: fn(&Door, Instant) -> Result<usize>,
+    pub(super) work: fn(&GuestEndpoint, Instant) -> Result<usize>,
 }
 
 pub(super) const TASKS: [Task; 3] = [
@@ -24,18 +24,18 @@ pub(super) const TASKS: [Task; 3] = [
 ];
 
 /// Runs a task for `lasting` and returns its operations per second.
-pub(super) fn rate(task: &Task, door: &Door, lasting: Duration) -> Result<f64> {
+pub(super) fn rate(task: &Task, door: &GuestEndpoint, lasting: Duration) -> Result<f64> {
     let begun = Instant::now();
     let done = (task.work)(door, begun + lasting)?;
     Ok(done as f64 / begun.elapsed().as_secs_f64())
 }
 
-fn deliver(door: &Door, connections: usize, until: Instant) -> Result<usize> {
+fn deliver(door: &GuestEndpoint, connections: usize, until: Instant) -> Result<usize> {
     let share = |connection: usize| -> Result<usize> {
         let mut lmtp = door.lmtp()?;
         let mut done = 0;
         while Instant::now() < until {
-            deliver_one(&mut lmtp, connection % DELIVERED_TO, done)?;
+            deliver_one(&mut lmtp, connection % DELIVERY_ACCOUNTS, done)?;
             done += 1;
         }
         lmtp.quit()?;
@@ -44,12 +44,12 @@ fn deliver(door: &Door, connections: usize, until: Instant) -> Result<usize> {
     in_parallel(connections, share).into_iter().sum()
 }
 
-fn mixed(door: &Door, until: Instant) -> Result<usize> {
+fn mixed(door: &GuestEndpoint, until: Instant) -> Result<usize> {
     let share = |session: usize| -> Result<usize> {
-        let mut imap = door.imap(DELIVERED_TO + session % READ)?;
+        let mut imap = door.imap(DELIVERY_ACCOUNTS + session % SESSION_ACCOUNTS)?;
         let mut done = 0;
         while Instant::now() < until {
-            done += session::round(&mut imap, &letter(done))?;
+            done += session::round(&mut imap, &typical_message(done))?;
         }
         imap.logout()?;
         Ok(done)

@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 
-use super::pair::{End, Pair, System};
+use super::pair::{Pair, PairServer, System};
 use crate::client::imap::Imap;
 use crate::client::imap_value::Untagged;
 use crate::client::lmtp::Lmtp;
 use crate::client::{Failure, Result, in_parallel};
-use crate::dice::Dice;
+use crate::dice::SeedRng;
 use crate::server::{Ports, user};
 use crate::wait;
 
@@ -19,8 +19,8 @@ const DELIVERERS: usize = 10;
 /// Maximum delivery attempts per message. `PAUSE` is the delay after a temporary failure.
 const TRIES: u32 = 50;
 const PAUSE: Duration = Duration::from_millis(100);
-const LOOK: Duration = Duration::from_millis(2);
-const PATIENCE: Duration = Duration::from_secs(300);
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
+const TIMEOUT: Duration = Duration::from_secs(300);
 const LINE: &str = "All work and no play makes Jack a dull boy, said nobody here, ever, at all.\r\n";
 
 /// Delivers messages round-robin to these accounts at site a, over several connections.
@@ -30,7 +30,7 @@ pub(super) fn fill(pair: &Pair, accounts: &Range<usize>, messages: usize, token:
         for number in (client..messages).step_by(DELIVERERS) {
             let (account, token) = (accounts.start + number % accounts.len(), format!("{token}-{number}"));
             match pair.system {
-                System::Dovecot => deliver_in_the_end(pair.a.ports(), &mut lmtp, account, &token)?,
+                System::Dovecot => deliver_with_retry(pair.a.ports(), &mut lmtp, account, &token)?,
                 System::Roost => deliver(&mut lmtp, account, &token)?,
             }
         }
@@ -41,7 +41,7 @@ pub(super) fn fill(pair: &Pair, accounts: &Range<usize>, messages: usize, token:
 
 /// Retries temporary failures, as an MTA does. When an account's first messages arrive concurrently, Dovecot
 /// refuses some ("Mailbox already exists") and some of its processes crash.
-fn deliver_in_the_end(ports: Ports, lmtp: &mut Lmtp, account: usize, token: &str) -> Result<()> {
+fn deliver_with_retry(ports: Ports, lmtp: &mut Lmtp, account: usize, token: &str) -> Result<()> {
     let mut tries = 0;
     loop {
         tries += 1;
@@ -60,7 +60,7 @@ pub(super) fn deliver(lmtp: &mut Lmtp, account: usize, token: &str) -> Result<()
 /// Builds a message of between a few hundred bytes and a few KB.
 fn message(token: &str) -> Vec<u8> {
     let seed = token.bytes().fold(0, |seed: u64, byte| seed.wrapping_mul(31).wrapping_add(byte.into()));
-    let lines = Dice::new(seed).index(60);
+    let lines = SeedRng::new(seed).index(60);
     let head = format!(
         "From: Ada <ada@example.org>\r\nTo: Grace <grace@example.org>\r\nSubject: {token}\r\nDate: Tue, 24 Nov 2026 \
          08:00:00 +0000\r\nMessage-ID: <{token}@example.org>\r\n\r\n"
@@ -84,40 +84,40 @@ impl Reader {
 
     /// Waits until site b has stored a message for the account, then selects INBOX. An earlier login would
     /// create a mailbox that replication must merge with the one from site a.
-    pub(super) fn open_when_there(b: &End, account: usize) -> anyhow::Result<Self> {
-        let there = wait::until_every(LOOK, PATIENCE, || b.has_mail(account).then_some(()));
+    pub(super) fn open_when_replicated(b: &PairServer, account: usize) -> anyhow::Result<Self> {
+        let there = wait::until_every(POLL_INTERVAL, TIMEOUT, || b.has_mail(account).then_some(()));
         there.with_context(|| format!("no message was replicated for {}", user(account)))?;
         Ok(Self::open(b.ports(), account)?)
     }
 
     /// Sends NOOP and returns the message count.
-    pub(super) fn look(&mut self) -> Result<u32> {
+    pub(super) fn poll_count(&mut self) -> Result<u32> {
         let reply = self.imap.command("NOOP")?;
-        self.note(&reply.untagged);
+        self.update_count(&reply.untagged);
         Ok(self.exists)
     }
 
     /// Starts IDLE and returns its tag.
-    pub(super) fn listen(&mut self) -> Result<String> {
+    pub(super) fn start_idle(&mut self) -> Result<String> {
         self.imap.idle()
     }
 
     /// Waits in IDLE until the mailbox has at least `wanted` messages.
-    pub(super) fn hear(&mut self, wanted: u32) -> Result<()> {
+    pub(super) fn wait_for_count(&mut self, wanted: u32) -> Result<()> {
         while self.exists < wanted {
-            let told = self.imap.idle_hear()?;
-            self.note(&[told]);
+            let told = self.imap.idle_next()?;
+            self.update_count(&[told]);
         }
         Ok(())
     }
 
-    pub(super) fn end_listening(&mut self, tag: &str) -> Result<()> {
+    pub(super) fn end_idle(&mut self, tag: &str) -> Result<()> {
         let rest = self.imap.idle_end(tag)?;
-        self.note(&rest.untagged);
+        self.update_count(&rest.untagged);
         Ok(())
     }
 
-    fn note(&mut self, told: &[Untagged]) {
+    fn update_count(&mut self, told: &[Untagged]) {
         for one in told {
             if let Untagged::Exists(exists) = one {
                 self.exists = *exists;

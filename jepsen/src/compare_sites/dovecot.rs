@@ -8,15 +8,15 @@ use std::time::{Duration, Instant};
 
 use anyhow::ensure;
 
-use super::pair::End;
+use super::pair::PairServer;
 use crate::hosts::{self, address};
 use crate::server::user;
-use crate::site::give;
-use crate::strangers::{Ran, find, run_with};
+use crate::site::chown_to_server;
+use crate::strangers::{ProgramOutput, find, run_with};
 
 pub(super) const PROGRAMS: [&str; 2] = ["dovecot", "doveadm"];
 const REPLICATOR: &str = "/usr/lib/dovecot/replicator";
-const PATIENCE: Duration = Duration::from_secs(600);
+const TIMEOUT: Duration = Duration::from_secs(600);
 const CONFIG: &str = "dovecot.conf";
 
 /// Returns the reason that Dovecot cannot run on this machine, if any.
@@ -26,16 +26,16 @@ pub(super) fn missing() -> Option<String> {
     program.map(|program| format!("{program} not found: install dovecot-imapd and dovecot-lmtpd"))
 }
 
-pub(super) fn write(dir: &Path, ends: [&End; 2], format: &str) -> anyhow::Result<()> {
+pub(super) fn write(dir: &Path, ends: [&PairServer; 2], format: &str) -> anyhow::Result<()> {
     for (end, other) in [(ends[0], ends[1]), (ends[1], ends[0])] {
         fs::write(end.dir.join(CONFIG), config(dir, (end, other), format))?;
-        give(&end.mail())?;
+        chown_to_server(&end.mail())?;
     }
     Ok(())
 }
 
 /// Follows `https://doc.dovecot.org/2.3/configuration_manual/replication/` and otherwise uses defaults.
-fn config(dir: &Path, (end, other): (&End, &End), format: &str) -> String {
+fn config(dir: &Path, (end, other): (&PairServer, &PairServer), format: &str) -> String {
     let place = if format == "maildir" { "Maildir" } else { format };
     format!(
         "base_dir = {state}\nstate_dir = {state}\nprotocols = imap lmtp\nlog_path = /dev/stderr\nssl = no\nlisten = *\n\
@@ -62,37 +62,37 @@ fn config(dir: &Path, (end, other): (&End, &End), format: &str) -> String {
     )
 }
 
-pub(super) fn command(end: &End) -> (PathBuf, Vec<String>) {
+pub(super) fn command(end: &PairServer) -> (PathBuf, Vec<String>) {
     let config = end.dir.join(CONFIG).display().to_string();
     ("/usr/sbin/dovecot".into(), vec!["-F".to_owned(), "-c".to_owned(), config])
 }
 
 /// Gives each replica a distinct host name, which Dovecot requires. The namespaces share the machine's name.
-pub(super) fn environment(end: &End) -> [(&'static str, String); 2] {
+pub(super) fn environment(end: &PairServer) -> [(&'static str, String); 2] {
     ["DOVECOT_HOSTNAME", "DOVECOT_HOSTDOMAIN"].map(|name| (name, format!("{}.example.org", end.site)))
 }
 
 /// Triggers replication now. After a failure, the replicator would otherwise wait five minutes.
-pub(super) fn replicate(end: &End) -> anyhow::Result<()> {
+pub(super) fn replicate(end: &PairServer) -> anyhow::Result<()> {
     doveadm(end, &["replicator", "replicate", "*"]).map(drop)
 }
 
 /// Times a full sync of an account, as the replicator runs after losing its state.
-pub(super) fn compare(end: &End, account: usize) -> anyhow::Result<Duration> {
+pub(super) fn compare(end: &PairServer, account: usize) -> anyhow::Result<Duration> {
     let begun = Instant::now();
     doveadm(end, &["sync", "-u", &user(account), "-d", "-N", "-l", "30"])?;
     Ok(begun.elapsed())
 }
 
-fn doveadm(end: &End, words: &[&str]) -> anyhow::Result<Ran> {
+fn doveadm(end: &PairServer, words: &[&str]) -> anyhow::Result<ProgramOutput> {
     let mut command: Command = hosts::command(end.host, 0, Path::new("/usr/bin/doveadm"));
     command.arg("-c").arg(end.dir.join(CONFIG)).args(words).envs(environment(end));
-    let ran = run_with(&mut command, b"", PATIENCE)?;
+    let ran = run_with(&mut command, b"", TIMEOUT)?;
     ensure!(
         ran.status.success(),
         "doveadm {}: {}; server log: {}",
         words.join(" "),
-        ran.said(),
+        ran.combined_output(),
         end.log_tail()
     );
     Ok(ran)

@@ -8,7 +8,7 @@ use crate::figure::Figure;
 impl Figure {
     /// Computes a quantile, given in thousandths, over all rounds together. The range spans the per-round
     /// quantiles.
-    pub(super) fn of_all(rounds: &[Vec<Duration>], thousandths: usize) -> Option<Self> {
+    pub(super) fn pooled_quantile(rounds: &[Vec<Duration>], thousandths: usize) -> Option<Self> {
         let each = rounds.iter().map(|round| percentile(round.clone(), thousandths)).collect();
         let told = percentile(rounds.concat(), thousandths);
         Self::median(each).map(|figure| Self { told, ..figure })
@@ -78,14 +78,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn percentiles_are_of_all_rounds_and_ranges_of_each() {
+    fn percentiles_pool_all_rounds_and_ranges_span_them() {
         let round = |from: u64| (from..from + 100).map(Duration::from_millis).collect::<Vec<_>>();
-        let figure = Figure::of_all(&[round(1), round(101)], 500);
+        let figure = Figure::pooled_quantile(&[round(1), round(101)], 500);
         assert_eq!(figure, Some(Figure { told: 100.0, low: 50.0, high: 150.0 }));
     }
 
     #[test]
-    fn who_is_faster_depends_on_the_unit() {
+    fn the_speed_ratio_depends_on_the_unit() {
         let figure = |told| Some(Figure { told, low: told, high: told });
         let row = |unit| Row { what: "x".to_owned(), unit, figures: [figure(10.0), figure(5.0)] };
         let told = table(&[row(Unit::Milliseconds), row(Unit::ASecond)]).unwrap();

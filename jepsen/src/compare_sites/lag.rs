@@ -8,10 +8,10 @@ use super::pair::Pair;
 use crate::wait;
 
 /// Pause between one message's arrival and the next delivery, so that no queue builds up.
-const CALM: Duration = Duration::from_millis(5);
+const PAUSE: Duration = Duration::from_millis(5);
 /// The polling interval, which limits the resolution of the measurement.
-const LOOK: Duration = Duration::from_millis(1);
-const PATIENCE: Duration = Duration::from_secs(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
+const TIMEOUT: Duration = Duration::from_secs(20);
 const TRIES: u32 = 6;
 
 /// How the client at site b learns of new messages.
@@ -32,25 +32,25 @@ pub(super) fn measure(
     token: &str,
 ) -> anyhow::Result<Vec<Duration>> {
     let mut lmtp = pair.a.ports().lmtp()?;
-    let mut reader = Reader::open_when_there(&pair.b, account)?;
+    let mut reader = Reader::open_when_replicated(&pair.b, account)?;
     let mut lags = Vec::new();
     for number in 0..deliveries {
         let wanted = reader.exists + 1;
         let listening = match client {
             Client::Asks => None,
-            Client::Listens => Some(reader.listen()?),
+            Client::Listens => Some(reader.start_idle()?),
         };
         deliver(&mut lmtp, account, &format!("{token}-{number}"))?;
         let acknowledged = Instant::now();
         if let Some(tag) = listening {
-            reader.hear(wanted)?;
+            reader.wait_for_count(wanted)?;
             lags.push(acknowledged.elapsed());
-            reader.end_listening(&tag)?;
+            reader.end_idle(&tag)?;
         } else {
-            arrives(pair, &mut reader, wanted)?;
+            wait_for_arrival(pair, &mut reader, wanted)?;
             lags.push(acknowledged.elapsed());
         }
-        std::thread::sleep(CALM);
+        std::thread::sleep(PAUSE);
     }
     lmtp.quit()?;
     Ok(lags)
@@ -58,16 +58,16 @@ pub(super) fn measure(
 
 /// Waits until the reader sees `wanted` messages. Each timeout triggers replication, because Dovecot's
 /// replicator otherwise waits five minutes after a failed sync.
-pub(super) fn arrives(pair: &Pair, reader: &mut Reader, wanted: u32) -> anyhow::Result<()> {
+pub(super) fn wait_for_arrival(pair: &Pair, reader: &mut Reader, wanted: u32) -> anyhow::Result<()> {
     for _ in 0..TRIES {
-        let seen = wait::until_every(LOOK, PATIENCE, || match reader.look() {
+        let seen = wait::until_every(POLL_INTERVAL, TIMEOUT, || match reader.poll_count() {
             Ok(exists) => (exists >= wanted).then_some(Ok(())),
             Err(failure) => Some(Err(failure)),
         });
         if let Some(seen) = seen {
             return Ok(seen?);
         }
-        pair.hurry()?;
+        pair.trigger_replication()?;
     }
-    anyhow::bail!("a message did not arrive within {:?}", PATIENCE * TRIES)
+    anyhow::bail!("a message did not arrive within {:?}", TIMEOUT * TRIES)
 }

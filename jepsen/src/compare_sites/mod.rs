@@ -30,8 +30,8 @@ use crate::hosts;
 use crate::server::Kind;
 use figures::{Row, Unit, ms};
 use lag::Client;
-use large::Differing;
-use outage::Caught;
+use large::ReconcileCost;
+use outage::CatchUpTimes;
 use pair::{Pair, System};
 
 #[derive(Args, Clone, Debug)]
@@ -68,7 +68,7 @@ const LARGE: usize = 1;
 /// The first backlog account. After the backlog accounts comes one account per round for the initial copy.
 const BACKLOG: usize = 2;
 /// Number of deliveries per round that are timed with a client in IDLE.
-const HEARD: usize = 10;
+const IDLE_DELIVERIES: usize = 10;
 
 /// Returns the reason that the comparison cannot run on this machine, if any.
 pub fn missing() -> Option<String> {
@@ -84,9 +84,9 @@ struct Round {
     compared: Duration,
     /// Cost of reconciling ten changes that are no longer in a journal. `None` for Dovecot, which always
     /// compares all mailboxes.
-    differing: Option<Differing>,
-    backlog: Caught,
-    copy: Caught,
+    differing: Option<ReconcileCost>,
+    backlog: CatchUpTimes,
+    copy: CatchUpTimes,
     cut: Option<Duration>,
 }
 
@@ -130,10 +130,10 @@ fn round(pair: &mut Pair, options: &Options, number: usize) -> anyhow::Result<Ro
     };
     let differing = match pair.system {
         System::Dovecot => None,
-        System::Roost => Some(large::differ(pair, LARGE)?),
+        System::Roost => Some(large::measure_reconcile(pair, LARGE)?),
     };
     let asked = lag::measure(pair, TIMED, options.deliveries, Client::Asks, &token("asked"))?;
-    let heard = lag::measure(pair, TIMED, HEARD, Client::Listens, &token("heard"))?;
+    let heard = lag::measure(pair, TIMED, IDLE_DELIVERIES, Client::Listens, &token("heard"))?;
     let several = BACKLOG..BACKLOG + options.accounts;
     let backlog = outage::catch_up(pair, &several, options.backlog, &token("backlog"))?;
     let fresh = several.end + number;
@@ -160,7 +160,10 @@ fn rows(options: &Options, rounds: &[Vec<Round>; 2]) -> Vec<Row> {
     };
     let lag = |what: &str, thousandths, of: fn(&Round) -> &Vec<Duration>| {
         row(what.to_owned(), Unit::Milliseconds, &|rounds| {
-            Figure::of_all(&rounds.iter().map(|round| of(round).clone()).collect::<Vec<_>>(), thousandths)
+            Figure::pooled_quantile(
+                &rounds.iter().map(|round| of(round).clone()).collect::<Vec<_>>(),
+                thousandths,
+            )
         })
     };
     let Options { backlog, accounts, copy, unchanged, cut, .. } = options;

@@ -10,14 +10,14 @@ use super::clients::{Reader, deliver, fill};
 use super::pair::Pair;
 use crate::wait;
 
-const LOOK: Duration = Duration::from_millis(2);
-const PATIENCE: Duration = Duration::from_secs(300);
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
+const TIMEOUT: Duration = Duration::from_secs(300);
 /// Limits the wait after a partition, because Dovecot's replicator may not retry for five minutes.
-const CUT_PATIENCE: Duration = Duration::from_secs(20);
+const CUT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Catch-up times, measured from the moment that site b serves again.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Caught {
+pub(super) struct CatchUpTimes {
     pub(super) first: Duration,
     pub(super) all: Duration,
 }
@@ -28,7 +28,7 @@ pub(super) fn catch_up(
     accounts: &Range<usize>,
     messages: usize,
     token: &str,
-) -> anyhow::Result<Caught> {
+) -> anyhow::Result<CatchUpTimes> {
     let mut before = 0;
     for account in accounts.clone().filter(|account| pair.b.has_mail(*account)) {
         before += Reader::open(pair.b.ports(), account)?.exists;
@@ -38,14 +38,14 @@ pub(super) fn catch_up(
     fill(pair, accounts, messages, token)?;
     pair.b.start()?;
     let back = Instant::now();
-    pair.hurry()?;
+    pair.trigger_replication()?;
     let mut readers = Vec::new();
     for account in accounts.clone() {
-        readers.push(Reader::open_when_there(&pair.b, account)?);
+        readers.push(Reader::open_when_replicated(&pair.b, account)?);
     }
     let mut first = None;
-    let all = wait::until_every(LOOK, PATIENCE, || {
-        let seen: Result<u32, _> = readers.iter_mut().map(Reader::look).sum();
+    let all = wait::until_every(POLL_INTERVAL, TIMEOUT, || {
+        let seen: Result<u32, _> = readers.iter_mut().map(Reader::poll_count).sum();
         let seen = match seen {
             Ok(seen) => seen,
             Err(failure) => return Some(Err(failure)),
@@ -56,11 +56,11 @@ pub(super) fn catch_up(
         (seen >= wanted).then(|| Ok(back.elapsed()))
     });
     let all = all.context("not all messages reached site b in time")??;
-    Ok(Caught { first: first.unwrap_or(all), all })
+    Ok(CatchUpTimes { first: first.unwrap_or(all), all })
 }
 
 /// Cuts the link for `lasting` and delivers one message at site a. Returns the time from healing to its
-/// arrival at site b, or `None` if that exceeds [`CUT_PATIENCE`].
+/// arrival at site b, or `None` if that exceeds [`CUT_TIMEOUT`].
 pub(super) fn cut(
     pair: &Pair,
     account: usize,
@@ -76,7 +76,7 @@ pub(super) fn cut(
     std::thread::sleep(lasting);
     pair.cut(false)?;
     let back = Instant::now();
-    let arrived = wait::until_every(LOOK, CUT_PATIENCE, || match reader.look() {
+    let arrived = wait::until_every(POLL_INTERVAL, CUT_TIMEOUT, || match reader.poll_count() {
         Ok(exists) => (exists >= wanted).then(|| Ok(back.elapsed())),
         Err(failure) => Some(Err(failure)),
     });

@@ -18,7 +18,7 @@ use nix::unistd::Pid;
 
 use super::{dovecot, roost};
 use crate::hosts::network::Network;
-use crate::hosts::{self, Number, address};
+use crate::hosts::{self, HostNumber, address};
 use crate::server::{Ports, is_ready, password, user};
 use crate::wait;
 
@@ -35,8 +35,8 @@ pub(super) enum System {
 
 pub(super) struct Pair {
     pub(super) system: System,
-    pub(super) a: End,
-    pub(super) b: End,
+    pub(super) a: PairServer,
+    pub(super) b: PairServer,
     network: Arc<Network>,
 }
 
@@ -45,11 +45,11 @@ impl Pair {
     pub(super) fn start(
         (system, format): (System, &str),
         network: &Arc<Network>,
-        first: Number,
+        first: HostNumber,
         dir: &Path,
         accounts: usize,
     ) -> anyhow::Result<Self> {
-        let end = |site, host| End { system, site, host, dir: dir.join(site), child: None };
+        let end = |site, host| PairServer { system, site, host, dir: dir.join(site), child: None };
         let (a, b) = (end("a", first), end("b", first + 1));
         for end in [&a, &b] {
             fs::create_dir_all(end.mail())?;
@@ -82,12 +82,12 @@ impl Pair {
 
     /// Returns the end of both logs, for error messages.
     pub(super) fn log_tails(&self) -> String {
-        let [a, b] = [&self.a, &self.b].map(End::log_tail);
+        let [a, b] = [&self.a, &self.b].map(PairServer::log_tail);
         format!("{:?}; the log of site a ends:\n{a}\nand that of site b:\n{b}", self.system)
     }
 
     /// Triggers replication to site b, as an operator would. Roost needs no trigger.
-    pub(super) fn hurry(&self) -> anyhow::Result<()> {
+    pub(super) fn trigger_replication(&self) -> anyhow::Result<()> {
         match self.system {
             System::Dovecot => dovecot::replicate(&self.a),
             System::Roost => Ok(()),
@@ -96,16 +96,16 @@ impl Pair {
 }
 
 /// The server of one site.
-pub(super) struct End {
+pub(super) struct PairServer {
     pub(super) system: System,
     /// The site's name.
     pub(super) site: &'static str,
-    pub(super) host: Number,
+    pub(super) host: HostNumber,
     pub(super) dir: PathBuf,
     child: Option<Child>,
 }
 
-impl End {
+impl PairServer {
     /// The mail root.
     pub(super) fn mail(&self) -> PathBuf {
         self.dir.join("mail")
@@ -172,7 +172,7 @@ impl End {
     }
 
     /// Returns the log from byte offset `before`.
-    pub(super) fn said_since(&self, before: usize) -> String {
+    pub(super) fn log_since(&self, before: usize) -> String {
         let log = fs::read(self.log()).unwrap_or_default();
         String::from_utf8_lossy(log.get(before..).unwrap_or_default()).into_owned()
     }
@@ -187,7 +187,7 @@ impl End {
     }
 }
 
-impl Drop for End {
+impl Drop for PairServer {
     fn drop(&mut self) {
         let Some(mut child) = self.child.take() else { return };
         if let Ok(group) = i32::try_from(child.id()) {

@@ -7,25 +7,25 @@ use std::time::Duration;
 use anyhow::Context as _;
 use serde_json::Value;
 
-use super::pair::End;
+use super::pair::PairServer;
 use crate::hosts::{address, tool};
 use crate::server::{TOKEN, roost_binary, unprivileged, user};
-use crate::site::give;
+use crate::site::chown_to_server;
 
 const CONFIG: &str = "roost.toml";
 
-pub(super) fn write(dir: &Path, ends: [&End; 2], format: &str) -> anyhow::Result<()> {
+pub(super) fn write(dir: &Path, ends: [&PairServer; 2], format: &str) -> anyhow::Result<()> {
     certificates(&dir.join("pki"), ends)?;
     for (slot, end, other) in [(0, ends[0], ends[1]), (1, ends[1], ends[0])] {
         fs::write(end.dir.join(CONFIG), config(dir, slot, (end, other), format)?)?;
         for path in [&end.dir, &end.mail(), &end.state()] {
-            give(path)?;
+            chown_to_server(path)?;
         }
     }
     Ok(())
 }
 
-fn certificates(pki: &Path, ends: [&End; 2]) -> anyhow::Result<()> {
+fn certificates(pki: &Path, ends: [&PairServer; 2]) -> anyhow::Result<()> {
     let roost = roost_binary()?.display().to_string();
     let path = pki.to_str().context("the path of the pair is not UTF-8")?;
     tool(&roost, ["cluster", "pki", "init", path])?;
@@ -37,12 +37,17 @@ fn certificates(pki: &Path, ends: [&End; 2]) -> anyhow::Result<()> {
         )?;
     }
     for entry in fs::read_dir(pki)? {
-        give(&entry?.path())?;
+        chown_to_server(&entry?.path())?;
     }
-    give(pki)
+    chown_to_server(pki)
 }
 
-fn config(dir: &Path, slot: u8, (end, other): (&End, &End), format: &str) -> anyhow::Result<String> {
+fn config(
+    dir: &Path,
+    slot: u8,
+    (end, other): (&PairServer, &PairServer),
+    format: &str,
+) -> anyhow::Result<String> {
     let run_as = if unprivileged()?.is_some() { "run_as = \"nobody\"\n" } else { "" };
     let (ports, peer, site) = (end.ports(), other.ports().peer, end.site);
     Ok(format!(
@@ -68,21 +73,21 @@ fn config(dir: &Path, slot: u8, (end, other): (&End, &End), format: &str) -> any
     ))
 }
 
-pub(super) fn command(end: &End) -> anyhow::Result<(PathBuf, Vec<String>)> {
+pub(super) fn command(end: &PairServer) -> anyhow::Result<(PathBuf, Vec<String>)> {
     let config = end.dir.join(CONFIG).display().to_string();
     Ok((roost_binary()?, vec!["serve".to_owned(), "--config".to_owned(), config]))
 }
 
 /// Runs an admin command against this node and returns its output.
-pub(super) fn ask(end: &End, words: &[&str]) -> anyhow::Result<String> {
+pub(super) fn admin(end: &PairServer, words: &[&str]) -> anyhow::Result<String> {
     let socket = end.dir.join("admin.sock").display().to_string();
     tool(&roost_binary()?.display().to_string(), words.iter().copied().chain(["--socket", &socket]))
 }
 
 /// Returns the time that the node takes to verify that an account matches the peer site, excluding command
 /// startup.
-pub(super) fn compare(end: &End, account: usize) -> anyhow::Result<Duration> {
-    let told = ask(end, &["dsync", "plan", &user(account), "--with", "b", "--json"])?;
+pub(super) fn compare(end: &PairServer, account: usize) -> anyhow::Result<Duration> {
+    let told = admin(end, &["dsync", "plan", &user(account), "--with", "b", "--json"])?;
     let told: Value = serde_json::from_str(&told)?;
     let told = if told.is_array() { &told[0] } else { &told };
     let (same, cost) = (&told["same"], &told["cost"]);

@@ -4,7 +4,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Did, Fault};
+use super::{Fault, HistoryOp};
 
 /// The record that the service stores under a subkey.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -38,7 +38,7 @@ pub enum LockOp {
     Nemesis(Fault),
 }
 
-impl Did for LockOp {
+impl HistoryOp for LockOp {
     fn fault(&self) -> Option<Fault> {
         match self {
             Self::Nemesis(fault) => Some(fault.clone()),
@@ -46,7 +46,7 @@ impl Did for LockOp {
         }
     }
 
-    fn names(&self) -> Vec<&str> {
+    fn tokens(&self) -> Vec<&str> {
         Vec::new()
     }
 }

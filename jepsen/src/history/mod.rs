@@ -17,16 +17,16 @@ use std::fmt::Debug;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-pub use recorder::{Begun, Recorder};
+pub use recorder::{InvokedOp, Recorder};
 pub use written::{from_json, to_edn, to_json};
 
 /// An operation that can be recorded in a history.
-pub trait Did: Clone + Debug + Serialize + DeserializeOwned {
+pub trait HistoryOp: Clone + Debug + Serialize + DeserializeOwned {
     /// Returns the injected fault, or `None` for a client operation.
     fn fault(&self) -> Option<Fault>;
 
     /// Returns the tokens of the messages involved, so that the timeline can highlight them.
-    fn names(&self) -> Vec<&str>;
+    fn tokens(&self) -> Vec<&str>;
 }
 
 /// A fault injected by a nemesis.
@@ -61,7 +61,7 @@ pub enum Outcome {
 
 /// The mailbox and UID of a message.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct Place {
+pub struct UidLocation {
     pub mailbox: String,
     pub uidvalidity: u32,
     pub uid: u32,
@@ -69,7 +69,7 @@ pub struct Place {
 
 /// A message as a reader saw it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Seen {
+pub struct ObservedMessage {
     pub uid: u32,
     pub token: String,
     pub flags: BTreeSet<String>,
@@ -84,13 +84,13 @@ pub struct MailboxView {
     pub uidvalidity: u32,
     pub uidnext: u32,
     pub modseq: Option<u64>,
-    pub messages: Vec<Seen>,
+    pub messages: Vec<ObservedMessage>,
 }
 
 /// An event in an IDLE session. Events are recorded in the order received.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Idling {
+pub enum IdleSessionEvent {
     /// The session has selected INBOX and starts to idle.
     Begins {
         exists: u32,
@@ -120,13 +120,13 @@ pub enum Op {
     Add {
         token: String,
         mailbox: String,
-        placed: Option<Place>,
+        placed: Option<UidLocation>,
     },
     Move {
         token: String,
         from: String,
         to: String,
-        placed: Option<Place>,
+        placed: Option<UidLocation>,
     },
     Expunge {
         token: String,
@@ -140,7 +140,7 @@ pub enum Op {
     /// A client saw this message under this UID while other clients were active.
     Met {
         token: String,
-        place: Place,
+        place: UidLocation,
     },
     /// An IMAP read of every mailbox of the account while no other client was active.
     Read {
@@ -190,14 +190,14 @@ pub enum Op {
     /// An event in an IDLE session.
     Idle {
         session: u64,
-        event: Idling,
+        event: IdleSessionEvent,
     },
     /// `kill -9` of the whole server. Earlier *info* operations can no longer take effect.
     Kill,
     Nemesis(Fault),
 }
 
-impl Did for Op {
+impl HistoryOp for Op {
     fn fault(&self) -> Option<Fault> {
         match self {
             Self::Nemesis(fault) => Some(fault.clone()),
@@ -222,7 +222,7 @@ impl Did for Op {
         }
     }
 
-    fn names(&self) -> Vec<&str> {
+    fn tokens(&self) -> Vec<&str> {
         match self {
             Self::Add { token, .. }
             | Self::Move { token, .. }

@@ -7,11 +7,11 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use super::written::Line;
-use super::{Did, Entry, Op, Outcome};
+use super::{Entry, HistoryOp, Op, Outcome};
 
 /// A handle to an operation in flight.
 #[derive(Clone, Copy, Debug)]
-pub struct Begun {
+pub struct InvokedOp {
     client: u32,
     account: usize,
     at_us: u64,
@@ -19,7 +19,7 @@ pub struct Begun {
 }
 
 #[derive(Debug)]
-struct Book<O> {
+struct RecorderState<O> {
     entries: Vec<Entry<O>>,
     numbers: u64,
     file: Option<File>,
@@ -29,7 +29,7 @@ struct Book<O> {
 #[derive(Debug)]
 pub struct Recorder<O = Op> {
     start: Instant,
-    book: Mutex<Book<O>>,
+    book: Mutex<RecorderState<O>>,
 }
 
 impl<O> Default for Recorder<O> {
@@ -40,11 +40,11 @@ impl<O> Default for Recorder<O> {
 
 impl<O> Recorder<O> {
     fn with(file: Option<File>) -> Self {
-        let book = Book { entries: Vec::new(), numbers: 0, file, failure: None };
+        let book = RecorderState { entries: Vec::new(), numbers: 0, file, failure: None };
         Self { start: Instant::now(), book: Mutex::new(book) }
     }
 
-    fn book(&self) -> MutexGuard<'_, Book<O>> {
+    fn state(&self) -> MutexGuard<'_, RecorderState<O>> {
         self.book.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -54,24 +54,24 @@ impl<O> Recorder<O> {
     }
 }
 
-impl<O: Did> Recorder<O> {
+impl<O: HistoryOp> Recorder<O> {
     /// Creates a recorder that also writes each line to `path`, so that the history survives a killed run.
     pub fn writing_to(path: &Path) -> std::io::Result<Self> {
         Ok(Self::with(Some(File::create(path)?)))
     }
 
     /// Records an invocation. If the operation never completes, the history file keeps `op` as given here.
-    pub fn begin(&self, client: u32, account: usize, op: &O) -> Begun {
-        let mut book = self.book();
+    pub fn begin(&self, client: u32, account: usize, op: &O) -> InvokedOp {
+        let mut book = self.state();
         // Read the clock under the lock, so that lines are written in time order.
         let at_us = self.now_us();
-        book.number(client, account, at_us, op)
+        book.invoke(client, account, at_us, op)
     }
 
     /// Records the outcome of an operation started with `begin`.
-    pub fn end(&self, begun: Begun, outcome: Outcome, op: O) {
-        let Begun { client, account, at_us, number } = begun;
-        let mut book = self.book();
+    pub fn end(&self, begun: InvokedOp, outcome: Outcome, op: O) {
+        let InvokedOp { client, account, at_us, number } = begun;
+        let mut book = self.state();
         let told_us = self.now_us();
         let entry = Entry { client, account, begun_us: at_us, told_us, outcome, op };
         book.write(&Line::end(number, &entry));
@@ -79,27 +79,27 @@ impl<O: Did> Recorder<O> {
     }
 
     /// Records an operation that began at `begun_us` and has just completed.
-    pub fn told(&self, client: u32, account: usize, begun_us: u64, outcome: Outcome, op: O) {
-        let begun = self.book().number(client, account, begun_us, &op);
+    pub fn record(&self, client: u32, account: usize, begun_us: u64, outcome: Outcome, op: O) {
+        let begun = self.state().invoke(client, account, begun_us, &op);
         self.end(begun, outcome, op);
     }
 
     pub fn history(&self) -> Vec<Entry<O>> {
-        self.book().entries.clone()
+        self.state().entries.clone()
     }
 
     /// Returns the first write error. If there is one, the history file is incomplete.
     pub fn failure(&self) -> Option<String> {
-        self.book().failure.as_ref().map(ToString::to_string)
+        self.state().failure.as_ref().map(ToString::to_string)
     }
 }
 
-impl<O: Did> Book<O> {
-    fn number(&mut self, client: u32, account: usize, at_us: u64, op: &O) -> Begun {
+impl<O: HistoryOp> RecorderState<O> {
+    fn invoke(&mut self, client: u32, account: usize, at_us: u64, op: &O) -> InvokedOp {
         let number = self.numbers;
         self.numbers += 1;
         self.write(&Line::begin(number, client, account, at_us, op));
-        Begun { client, account, at_us, number }
+        InvokedOp { client, account, at_us, number }
     }
 
     fn write(&mut self, line: &Line<O>) {

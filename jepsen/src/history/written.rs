@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::{Did, Entry, NEVER, Outcome};
+use super::{Entry, HistoryOp, NEVER, Outcome};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -62,9 +62,9 @@ pub(super) struct Line<O> {
     op: O,
 }
 
-const NANOSECONDS: u64 = 1000;
+const NANOS_PER_MICRO: u64 = 1000;
 
-impl<O: Did> Line<O> {
+impl<O: HistoryOp> Line<O> {
     pub(super) fn begin(number: u64, client: u32, account: usize, at_us: u64, op: &O) -> Self {
         let kind = if op.fault().is_some() { Kind::Info } else { Kind::Invoke };
         Self::new(number, client, account, at_us, kind, op)
@@ -78,7 +78,7 @@ impl<O: Did> Line<O> {
     fn new(number: u64, client: u32, account: usize, at_us: u64, kind: Kind, op: &O) -> Self {
         let nemesis = op.fault().is_some();
         let process = if nemesis { Process::Named("nemesis".to_owned()) } else { Process::Client(client) };
-        Self { number, process, kind, time: at_us.saturating_mul(NANOSECONDS), account, op: op.clone() }
+        Self { number, process, kind, time: at_us.saturating_mul(NANOS_PER_MICRO), account, op: op.clone() }
     }
 
     pub(super) fn to_text(&self) -> serde_json::Result<String> {
@@ -87,7 +87,7 @@ impl<O: Did> Line<O> {
 }
 
 /// Returns invocations and completions in time order, each with the index of its entry.
-fn lines<O: Did>(history: &[Entry<O>]) -> Vec<(usize, Line<O>)> {
+fn lines<O: HistoryOp>(history: &[Entry<O>]) -> Vec<(usize, Line<O>)> {
     let mut lines = Vec::with_capacity(history.len() * 2);
     for (place, entry) in history.iter().enumerate() {
         let number = u64::try_from(place).unwrap_or(u64::MAX);
@@ -100,12 +100,12 @@ fn lines<O: Did>(history: &[Entry<O>]) -> Vec<(usize, Line<O>)> {
     lines
 }
 
-pub fn to_json<O: Did>(history: &[Entry<O>]) -> serde_json::Result<String> {
+pub fn to_json<O: HistoryOp>(history: &[Entry<O>]) -> serde_json::Result<String> {
     lines(history).iter().map(|(_, line)| line.to_text()).collect()
 }
 
 /// Parses a history. A partial last line, left by a killed run, is ignored.
-pub fn from_json<O: Did>(text: &str) -> serde_json::Result<Vec<Entry<O>>> {
+pub fn from_json<O: HistoryOp>(text: &str) -> serde_json::Result<Vec<Entry<O>>> {
     let mut entries = Vec::new();
     let mut begun: BTreeMap<u64, Line<O>> = BTreeMap::new();
     for line in text.split_inclusive('\n').filter(|line| line.ends_with('\n') && line.len() > 1) {
@@ -121,7 +121,7 @@ pub fn from_json<O: Did>(text: &str) -> serde_json::Result<Vec<Entry<O>>> {
             Kind::Info if line.op.fault().is_some() => Outcome::Ok,
             Kind::Info | Kind::Invoke => Outcome::Info,
         };
-        entries.push(entry(&first, line.time / NANOSECONDS, outcome, line.op));
+        entries.push(entry(&first, line.time / NANOS_PER_MICRO, outcome, line.op));
     }
     entries.extend(begun.values().map(|first| entry(first, NEVER, Outcome::Info, first.op.clone())));
     Ok(entries)
@@ -132,7 +132,7 @@ fn entry<O>(first: &Line<O>, told_us: u64, outcome: Outcome, op: O) -> Entry<O> 
         Process::Client(client) => client,
         Process::Named(_) => 0,
     };
-    Entry { client, account: first.account, begun_us: first.time / NANOSECONDS, told_us, outcome, op }
+    Entry { client, account: first.account, begun_us: first.time / NANOS_PER_MICRO, told_us, outcome, op }
 }
 
 /// Assigns process numbers. A process has at most one operation in flight, and is retired after an *info*.
@@ -144,7 +144,7 @@ struct Processes {
 }
 
 impl Processes {
-    fn of(&mut self, place: usize, client: u32, kind: Kind) -> u32 {
+    fn assign(&mut self, place: usize, client: u32, kind: Kind) -> u32 {
         match kind {
             Kind::Invoke => {
                 let process = self.free.get_mut(&client).and_then(BTreeSet::pop_first).unwrap_or_else(|| {
@@ -166,7 +166,7 @@ impl Processes {
 }
 
 /// Formats a history as one EDN map per line.
-pub fn to_edn<O: Did>(history: &[Entry<O>]) -> serde_json::Result<String> {
+pub fn to_edn<O: HistoryOp>(history: &[Entry<O>]) -> serde_json::Result<String> {
     let mut processes = Processes::default();
     let mut text = String::new();
     for (index, (place, line)) in lines(history).into_iter().enumerate() {
@@ -181,7 +181,7 @@ pub fn to_edn<O: Did>(history: &[Entry<O>]) -> serde_json::Result<String> {
                     Process::Named(_) => 0,
                 };
                 let f = op.remove("f").and_then(|f| f.as_str().map(str::to_owned)).unwrap_or_default();
-                let process = processes.of(place, client, line.kind).to_string();
+                let process = processes.assign(place, client, line.kind).to_string();
                 (process, f, format!("[{} {value}]", line.account))
             }
         };
@@ -248,11 +248,11 @@ mod tests {
     fn a_history_survives_json_and_reads_as_edn() {
         let recorder = Recorder::default();
         let begun = recorder.now_us();
-        recorder.told(3, 1, begun, Outcome::Info, flag("a\"1"));
+        recorder.record(3, 1, begun, Outcome::Info, flag("a\"1"));
         let places = BTreeMap::from([("b 2".to_owned(), 7), ("c".to_owned(), 8)]);
         let counters = Op::Counters { session: 4, frozen: false, counters: places };
-        recorder.told(4, 0, begun, Outcome::Ok, counters);
-        recorder.told(0, 0, recorder.now_us(), Outcome::Ok, Op::Kill);
+        recorder.record(4, 0, begun, Outcome::Ok, counters);
+        recorder.record(0, 0, recorder.now_us(), Outcome::Ok, Op::Kill);
         let history = recorder.history();
         assert_eq!(from_json::<Op>(&to_json(&history).unwrap()).unwrap(), history);
         let edn = to_edn(&history).unwrap();
@@ -263,9 +263,9 @@ mod tests {
     }
 
     #[test]
-    fn a_nemesis_is_a_process_of_its_own_and_only_informs() {
+    fn nemesis_operations_are_info_lines_of_a_separate_process() {
         let recorder = Recorder::default();
-        recorder.told(0, 0, recorder.now_us(), Outcome::Ok, kill(Phase::Once));
+        recorder.record(0, 0, recorder.now_us(), Outcome::Ok, kill(Phase::Once));
         let history = recorder.history();
         assert_eq!(from_json::<Op>(&to_json(&history).unwrap()).unwrap(), history);
         let edn = to_edn(&history).unwrap();
@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn no_process_has_two_operations_under_way_or_goes_on_after_an_unknown_one() {
+    fn a_process_runs_one_operation_at_a_time_and_retires_after_info() {
         let entry = |begun_us, told_us, outcome| Entry {
             client: 7,
             account: 0,
@@ -309,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_that_is_killed_leaves_what_it_did_and_what_it_was_at() {
+    fn a_killed_run_keeps_completed_and_in_flight_operations() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("history.json");
         let recorder = Recorder::writing_to(&path).unwrap();

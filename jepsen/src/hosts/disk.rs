@@ -58,7 +58,7 @@ impl Disk {
     }
 
     /// Creates a cgroup with this name for throttling, if the kernel supports it.
-    pub fn grouped(mut self, name: &str) -> Self {
+    pub fn with_cgroup(mut self, name: &str) -> Self {
         let group = Path::new(GROUPS).join(name);
         let slows = Path::new(GROUPS).join("blkio.throttle.write_iops_device").exists();
         self.group = (slows && fs::create_dir(&group).is_ok()).then_some(group);
@@ -79,18 +79,21 @@ impl Disk {
 
     /// Saves a copy of the image. No files on the disk may be open.
     pub fn back_up(&mut self) -> anyhow::Result<()> {
-        self.without(|image, backup| {
+        self.while_unmounted(|image, backup| {
             tool("cp", ["--sparse=always".as_ref(), image.as_os_str(), backup.as_os_str()]).map(drop)
         })
     }
 
     /// Replaces the image with its last backup. No files on the disk may be open.
-    pub fn put_back(&mut self) -> anyhow::Result<()> {
-        self.without(|image, backup| fs::rename(backup, image).context("there is no backup"))
+    pub fn restore_backup(&mut self) -> anyhow::Result<()> {
+        self.while_unmounted(|image, backup| fs::rename(backup, image).context("there is no backup"))
     }
 
     /// Unmounts the disk, calls `act` with the paths of the image and the backup, and remounts it.
-    fn without(&mut self, act: impl FnOnce(&Path, &Path) -> anyhow::Result<()>) -> anyhow::Result<()> {
+    fn while_unmounted(
+        &mut self,
+        act: impl FnOnce(&Path, &Path) -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
         tool("umount", [&self.mounted])?;
         let done = act(&self.image, &self.image.with_extension("backup"));
         self.mount()?;
@@ -98,18 +101,18 @@ impl Disk {
     }
 
     /// Adds a process to the disk's cgroup.
-    pub fn takes(&self, process: u32) -> anyhow::Result<()> {
+    pub fn add_process(&self, process: u32) -> anyhow::Result<()> {
         let Some(group) = &self.group else { return Ok(()) };
         fs::write(group.join("cgroup.procs"), process.to_string())
             .context("cannot add the process to the cgroup")
     }
 
-    pub fn can_be_slow(&self) -> bool {
+    pub fn can_throttle(&self) -> bool {
         self.group.is_some()
     }
 
     /// Limits reads and writes per second. `None` removes the limit.
-    pub fn slow(&self, operations_a_second: Option<u32>) -> anyhow::Result<()> {
+    pub fn throttle(&self, operations_a_second: Option<u32>) -> anyhow::Result<()> {
         let group = self.group.as_ref().context("this kernel cannot throttle a disk")?;
         let line = format!("{} {}", self.device, operations_a_second.unwrap_or(0));
         for file in ["blkio.throttle.write_iops_device", "blkio.throttle.read_iops_device"] {

@@ -22,7 +22,7 @@ const NAMESPACES: [&str; 6] = ["--net", "--mount", "--pid", "--fork", "--kill-ch
 
 /// Why this machine cannot create hosts.
 #[derive(Debug, thiserror::Error)]
-pub enum Missing {
+pub enum MissingPrerequisite {
     #[error("cannot create network namespaces on this machine: {0}")]
     Privilege(String),
     #[error("{0} not found: install {1}")]
@@ -30,27 +30,29 @@ pub enum Missing {
 }
 
 /// Returns the first missing prerequisite for creating hosts, if any.
-pub fn missing() -> Option<Missing> {
+pub fn missing() -> Option<MissingPrerequisite> {
     if let Some((tool, package)) = TOOLS.iter().find(|(tool, _)| find(tool).is_none()) {
-        return Some(Missing::Tool(tool, package));
+        return Some(MissingPrerequisite::Tool(tool, package));
     }
     // Also probe the time namespace, which each host needs.
     let tried = Command::new("unshare").args(NAMESPACES).args(["unshare", "--time", "--", "true"]).output();
     match tried {
         Ok(output) if output.status.success() => None,
-        Ok(output) => Some(Missing::Privilege(String::from_utf8_lossy(&output.stderr).trim().to_owned())),
-        Err(error) => Some(Missing::Privilege(error.to_string())),
+        Ok(output) => {
+            Some(MissingPrerequisite::Privilege(String::from_utf8_lossy(&output.stderr).trim().to_owned()))
+        }
+        Err(error) => Some(MissingPrerequisite::Privilege(error.to_string())),
     }
 }
 
-pub fn is_inside() -> bool {
+pub fn in_namespaces() -> bool {
     std::env::var_os(INSIDE).is_some()
 }
 
 /// Reruns this command in private namespaces and returns its exit status. Returns `None` if already inside
 /// them.
-pub fn inside() -> anyhow::Result<Option<ExitStatus>> {
-    if is_inside() {
+pub fn rerun_in_namespaces() -> anyhow::Result<Option<ExitStatus>> {
+    if in_namespaces() {
         return Ok(None);
     }
     // `unshare` dies with this process, and the process tree dies with `unshare`.

@@ -5,7 +5,7 @@
 //! - A run lives in the private namespaces of one process tree. Runs cannot interfere with each other, and
 //!   leave no process, mount or address behind, however they end.
 //! - Clients connect from the switch, so a partition between hosts does not cut off clients.
-//! - A missing prerequisite is always reported ([`Missing`]).
+//! - A missing prerequisite is always reported ([`MissingPrerequisite`]).
 
 pub mod disk;
 mod inside;
@@ -18,44 +18,44 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context as _, bail};
 
-pub use inside::{Missing, inside, is_inside, missing};
+pub use inside::{MissingPrerequisite, in_namespaces, missing, rerun_in_namespaces};
 
 /// Hosts are numbered from 1, as nodes are.
-pub type Number = u8;
+pub type HostNumber = u8;
 
 /// The address of the switch, from which clients connect.
 const SWITCH: &str = "10.7.0.254/24";
 
-pub fn address(host: Number) -> Ipv4Addr {
+pub fn address(host: HostNumber) -> Ipv4Addr {
     Ipv4Addr::new(10, 7, 0, host)
 }
 
-fn name(host: Number) -> String {
+fn name(host: HostNumber) -> String {
     format!("h{host}")
 }
 
 /// Creates the switch and `count` hosts. Must run inside the private namespaces.
-pub fn make(count: Number) -> anyhow::Result<network::Network> {
+pub fn make(count: HostNumber) -> anyhow::Result<network::Network> {
     std::fs::create_dir_all("/run/netns")?;
     tool("mount", ["-t", "tmpfs", "tmpfs", "/run/netns"])?;
-    words("ip link set lo up")?;
-    words("ip link add name switch type bridge forward_delay 0")?;
-    words(&format!("ip addr add {SWITCH} dev switch"))?;
-    words("ip link set switch up")?;
+    run_line("ip link set lo up")?;
+    run_line("ip link add name switch type bridge forward_delay 0")?;
+    run_line(&format!("ip addr add {SWITCH} dev switch"))?;
+    run_line("ip link set switch up")?;
     for host in 1..=count {
         let name = name(host);
-        words(&format!("ip netns add {name}"))?;
-        words(&format!("ip link add name port{host} type veth peer name eth0 netns {name}"))?;
-        words(&format!("ip link set port{host} master switch up"))?;
-        words(&format!("ip -n {name} addr add {}/24 dev eth0", address(host)))?;
-        words(&format!("ip -n {name} link set eth0 up"))?;
-        words(&format!("ip -n {name} link set lo up"))?;
+        run_line(&format!("ip netns add {name}"))?;
+        run_line(&format!("ip link add name port{host} type veth peer name eth0 netns {name}"))?;
+        run_line(&format!("ip link set port{host} master switch up"))?;
+        run_line(&format!("ip -n {name} addr add {}/24 dev eth0", address(host)))?;
+        run_line(&format!("ip -n {name} link set eth0 up"))?;
+        run_line(&format!("ip -n {name} link set lo up"))?;
     }
     network::Network::switched(count)
 }
 
 /// Builds a command that runs on `host`, with its monotonic clocks offset by `clock_ahead_s` seconds.
-pub fn command(host: Number, clock_ahead_s: u64, program: &Path) -> Command {
+pub fn command(host: HostNumber, clock_ahead_s: u64, program: &Path) -> Command {
     let mut command = Command::new("nsenter");
     command.arg(format!("--net=/run/netns/{}", name(host))).arg("--");
     let ahead = clock_ahead_s.to_string();
@@ -65,7 +65,7 @@ pub fn command(host: Number, clock_ahead_s: u64, program: &Path) -> Command {
 }
 
 /// Splits a command line at spaces and runs it.
-pub(crate) fn words(line: &str) -> anyhow::Result<String> {
+pub(crate) fn run_line(line: &str) -> anyhow::Result<String> {
     let mut words = line.split(' ');
     tool(words.next().context("no command")?, words)
 }

@@ -12,7 +12,7 @@ use std::sync::{Mutex, PoisonError};
 
 use anyhow::{Context as _, bail};
 
-use super::{Number, address, name, words};
+use super::{HostNumber, address, name, run_line};
 
 /// One direction between two hosts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -32,13 +32,13 @@ enum Filter {
 }
 
 /// Returns the name of the tap interface that leads to a guest.
-pub(crate) fn link(host: Number) -> String {
+pub(crate) fn tap_name(host: HostNumber) -> String {
     format!("tap{host}")
 }
 
 #[derive(Debug)]
 pub struct Network {
-    hosts: RangeInclusive<Number>,
+    hosts: RangeInclusive<HostNumber>,
     filter: Filter,
     /// `links[to][from]`.
     links: Mutex<Vec<Vec<Link>>>,
@@ -47,32 +47,32 @@ pub struct Network {
 
 impl Network {
     /// Creates the network of hosts that share a switch.
-    pub(super) fn switched(hosts: Number) -> anyhow::Result<Self> {
+    pub(super) fn switched(hosts: HostNumber) -> anyhow::Result<Self> {
         // Probe for netem, which not all kernels have.
-        let delays = words("tc qdisc add dev port1 root netem delay 1ms").is_ok();
+        let delays = run_line("tc qdisc add dev port1 root netem delay 1ms").is_ok();
         if delays {
-            words("tc qdisc del dev port1 root")?;
+            run_line("tc qdisc del dev port1 root")?;
         }
         Ok(Self { delays, ..Self::of(1..=hosts, Filter::AtHosts) })
     }
 
     /// Creates the network of guests that the harness routes between.
-    pub(crate) fn forwarded(hosts: RangeInclusive<Number>) -> Self {
+    pub(crate) fn forwarded(hosts: RangeInclusive<HostNumber>) -> Self {
         Self::of(hosts, Filter::Forwarding)
     }
 
-    fn of(hosts: RangeInclusive<Number>, filter: Filter) -> Self {
+    fn of(hosts: RangeInclusive<HostNumber>, filter: Filter) -> Self {
         let count = usize::from(*hosts.end()) + 1;
         let links = Mutex::new(vec![vec![Link::default(); count]; count]);
         Self { hosts, filter, links, delays: false }
     }
 
-    pub fn hosts(&self) -> impl Iterator<Item = Number> + use<> {
+    pub fn hosts(&self) -> impl Iterator<Item = HostNumber> + use<> {
         self.hosts.clone()
     }
 
     /// Calls `change(from, to, link)` for every direction, then applies the resulting rules.
-    pub fn change(&self, change: impl Fn(Number, Number, &mut Link)) -> anyhow::Result<()> {
+    pub fn change(&self, change: impl Fn(HostNumber, HostNumber, &mut Link)) -> anyhow::Result<()> {
         let mut links = self.links.lock().unwrap_or_else(PoisonError::into_inner);
         for to in self.hosts() {
             for from in self.hosts().filter(|from| *from != to) {
@@ -84,14 +84,14 @@ impl Network {
         match self.filter {
             Filter::AtHosts => self.hosts().zip(rows).try_for_each(|(to, row)| {
                 let rules = self.rules(row, |from| format!("ip saddr {}", address(from)));
-                filter(&mut at(to), "input", &rules)
+                filter(&mut nft_on(to), "input", &rules)
             }),
             Filter::Forwarding => {
                 let rules: String = self
                     .hosts()
                     .zip(rows)
                     .map(|(to, row)| {
-                        self.rules(row, |from| format!("iifname {} oifname {}", link(from), link(to)))
+                        self.rules(row, |from| format!("iifname {} oifname {}", tap_name(from), tap_name(to)))
                     })
                     .collect();
                 filter(&mut Command::new("nft"), "forward", &rules)
@@ -100,7 +100,7 @@ impl Network {
     }
 
     /// Returns the nftables rules that drop traffic to one host.
-    fn rules(&self, links: &[Link], is_from: impl Fn(Number) -> String) -> String {
+    fn rules(&self, links: &[Link], is_from: impl Fn(HostNumber) -> String) -> String {
         let each = self.hosts().map(|from| {
             let Link { cut, loss } = links.get(usize::from(from)).copied().unwrap_or_default();
             let which = is_from(from);
@@ -116,13 +116,13 @@ impl Network {
     }
 
     /// Plugs in or unplugs a host's cable. An unplugged host is unreachable for clients too.
-    pub fn cable(&self, host: Number, plugged: bool) -> anyhow::Result<()> {
-        words(&format!("ip link set port{host} {}", if plugged { "up" } else { "down" })).map(drop)
+    pub fn cable(&self, host: HostNumber, plugged: bool) -> anyhow::Result<()> {
+        run_line(&format!("ip link set port{host} {}", if plugged { "up" } else { "down" })).map(drop)
     }
 
     /// Opens or blocks the LMTP, POP3 and IMAP ports of these hosts. Traffic between nodes and sites is
     /// unaffected.
-    pub fn doors(&self, hosts: &[Number], open: bool) -> anyhow::Result<()> {
+    pub fn set_client_ports(&self, hosts: &[HostNumber], open: bool) -> anyhow::Result<()> {
         let way = |hook: &str, port: &str| {
             let rule = format!("add rule inet jepsen closed_{hook} tcp {port} {{ 24, 110, 143 }} drop\n");
             format!(
@@ -133,28 +133,28 @@ impl Network {
             )
         };
         let rules = way("input", "dport") + &way("output", "sport");
-        hosts.iter().try_for_each(|host| nft(&mut at(*host), &rules))
+        hosts.iter().try_for_each(|host| nft(&mut nft_on(*host), &rules))
     }
 
     /// Delays packets to a host. Without netem, limits the bandwidth so that packets queue. Returns the qdisc
     /// used.
-    pub fn slow(&self, host: Number, milliseconds: u64) -> anyhow::Result<String> {
+    pub fn add_delay(&self, host: HostNumber, milliseconds: u64) -> anyhow::Result<String> {
         let how = if self.delays {
             format!("netem delay {milliseconds}ms {}ms", milliseconds / 3)
         } else {
             format!("tbf rate 256kbit burst 2kb latency {milliseconds}ms")
         };
-        words(&format!("tc qdisc replace dev port{host} root {how}"))?;
+        run_line(&format!("tc qdisc replace dev port{host} root {how}"))?;
         Ok(how)
     }
 
-    pub fn fast(&self, host: Number) -> anyhow::Result<()> {
-        words(&format!("tc qdisc del dev port{host} root")).map(drop)
+    pub fn remove_delay(&self, host: HostNumber) -> anyhow::Result<()> {
+        run_line(&format!("tc qdisc del dev port{host} root")).map(drop)
     }
 }
 
 /// Builds an `nft` command that runs in a host's namespace.
-fn at(host: Number) -> Command {
+fn nft_on(host: HostNumber) -> Command {
     let mut command = Command::new("nsenter");
     command.arg(format!("--net=/run/netns/{}", name(host))).arg("nft");
     command

@@ -3,8 +3,8 @@
 //!
 //! Invariants:
 //! - Closing the connection kills the command and its process group.
-//! - The protocol is JSON lines: the harness sends a [`Request`], and the agent replies with [`Began`] and
-//!   then [`Ended`].
+//! - The protocol is JSON lines: the harness sends a [`Request`], and the agent replies with [`AgentStartReply`] and
+//!   then [`AgentExitReply`].
 
 use std::fs::OpenOptions;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
@@ -26,19 +26,19 @@ pub(super) struct Request {
     pub(super) directory: PathBuf,
     /// The command's standard input.
     pub(super) input: String,
-    /// The file for the command's output. If `None`, the output is returned in [`Ended`].
+    /// The file for the command's output. If `None`, the output is returned in [`AgentExitReply`].
     pub(super) log: Option<PathBuf>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) enum Began {
+pub(super) enum AgentStartReply {
     /// The command started, as the leader of the process group with this id.
     Process(u32),
     Not(String),
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct Ended {
+pub(super) struct AgentExitReply {
     /// The raw wait(2) status.
     pub(super) status: i32,
     pub(super) stdout: String,
@@ -53,20 +53,20 @@ pub fn serve(address: Ipv4Addr) -> anyhow::Result<()> {
         let Ok(stream) = stream else { continue };
         std::thread::spawn(move || {
             // The harness has disconnected, so the error cannot be reported.
-            let _unheard = answer(&stream);
+            let _unheard = handle_request(&stream);
         });
     }
     Ok(())
 }
 
-pub(super) fn say(mut stream: &TcpStream, what: &impl Serialize) -> anyhow::Result<()> {
+pub(super) fn send_json(mut stream: &TcpStream, what: &impl Serialize) -> anyhow::Result<()> {
     let mut line = serde_json::to_vec(what)?;
     line.push(b'\n');
     stream.write_all(&line)?;
     Ok(())
 }
 
-fn answer(stream: &TcpStream) -> anyhow::Result<()> {
+fn handle_request(stream: &TcpStream) -> anyhow::Result<()> {
     stream.set_nodelay(true)?;
     let mut reader = BufReader::new(stream.try_clone()?);
     let mut line = String::new();
@@ -74,17 +74,17 @@ fn answer(stream: &TcpStream) -> anyhow::Result<()> {
     let request: Request = serde_json::from_str(&line)?;
     let mut child = match start(&request) {
         Ok(child) => child,
-        Err(error) => return say(stream, &Began::Not(format!("{error:#}"))),
+        Err(error) => return send_json(stream, &AgentStartReply::Not(format!("{error:#}"))),
     };
     let group = Pid::from_raw(i32::try_from(child.id())?);
-    say(stream, &Began::Process(child.id()))?;
+    send_json(stream, &AgentStartReply::Process(child.id()))?;
     std::thread::spawn(move || {
         // The harness sends nothing more, so this returns when either side closes the connection.
         let _over = reader.read_to_end(&mut Vec::new());
         let _gone = killpg(group, Signal::SIGKILL);
     });
     let ended = finish(&mut child, request.input)?;
-    say(stream, &ended)?;
+    send_json(stream, &ended)?;
     stream.shutdown(Shutdown::Both)?;
     Ok(())
 }
@@ -105,7 +105,7 @@ fn start(request: &Request) -> anyhow::Result<Child> {
     command.spawn().with_context(|| format!("cannot run {program}"))
 }
 
-fn finish(child: &mut Child, input: String) -> anyhow::Result<Ended> {
+fn finish(child: &mut Child, input: String) -> anyhow::Result<AgentExitReply> {
     let stdin = child.stdin.take();
     std::thread::spawn(move || {
         // The command may exit without reading all its input.
@@ -125,5 +125,5 @@ fn finish(child: &mut Child, input: String) -> anyhow::Result<Ended> {
     let stderr = reading.and_then(|reading| reading.join().ok()).unwrap_or_default();
     let status = child.wait()?.into_raw();
     let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
-    Ok(Ended { status, stdout: text(stdout), stderr: text(stderr) })
+    Ok(AgentExitReply { status, stdout: text(stdout), stderr: text(stderr) })
 }

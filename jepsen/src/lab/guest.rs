@@ -18,10 +18,10 @@ use nix::unistd::Pid;
 
 use super::agent::{PORT, Request};
 use super::packages::Tools;
-use super::running::Running;
-use crate::hosts::network::link;
-use crate::hosts::{Number, tool, words};
-use crate::strangers::Ran;
+use super::running::GuestProcess;
+use crate::hosts::network::tap_name;
+use crate::hosts::{HostNumber, run_line, tool};
+use crate::strangers::ProgramOutput;
 use crate::wait;
 
 const INIT: &str = include_str!("guest-init");
@@ -31,7 +31,7 @@ const MEMORY_MIB: u32 = 384;
 /// The NFSv4 lease and grace period, in seconds. Production servers use 90.
 const LEASE_S: u32 = 10;
 pub(super) const EXPORT: &str = "/srv/export";
-const EXPORTED: &str = "no_subtree_check,no_root_squash,insecure,fsid=0";
+const EXPORT_OPTIONS: &str = "no_subtree_check,no_root_squash,insecure,fsid=0";
 const CONSOLE_SHOWN: usize = 3_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -85,7 +85,7 @@ impl Export {
 
 /// Settings shared by all guests of a lab.
 #[derive(Clone, Debug)]
-pub(super) struct Common {
+pub(super) struct LabSettings {
     /// The lab's root directory.
     pub(super) dir: PathBuf,
     pub(super) tools: Tools,
@@ -93,7 +93,7 @@ pub(super) struct Common {
     pub(super) seen: Vec<PathBuf>,
 }
 
-impl Common {
+impl LabSettings {
     pub(super) fn share(&self) -> PathBuf {
         self.dir.join("share")
     }
@@ -120,15 +120,15 @@ impl Common {
 
 #[derive(Debug)]
 pub struct Guest {
-    number: Number,
+    number: HostNumber,
     role: Role,
-    common: Common,
+    common: LabSettings,
     child: Mutex<Option<Child>>,
 }
 
 impl Guest {
     /// Creates the guest's disk image and tap interface.
-    pub(super) fn make(number: Number, role: Role, common: &Common) -> anyhow::Result<Self> {
+    pub(super) fn make(number: HostNumber, role: Role, common: &LabSettings) -> anyhow::Result<Self> {
         let guest = Self { number, role, common: common.clone(), child: Mutex::default() };
         fs::create_dir_all(guest.dir())?;
         let image = guest.image();
@@ -136,9 +136,9 @@ impl Guest {
         let options = ["-q", "-m", "0", "-F", "-E", "lazy_itable_init=1,nodiscard"].map(AsRef::as_ref);
         tool("mkfs.ext4", options.into_iter().chain([image.as_os_str()]))?;
         let (tap, gateway) = (guest.tap(), guest.gateway());
-        words(&format!("ip tuntap add dev {tap} mode tap"))?;
-        words(&format!("ip addr add {gateway}/24 dev {tap}"))?;
-        words(&format!("ip link set {tap} up"))?;
+        run_line(&format!("ip tuntap add dev {tap} mode tap"))?;
+        run_line(&format!("ip addr add {gateway}/24 dev {tap}"))?;
+        run_line(&format!("ip link set {tap} up"))?;
         Ok(guest)
     }
 
@@ -156,7 +156,7 @@ impl Guest {
     }
 
     fn tap(&self) -> String {
-        link(self.number)
+        tap_name(self.number)
     }
 
     pub fn address(&self) -> Ipv4Addr {
@@ -229,9 +229,9 @@ impl Guest {
             ("AGENT", path(&agent)),
             ("SHARE", path(&self.common.share())),
             ("SEE", seen.join(" ")),
-            ("INSMOD", tools.loading(self.role.modules())?.join(" ")),
+            ("INSMOD", tools.module_load_order(self.role.modules())?.join(" ")),
             ("LEASE", LEASE_S.to_string()),
-            ("EXPORT", format!("{},{EXPORTED}", Export::Normal.options())),
+            ("EXPORT", format!("{},{EXPORT_OPTIONS}", Export::Normal.options())),
             ("ARGUMENTS_lockd", format!("nlm_grace_period={LEASE_S}")),
         ];
         Ok(settings.map(|(name, value)| format!("export {name}='{value}'\n")).concat())
@@ -240,7 +240,7 @@ impl Guest {
     /// Waits until the guest accepts commands.
     pub fn wait_up(&self) -> anyhow::Result<()> {
         let up = wait::until(UP_WITHIN, || match self.process().as_mut().map(Child::try_wait) {
-            Some(Ok(None)) if self.said().contains("Kernel panic") => Some(Err("it panicked")),
+            Some(Ok(None)) if self.console_output().contains("Kernel panic") => Some(Err("it panicked")),
             Some(Ok(None)) => self.run(&["true"]).is_ok().then_some(Ok(())),
             Some(Ok(Some(_)) | Err(_)) | None => Some(Err("it exited")),
         });
@@ -249,12 +249,12 @@ impl Guest {
             Some(Err(why)) => why,
             None => "it does not answer",
         };
-        let said = self.said();
+        let said = self.console_output();
         let tail = said.get(said.len().saturating_sub(CONSOLE_SHOWN)..).unwrap_or(&said);
         bail!("guest {} did not come up: {why}; its console ends:\n{tail}", self.number)
     }
 
-    fn said(&self) -> String {
+    fn console_output(&self) -> String {
         String::from_utf8_lossy(&fs::read(self.console()).unwrap_or_default()).into_owned()
     }
 
@@ -286,24 +286,24 @@ impl Guest {
     }
 
     /// Starts a command whose output goes to the file `log` in the shared directory.
-    pub fn start(&self, words: &[String], directory: &Path, log: &str) -> anyhow::Result<Running> {
+    pub fn start(&self, words: &[String], directory: &Path, log: &str) -> anyhow::Result<GuestProcess> {
         let log = Some(Path::new("/run/share").join(log));
         let request =
             Request { words: words.to_vec(), directory: directory.to_owned(), input: String::new(), log };
-        Running::start((self.address(), PORT).into(), &request)
+        GuestProcess::start((self.address(), PORT).into(), &request)
     }
 
     /// Runs a command to completion, with a timeout of 30 seconds.
-    pub fn run(&self, words: &[&str]) -> anyhow::Result<Ran> {
+    pub fn run(&self, words: &[&str]) -> anyhow::Result<ProgramOutput> {
         self.run_with(words, "", Duration::from_secs(30))
     }
 
-    pub fn run_with(&self, words: &[&str], input: &str, patience: Duration) -> anyhow::Result<Ran> {
+    pub fn run_with(&self, words: &[&str], input: &str, patience: Duration) -> anyhow::Result<ProgramOutput> {
         let words_owned = words.iter().map(|word| (*word).to_owned()).collect();
         let request =
             Request { words: words_owned, directory: "/".into(), input: input.to_owned(), log: None };
         let ran =
-            Running::start((self.address(), PORT).into(), &request).and_then(|run| run.finish(patience));
+            GuestProcess::start((self.address(), PORT).into(), &request).and_then(|run| run.finish(patience));
         ran.with_context(|| format!("{words:?} in guest {}", self.number))
     }
 
@@ -315,14 +315,14 @@ impl Guest {
             "`{line}` in guest {}: {} {}",
             self.number,
             ran.status,
-            ran.said().trim()
+            ran.combined_output().trim()
         );
         Ok(String::from_utf8_lossy(&ran.stdout).into_owned())
     }
 
     /// Changes the export mode. Call this only on the file server.
     pub(super) fn export(&self, how: Export) -> anyhow::Result<()> {
-        let line = format!("exportfs -o {},{EXPORTED} '*:{EXPORT}' && exportfs -f", how.options());
+        let line = format!("exportfs -o {},{EXPORT_OPTIONS} '*:{EXPORT}' && exportfs -f", how.options());
         self.shell(&line, Duration::from_secs(30)).map(drop)
     }
 }

@@ -8,7 +8,7 @@
 //! Invariants:
 //! - The export is mounted with the kernel's default options: caching is on, and the mount is hard.
 //! - The lab runs in private namespaces and leaves nothing behind, however it ends.
-//! - Clients mount the export at [`MOUNTED`]. Each guest's local disk is at [`DISK`].
+//! - Clients mount the export at [`MOUNT_POINT`]. Each guest's local disk is at [`DISK`].
 
 pub mod agent;
 mod guest;
@@ -23,19 +23,19 @@ use std::time::Duration;
 use anyhow::Context as _;
 use clap::ValueEnum;
 
-use crate::hosts::{self, Missing, Number, network::Network};
+use crate::hosts::{self, HostNumber, MissingPrerequisite, network::Network};
 use crate::strangers::find;
 use crate::wait;
-use guest::{Common, EXPORT, Role};
+use guest::{EXPORT, LabSettings, Role};
 pub use guest::{Export, Guest};
-pub use running::Running;
+pub use running::GuestProcess;
 
-pub const MOUNTED: &str = "/mnt/nfs";
+pub const MOUNT_POINT: &str = "/mnt/nfs";
 pub const DISK: &str = "/srv/disk";
 /// The host number of the file server.
-pub const SERVER: Number = 0;
+pub const SERVER: HostNumber = 0;
 /// Time allowed for a client to retry after a partition or a server pause. It is long because of TCP backoff.
-const ANSWERS_AGAIN: Duration = Duration::from_secs(180);
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// A version of NFS.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -71,17 +71,17 @@ impl Drop for Lab {
 }
 
 /// Returns the first missing prerequisite for a lab, if any.
-pub fn missing() -> Option<Missing> {
+pub fn missing() -> Option<MissingPrerequisite> {
     const TOOLS: [(&str, &str); 2] = [("apt-get", "apt"), ("dpkg", "dpkg")];
     if std::env::consts::ARCH != "x86_64" {
-        return Some(Missing::Privilege("guests require x86_64".to_owned()));
+        return Some(MissingPrerequisite::Privilege("guests require x86_64".to_owned()));
     }
     if !Path::new("/dev/net/tun").exists() {
-        return Some(Missing::Privilege("no /dev/net/tun".to_owned()));
+        return Some(MissingPrerequisite::Privilege("no /dev/net/tun".to_owned()));
     }
-    let compiler = processor::is_newer().then_some(&processor::COMPILER);
+    let compiler = processor::needs_shim().then_some(&processor::COMPILER);
     let tool = TOOLS.iter().chain(compiler).find(|(tool, _)| find(tool).is_none());
-    tool.map(|(tool, package)| Missing::Tool(tool, package)).or_else(hosts::missing)
+    tool.map(|(tool, package)| MissingPrerequisite::Tool(tool, package)).or_else(hosts::missing)
 }
 
 /// Downloads the guests' packages unless they are cached. Must run outside the private namespaces.
@@ -92,7 +92,7 @@ pub fn fetch() -> anyhow::Result<()> {
 /// A running lab.
 #[derive(Debug)]
 pub struct Lab {
-    common: Common,
+    common: LabSettings,
     version: Version,
     server: Guest,
     clients: Vec<Guest>,
@@ -102,15 +102,15 @@ impl Lab {
     /// Boots a file server and clients that mount its export. The directories in `seen` are visible in guests
     /// at the same path.
     pub fn make(
-        clients: Number,
+        clients: HostNumber,
         version: Version,
         dir: &Path,
         seen: Vec<PathBuf>,
     ) -> anyhow::Result<(Self, Network)> {
-        let common = Common { dir: dir.join("lab"), tools: packages::tools()?, seen };
+        let common = LabSettings { dir: dir.join("lab"), tools: packages::tools()?, seen };
         std::fs::create_dir_all(&common.dir)?;
         common.write()?;
-        hosts::words("ip link set lo up")?;
+        hosts::run_line("ip link set lo up")?;
         std::fs::write("/proc/sys/net/ipv4/ip_forward", "1").context("cannot forward between guests")?;
         let server = Guest::make(SERVER, Role::Server, &common)?;
         let clients: anyhow::Result<Vec<Guest>> =
@@ -125,20 +125,20 @@ impl Lab {
         for client in &lab.clients {
             lab.mount(client)?;
         }
-        lab.line_up()?;
-        let last = Number::try_from(lab.clients.len()).context("too many clients")?;
+        lab.align_pids()?;
+        let last = HostNumber::try_from(lab.clients.len()).context("too many clients")?;
         Ok((lab, Network::forwarded(SERVER..=last)))
     }
 
     /// Makes the next process id equal on all clients, as it would be on cloned machines.
-    fn line_up(&self) -> anyhow::Result<()> {
-        let next = |client: &Guest| Ok(client.shell("echo $$", ANSWERS_AGAIN)?.trim().parse::<u32>()?);
+    fn align_pids(&self) -> anyhow::Result<()> {
+        let next = |client: &Guest| Ok(client.shell("echo $$", RECONNECT_TIMEOUT)?.trim().parse::<u32>()?);
         let numbers: anyhow::Result<Vec<u32>> = self.clients.iter().map(next).collect();
         let numbers = numbers?;
         let most = numbers.iter().max().copied().unwrap_or_default();
         for (client, number) in self.clients.iter().zip(numbers) {
             let line = format!("for _ in $(seq {}); do (:); done", most - number);
-            client.shell(&line, ANSWERS_AGAIN)?;
+            client.shell(&line, RECONNECT_TIMEOUT)?;
         }
         Ok(())
     }
@@ -155,7 +155,7 @@ impl Lab {
         &self.server
     }
 
-    pub fn client(&self, number: Number) -> anyhow::Result<&Guest> {
+    pub fn client(&self, number: HostNumber) -> anyhow::Result<&Guest> {
         let client = self.clients.get(usize::from(number).wrapping_sub(1));
         client.with_context(|| format!("the lab has no client {number}"))
     }
@@ -168,13 +168,14 @@ impl Lab {
     fn mount(&self, client: &Guest) -> anyhow::Result<()> {
         let (version, from) = (self.version.name(), self.server.address());
         let path = self.version.path();
-        let line = format!("mount.nfs {from}:{path} {MOUNTED} -o vers={version}");
+        let line = format!("mount.nfs {from}:{path} {MOUNT_POINT} -o vers={version}");
         let mut last = Ok(String::new());
-        let done = wait::until(ANSWERS_AGAIN, || {
-            last = client.shell(&line, ANSWERS_AGAIN);
+        let done = wait::until(RECONNECT_TIMEOUT, || {
+            last = client.shell(&line, RECONNECT_TIMEOUT);
             last.is_ok().then_some(())
         });
-        last.and_then(|_| done.context("the file server does not respond")).context("the export can't be mounted")
+        last.and_then(|_| done.context("the file server does not respond"))
+            .context("the export can't be mounted")
     }
 
     /// Boots a guest that is off, and mounts the export if it is a client.
@@ -194,10 +195,10 @@ impl Lab {
     }
 
     /// Waits until every client can write to the export.
-    pub fn wait_answers(&self) -> anyhow::Result<()> {
+    pub fn wait_writable(&self) -> anyhow::Result<()> {
         for client in &self.clients {
-            let line = format!("echo > {MOUNTED}/answers-{}", client.address());
-            let answers = wait::until(ANSWERS_AGAIN, || client.shell(&line, ANSWERS_AGAIN).ok());
+            let line = format!("echo > {MOUNT_POINT}/answers-{}", client.address());
+            let answers = wait::until(RECONNECT_TIMEOUT, || client.shell(&line, RECONNECT_TIMEOUT).ok());
             answers.with_context(|| format!("the file server does not answer {}", client.address()))?;
         }
         Ok(())

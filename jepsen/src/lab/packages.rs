@@ -59,7 +59,7 @@ impl Tools {
     }
 
     /// Returns the wanted modules and their dependencies in load order, as paths relative to `modules`.
-    pub(super) fn loading(&self, wanted: &[&str]) -> anyhow::Result<Vec<String>> {
+    pub(super) fn module_load_order(&self, wanted: &[&str]) -> anyhow::Result<Vec<String>> {
         let needs = fs::read_to_string(self.modules.join("modules.dep"))?;
         let mut order: Vec<String> = Vec::new();
         for name in wanted {
@@ -84,7 +84,11 @@ fn cache() -> anyhow::Result<PathBuf> {
     }
     let ours = std::env::current_exe()?;
     // The binary is at `target/PROFILE/jepsen`. All profiles share one cache in `target`.
-    Ok(ours.ancestors().nth(2).context("cannot find the target directory; set ROOST_LAB_CACHE")?.join("nfs-lab"))
+    Ok(ours
+        .ancestors()
+        .nth(2)
+        .context("cannot find the target directory; set ROOST_LAB_CACHE")?
+        .join("nfs-lab"))
 }
 
 /// Downloads and unpacks the packages unless they are cached. This needs the network, so it must run outside

@@ -13,7 +13,7 @@ const SOURCE: &str = include_str!("processor.c");
 pub(super) const COMPILER: (&str, &str) = ("cc", "gcc");
 
 /// Whether this machine's CPU has AMX and therefore needs the shim.
-pub(super) fn is_newer() -> bool {
+pub(super) fn needs_shim() -> bool {
     fs::read_to_string("/proc/cpuinfo").is_ok_and(|told| told.contains("amx_tile"))
 }
 
@@ -23,7 +23,7 @@ fn library(cache: &Path) -> PathBuf {
 
 /// Compiles the shim if it is needed and not cached.
 pub(super) fn build(cache: &Path) -> anyhow::Result<()> {
-    if !is_newer() || library(cache).exists() {
+    if !needs_shim() || library(cache).exists() {
         return Ok(());
     }
     let own = |ending: &str| cache.join(format!("processor.{}.{ending}", std::process::id()));
@@ -37,5 +37,5 @@ pub(super) fn build(cache: &Path) -> anyhow::Result<()> {
 
 /// Returns the library to preload into the guest kernel, if one is needed.
 pub(super) fn preloaded(cache: &Path) -> Option<PathBuf> {
-    Some(library(cache)).filter(|_| is_newer())
+    Some(library(cache)).filter(|_| needs_shim())
 }

@@ -16,8 +16,10 @@ pub fn rename_for_ever(mail: &Path) -> ! {
                 let maildir = mail.join(account).join("Maildir");
                 for name in names(&maildir.join(from)) {
                     // Another process may have renamed or removed the file.
-                    let _gone =
-                        fs::rename(maildir.join(from).join(&name), maildir.join(to).join(read(&name)));
+                    let _gone = fs::rename(
+                        maildir.join(from).join(&name),
+                        maildir.join(to).join(with_info_suffix(&name)),
+                    );
                 }
             }
             std::thread::sleep(PAUSE);
@@ -31,7 +33,7 @@ fn names(directory: &Path) -> Vec<String> {
 }
 
 /// Appends the Maildir info suffix `:2,` if it is missing. Existing flags are kept.
-fn read(name: &str) -> String {
+fn with_info_suffix(name: &str) -> String {
     if name.contains(":2,") { name.to_owned() } else { format!("{name}:2,") }
 }
 
@@ -40,8 +42,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn flags_stay() {
-        assert_eq!(read("1.x:2,Sab"), "1.x:2,Sab");
-        assert_eq!(read("1.x"), "1.x:2,");
+    fn renaming_preserves_flags() {
+        assert_eq!(with_info_suffix("1.x:2,Sab"), "1.x:2,Sab");
+        assert_eq!(with_info_suffix("1.x"), "1.x:2,");
     }
 }

@@ -8,39 +8,39 @@ use anyhow::ensure;
 
 use super::Lane;
 use crate::history::Phase::{Begins, Ends};
-use crate::site::commands::has;
-use crate::site::give;
+use crate::site::chown_to_server;
+use crate::site::commands::has_cluster_command;
 use crate::wait;
 
 /// How long to verify that a node with a wiped `state_dir` does not serve.
-const WIPED_WATCHED: Duration = Duration::from_secs(12);
+const WIPED_WATCH_TIME: Duration = Duration::from_secs(12);
 
 impl Lane<'_> {
     pub(super) fn stop(&mut self) -> anyhow::Result<()> {
-        let host = self.host();
+        let host = self.random_host();
         self.site.fault("stop", &[host], Begins);
         self.site.node(host)?.pause();
         // Most pauses are short, and a few are long.
         let (low, high) = self.dice.pick(&[(1, 3), (3, 8), (5, 15), (15, 60)]).copied().unwrap_or((1, 60));
-        self.lasts(low * 1_000, high * 1_000);
+        self.sleep_between(low * 1_000, high * 1_000);
         self.site.node(host)?.resume();
         self.site.fault("stop", &[host], Ends);
         Ok(())
     }
 
     pub(super) fn kill(&mut self) -> anyhow::Result<()> {
-        let host = self.host();
+        let host = self.random_host();
         self.site.take_down(host, "kill")?;
-        self.lasts(500, 20_000);
+        self.sleep_between(500, 20_000);
         self.site.bring_up(host, "kill")
     }
 
     pub(super) fn bounce(&mut self) -> anyhow::Result<()> {
-        let host = self.host();
+        let host = self.random_host();
         for _ in 0..self.dice.between(1, 3) {
             self.site.take_down(host, "bounce")?;
             self.site.bring_up(host, "bounce")?;
-            if !self.lasts(0, 3_000) {
+            if !self.sleep_between(0, 3_000) {
                 break;
             }
         }
@@ -51,10 +51,10 @@ impl Lane<'_> {
         for host in self.site.nodes() {
             self.site.take_down(host, "kill-all")?;
         }
-        self.lasts(0, 4_000);
+        self.sleep_between(0, 4_000);
         for host in self.site.nodes() {
             self.site.bring_up(host, "kill-all")?;
-            self.lasts(0, 1_000);
+            self.sleep_between(0, 1_000);
         }
         Ok(())
     }
@@ -62,7 +62,7 @@ impl Lane<'_> {
     /// Restarts the nodes one at a time, waiting for each to become ready.
     pub(super) fn rolling(&mut self) -> anyhow::Result<()> {
         for host in self.site.nodes() {
-            self.site.end(host, "rolling")?;
+            self.site.stop_node(host, "rolling")?;
             self.site.bring_up(host, "rolling")?;
             let site = self.site;
             let over = || self.over.load(Ordering::Acquire);
@@ -76,19 +76,19 @@ impl Lane<'_> {
     }
 
     pub(super) fn boot(&mut self) -> anyhow::Result<()> {
-        let (host, ahead) = (self.host(), self.dice.below(10_000_000));
+        let (host, ahead) = (self.random_host(), self.dice.below(10_000_000));
         self.site.take_down(host, "boot")?;
         self.site.node(host)?.boot_at(ahead);
-        self.lasts(500, 8_000);
+        self.sleep_between(500, 8_000);
         self.site.bring_up(host, "boot")
     }
 
     /// Cuts the power of one host, which loses its unsynced state.
     pub(super) fn power(&mut self) -> anyhow::Result<()> {
-        let host = self.host();
+        let host = self.random_host();
         self.site.take_down(host, "power")?;
-        self.site.node(host)?.power_fails()?;
-        self.lasts(500, 8_000);
+        self.site.node(host)?.power_cycle()?;
+        self.sleep_between(500, 8_000);
         self.site.bring_up(host, "power")
     }
 
@@ -97,8 +97,8 @@ impl Lane<'_> {
         for host in self.site.nodes() {
             self.site.take_down(host, "power-all")?;
         }
-        self.site.power_fails()?;
-        self.lasts(0, 4_000);
+        self.site.power_cycle()?;
+        self.sleep_between(0, 4_000);
         for host in self.site.nodes() {
             self.site.bring_up(host, "power-all")?;
         }
@@ -106,12 +106,12 @@ impl Lane<'_> {
     }
 
     pub(super) fn clock(&mut self) -> anyhow::Result<()> {
-        let host = self.host();
+        let host = self.random_host();
         let step = i64::try_from(self.dice.below(7_200))? - 3_600;
         let kind = format!("clock: {step:+} s");
         self.site.fault(&kind, &[host], Begins);
         self.site.node(host)?.shift_clock(step)?;
-        self.lasts(2_000, 20_000);
+        self.sleep_between(2_000, 20_000);
         self.site.node(host)?.shift_clock(0)?;
         self.site.fault(&kind, &[host], Ends);
         Ok(())
@@ -119,27 +119,27 @@ impl Lane<'_> {
 
     /// Fills a node's state disk. The node is allowed to exit, and to stay down until space is free.
     pub(super) fn full_disk(&mut self) -> anyhow::Result<()> {
-        let host = self.host();
-        let _excused = self.site.excuse(host)?;
+        let host = self.random_host();
+        let _excused = self.site.allow_exit(host)?;
         self.site.fault("full-disk", &[host], Begins);
         let filled = self.site.node(host)?.disk()?.fill();
-        self.lasts(2_000, 15_000);
+        self.sleep_between(2_000, 15_000);
         self.site.node(host)?.disk()?.free()?;
         self.site.fault("full-disk", &[host], Ends);
         filled
     }
 
     pub(super) fn slow_disk(&mut self) -> anyhow::Result<()> {
-        let host = self.host();
-        if !self.site.node(host)?.disk()?.can_be_slow() {
+        let host = self.random_host();
+        if !self.site.node(host)?.disk()?.can_throttle() {
             return self.stutter(host);
         }
         let operations = u32::try_from(self.dice.between(4, 40))?;
         let kind = format!("slow-disk: {operations} operations a second");
         self.site.fault(&kind, &[host], Begins);
-        self.site.node(host)?.disk()?.slow(Some(operations))?;
-        self.lasts(3_000, 20_000);
-        self.site.node(host)?.disk()?.slow(None)?;
+        self.site.node(host)?.disk()?.throttle(Some(operations))?;
+        self.sleep_between(3_000, 20_000);
+        self.site.node(host)?.disk()?.throttle(None)?;
         self.site.fault(&kind, &[host], Ends);
         Ok(())
     }
@@ -150,9 +150,9 @@ impl Lane<'_> {
         self.site.fault(kind, &[host], Begins);
         for _ in 0..self.dice.between(10, 60) {
             self.site.node(host)?.pause();
-            let on = self.lasts(50, 300);
+            let on = self.sleep_between(50, 300);
             self.site.node(host)?.resume();
-            if !on || !self.lasts(5, 50) {
+            if !on || !self.sleep_between(5, 50) {
                 break;
             }
         }
@@ -165,8 +165,8 @@ impl Lane<'_> {
     /// The member is then replaced. If the server has no `cluster add` command, the old directory is restored
     /// instead.
     pub(super) fn wiped(&mut self) -> anyhow::Result<()> {
-        let host = self.host();
-        let _excused = self.site.excuse(host)?;
+        let host = self.random_host();
+        let _excused = self.site.allow_exit(host)?;
         self.site.take_down(host, "wiped")?;
         let (state, aside) = {
             let node = self.site.node(host)?;
@@ -174,15 +174,15 @@ impl Lane<'_> {
         };
         fs::rename(&state, &aside)?;
         fs::create_dir(&state)?;
-        give(&state)?;
+        chown_to_server(&state)?;
         self.site.bring_up(host, "wiped")?;
-        let served = wait::until(WIPED_WATCHED, || {
+        let served = wait::until(WIPED_WATCH_TIME, || {
             let over = self.over.load(Ordering::Acquire);
             let ready = self.site.node(host).is_ok_and(|node| node.is_ready());
             (over || ready).then_some(ready)
         });
         self.site.take_down(host, "wiped")?;
-        if has("add") {
+        if has_cluster_command("add") {
             fs::remove_dir_all(&aside)?;
             self.replace(host)?;
         } else {

@@ -19,10 +19,10 @@ use std::time::Duration;
 
 use clap::ValueEnum;
 
-use crate::dice::Dice;
-use crate::hosts::Number;
+use crate::dice::SeedRng;
+use crate::hosts::HostNumber;
 use crate::site::Site;
-use crate::site::commands::has;
+use crate::site::commands::has_cluster_command;
 use crate::site::node::faketime;
 use crate::wait;
 
@@ -99,7 +99,7 @@ pub enum Kind {
 
 /// The environment of a run, which determines the available faults.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Ground {
+pub enum Testbed {
     /// One site in network namespaces, with disks that the harness controls.
     Hosts,
     /// Two sites in network namespaces.
@@ -110,32 +110,32 @@ pub enum Ground {
 
 impl Kind {
     /// Returns the faults that apply to this environment.
-    pub fn all(ground: Ground) -> Vec<Self> {
-        Self::value_variants().iter().filter(|kind| kind.grounds().contains(&ground)).copied().collect()
+    pub fn all(ground: Testbed) -> Vec<Self> {
+        Self::value_variants().iter().filter(|kind| kind.testbeds().contains(&ground)).copied().collect()
     }
 
-    fn grounds(self) -> &'static [Ground] {
+    fn testbeds(self) -> &'static [Testbed] {
         match self {
             Self::Cut | Self::OneWay | Self::Flap | Self::Loss => {
-                &[Ground::Hosts, Ground::Sites, Ground::Guests]
+                &[Testbed::Hosts, Testbed::Sites, Testbed::Guests]
             }
             Self::Stop | Self::Kill | Self::Bounce | Self::KillAll => {
-                &[Ground::Hosts, Ground::Sites, Ground::Guests]
+                &[Testbed::Hosts, Testbed::Sites, Testbed::Guests]
             }
-            Self::Move | Self::Drain | Self::Leader => &[Ground::Hosts, Ground::Sites, Ground::Guests],
-            Self::Apart | Self::PutBack | Self::Unindexed => &[Ground::Sites],
+            Self::Move | Self::Drain | Self::Leader => &[Testbed::Hosts, Testbed::Sites, Testbed::Guests],
+            Self::Apart | Self::PutBack | Self::Unindexed => &[Testbed::Sites],
             // A node that is stopped while its mail volume is unreachable cannot hand over in time.
-            Self::Rolling => &[Ground::Hosts, Ground::Sites],
-            Self::Slow | Self::Cable | Self::Boot | Self::Clock => &[Ground::Hosts, Ground::Sites],
-            Self::FullDisk | Self::SlowDisk | Self::Wiped => &[Ground::Hosts, Ground::Sites],
-            Self::Power | Self::PowerAll => &[Ground::Hosts, Ground::Sites],
-            Self::ServerRestart | Self::ServerPause | Self::ServerCut => &[Ground::Guests],
-            Self::ServerOneWay | Self::PowerOff | Self::ClientPause => &[Ground::Guests],
-            Self::Renames | Self::ExportFull | Self::ExportReadOnly => &[Ground::Guests],
+            Self::Rolling => &[Testbed::Hosts, Testbed::Sites],
+            Self::Slow | Self::Cable | Self::Boot | Self::Clock => &[Testbed::Hosts, Testbed::Sites],
+            Self::FullDisk | Self::SlowDisk | Self::Wiped => &[Testbed::Hosts, Testbed::Sites],
+            Self::Power | Self::PowerAll => &[Testbed::Hosts, Testbed::Sites],
+            Self::ServerRestart | Self::ServerPause | Self::ServerCut => &[Testbed::Guests],
+            Self::ServerOneWay | Self::PowerOff | Self::ClientPause => &[Testbed::Guests],
+            Self::Renames | Self::ExportFull | Self::ExportReadOnly => &[Testbed::Guests],
         }
     }
 
-    fn is_of_network(self) -> bool {
+    fn is_network_fault(self) -> bool {
         match self {
             Self::Cut | Self::OneWay | Self::Flap | Self::Loss | Self::Slow | Self::Cable => true,
             Self::Apart => true,
@@ -151,11 +151,11 @@ impl Kind {
     }
 
     /// Returns the reason that this fault is unavailable, if any.
-    pub(crate) fn missing(self, ground: Ground) -> Option<String> {
-        if !self.grounds().contains(&ground) {
-            let instead = match self.grounds() {
-                [Ground::Guests] => "requires `jepsen nfs`",
-                [Ground::Sites] => "requires two sites",
+    pub(crate) fn missing(self, ground: Testbed) -> Option<String> {
+        if !self.testbeds().contains(&ground) {
+            let instead = match self.testbeds() {
+                [Testbed::Guests] => "requires `jepsen nfs`",
+                [Testbed::Sites] => "requires two sites",
                 _ => "not supported on NFS guests",
             };
             return Some(instead.to_owned());
@@ -176,7 +176,7 @@ impl Kind {
             Self::PowerOff | Self::ClientPause | Self::Renames => return None,
             Self::ExportFull | Self::ExportReadOnly => return None,
         };
-        (!has(command)).then(|| format!("this server has no `roost cluster {command}`"))
+        (!has_cluster_command(command)).then(|| format!("this server has no `roost cluster {command}`"))
     }
 
     pub fn name(self) -> String {
@@ -185,7 +185,7 @@ impl Kind {
 }
 
 /// The number of episodes of each kind.
-pub type Done = BTreeMap<Kind, u32>;
+pub type EpisodeCounts = BTreeMap<Kind, u32>;
 
 /// Runs episodes one after another on one thread.
 pub(crate) struct Lane<'a> {
@@ -193,18 +193,18 @@ pub(crate) struct Lane<'a> {
     over: &'a AtomicBool,
     /// Incremented at the start and end of each partition of the sites, so it is odd during one.
     partings: &'a AtomicU32,
-    dice: Dice,
+    dice: SeedRng,
     /// True if the current episode was skipped and must not be counted.
     is_skipped: bool,
 }
 
 /// Runs episodes of these kinds until `over` is set. Returns the episode counts and any errors.
-pub(crate) fn run(site: &Site, over: &AtomicBool, seed: u64, kinds: &[Kind]) -> (Done, Vec<String>) {
+pub(crate) fn run(site: &Site, over: &AtomicBool, seed: u64, kinds: &[Kind]) -> (EpisodeCounts, Vec<String>) {
     let lanes: Vec<(u64, Vec<Kind>)> = [true, false]
         .into_iter()
         .zip(1..)
         .map(|(network, lane)| {
-            (lane, kinds.iter().copied().filter(|kind| kind.is_of_network() == network).collect())
+            (lane, kinds.iter().copied().filter(|kind| kind.is_network_fault() == network).collect())
         })
         .collect();
     let partings = &AtomicU32::new(0);
@@ -217,13 +217,13 @@ pub(crate) fn run(site: &Site, over: &AtomicBool, seed: u64, kinds: &[Kind]) -> 
                     site,
                     over,
                     partings,
-                    dice: Dice::part(seed, 1_000_000 + lane),
+                    dice: SeedRng::substream(seed, 1_000_000 + lane),
                     is_skipped: false,
                 };
                 scope.spawn(move || lane.run(kinds))
             })
             .collect();
-        let mut all = (Done::new(), Vec::new());
+        let mut all = (EpisodeCounts::new(), Vec::new());
         for lane in running {
             match lane.join() {
                 Ok((done, wrong)) => {
@@ -238,11 +238,11 @@ pub(crate) fn run(site: &Site, over: &AtomicBool, seed: u64, kinds: &[Kind]) -> 
 }
 
 impl Lane<'_> {
-    fn run(&mut self, kinds: &[Kind]) -> (Done, Vec<String>) {
-        let (mut done, mut wrong) = (Done::new(), Vec::new());
+    fn run(&mut self, kinds: &[Kind]) -> (EpisodeCounts, Vec<String>) {
+        let (mut done, mut wrong) = (EpisodeCounts::new(), Vec::new());
         // Run every kind once before repeating any.
         let mut left: Vec<Kind> = Vec::new();
-        while self.lasts(1_000, 6_000) {
+        while self.sleep_between(1_000, 6_000) {
             if left.is_empty() {
                 left = kinds.to_vec();
             }
@@ -264,7 +264,7 @@ impl Lane<'_> {
         match kind {
             Kind::Cut => self.cut(),
             Kind::OneWay => self.one_way(),
-            Kind::Apart => self.apart(),
+            Kind::Apart => self.partition_sites(),
             Kind::Flap => self.flap(),
             Kind::Loss => self.loss(),
             Kind::Slow => self.slow(),
@@ -281,7 +281,7 @@ impl Lane<'_> {
             Kind::FullDisk => self.full_disk(),
             Kind::SlowDisk => self.slow_disk(),
             Kind::Wiped => self.wiped(),
-            Kind::PutBack => self.put_back(),
+            Kind::PutBack => self.restore_backup(),
             Kind::Unindexed => self.unindexed(),
             Kind::Move => self.moves(),
             Kind::Drain => self.drain(),
@@ -299,18 +299,18 @@ impl Lane<'_> {
     }
 
     /// Sleeps for a random time in the range. Returns false as soon as the run ends.
-    fn lasts(&mut self, low_ms: u64, high_ms: u64) -> bool {
+    fn sleep_between(&mut self, low_ms: u64, high_ms: u64) -> bool {
         let time = Duration::from_millis(self.dice.between(low_ms, high_ms));
         wait::until(time, || self.over.load(Ordering::Acquire).then_some(())).is_none()
     }
 
-    fn host(&mut self) -> Number {
+    fn random_host(&mut self) -> HostNumber {
         let count = self.site.nodes().count();
-        Number::try_from(self.dice.index(count) + 1).unwrap_or(1)
+        HostNumber::try_from(self.dice.index(count) + 1).unwrap_or(1)
     }
 
-    fn other_than(&mut self, host: Number) -> Number {
-        let others: Vec<Number> = self.site.nodes().filter(|other| *other != host).collect();
+    fn other_than(&mut self, host: HostNumber) -> HostNumber {
+        let others: Vec<HostNumber> = self.site.nodes().filter(|other| *other != host).collect();
         self.dice.pick(&others).copied().unwrap_or(host)
     }
 }

@@ -2,41 +2,41 @@
 
 use super::Lane;
 use crate::history::Phase::{Begins, Ends};
-use crate::hosts::Number;
+use crate::hosts::HostNumber;
 
 impl Lane<'_> {
     pub(super) fn cut(&mut self) -> anyhow::Result<()> {
-        let alone = self.host();
+        let alone = self.random_host();
         let bridge = self.dice.once_in(3);
         // As a bridge, the host reaches all others, but they cannot reach each other. Otherwise it is
         // isolated.
-        let apart = |one: Number, other: Number| (one == alone || other == alone) != bridge;
+        let apart = |one: HostNumber, other: HostNumber| (one == alone || other == alone) != bridge;
         let kind = if bridge { "cut: a bridge" } else { "cut: alone" };
         self.site.fault(kind, &[alone], Begins);
         self.site.network.change(|from, to, link| link.cut = apart(from, to))?;
-        self.lasts(1_000, 25_000);
+        self.sleep_between(1_000, 25_000);
         self.site.network.change(|_, _, link| link.cut = false)?;
         self.site.fault(kind, &[alone], Ends);
         Ok(())
     }
 
     pub(super) fn one_way(&mut self) -> anyhow::Result<()> {
-        let deaf = self.host();
+        let deaf = self.random_host();
         let mute = if self.dice.once_in(2) { None } else { Some(self.other_than(deaf)) };
-        let unheard = |from: Number, to: Number| to == deaf && mute.is_none_or(|mute| mute == from);
+        let unheard = |from: HostNumber, to: HostNumber| to == deaf && mute.is_none_or(|mute| mute == from);
         let kind =
             mute.map_or_else(|| "one-way: deaf".to_owned(), |mute| format!("one-way: deaf to a{mute}"));
         self.site.fault(&kind, &[deaf], Begins);
         self.site.network.change(|from, to, link| link.cut = unheard(from, to))?;
-        self.lasts(2_000, 20_000);
+        self.sleep_between(2_000, 20_000);
         self.site.network.change(|_, _, link| link.cut = false)?;
         self.site.fault(&kind, &[deaf], Ends);
         Ok(())
     }
 
     /// Partitions the two sites. Both keep serving and must converge afterwards.
-    pub(super) fn apart(&mut self) -> anyhow::Result<()> {
-        let mut deaf = if self.dice.once_in(3) { Some(self.host()) } else { None };
+    pub(super) fn partition_sites(&mut self) -> anyhow::Result<()> {
+        let mut deaf = if self.dice.once_in(3) { Some(self.random_host()) } else { None };
         let mut flaps = if self.dice.once_in(3) { self.dice.between(2, 15) } else { 1 };
         // Most partitions are short, and a few are long.
         let (mut low, mut high) =
@@ -45,8 +45,8 @@ impl Lane<'_> {
         if let Some(seconds) = site.apart {
             (deaf, flaps, low, high) = (None, 1, seconds, seconds);
         }
-        let unheard = |from: Number, to: Number| {
-            !site.are_together(from, to) && deaf.is_none_or(|deaf| site.are_together(deaf, to))
+        let unheard = |from: HostNumber, to: HostNumber| {
+            !site.same_site(from, to) && deaf.is_none_or(|deaf| site.same_site(deaf, to))
         };
         let kind = deaf.map_or_else(
             || "apart: both ways".to_owned(),
@@ -55,9 +55,9 @@ impl Lane<'_> {
         site.fault(&kind, &[], Begins);
         for _ in 0..flaps {
             site.network.change(|from, to, link| link.cut = unheard(from, to))?;
-            let on = self.lasts(low * 1_000 / flaps, high * 1_000 / flaps);
+            let on = self.sleep_between(low * 1_000 / flaps, high * 1_000 / flaps);
             site.network.change(|_, _, link| link.cut = false)?;
-            if !on || (flaps > 1 && !self.lasts(100, 5_000)) {
+            if !on || (flaps > 1 && !self.sleep_between(100, 5_000)) {
                 break;
             }
         }
@@ -66,13 +66,13 @@ impl Lane<'_> {
     }
 
     pub(super) fn flap(&mut self) -> anyhow::Result<()> {
-        let host = self.host();
+        let host = self.random_host();
         self.site.fault("flap", &[host], Begins);
         for _ in 0..self.dice.between(3, 12) {
             self.site.network.change(|from, to, link| link.cut = from == host || to == host)?;
-            let on = self.lasts(100, 2_500);
+            let on = self.sleep_between(100, 2_500);
             self.site.network.change(|_, _, link| link.cut = false)?;
-            if !on || !self.lasts(100, 2_500) {
+            if !on || !self.sleep_between(100, 2_500) {
                 break;
             }
         }
@@ -82,33 +82,33 @@ impl Lane<'_> {
 
     pub(super) fn loss(&mut self) -> anyhow::Result<()> {
         let loss = u8::try_from(self.dice.between(5, 50))?;
-        let host = if self.dice.once_in(2) { None } else { Some(self.host()) };
+        let host = if self.dice.once_in(2) { None } else { Some(self.random_host()) };
         let nodes = host.map_or_else(|| self.site.nodes().collect(), |host| vec![host]);
         let kind = format!("loss: {loss} of 100");
-        let meant = |from: Number, to: Number| host.is_none_or(|host| from == host || to == host);
+        let meant = |from: HostNumber, to: HostNumber| host.is_none_or(|host| from == host || to == host);
         self.site.fault(&kind, &nodes, Begins);
         self.site.network.change(|from, to, link| link.loss = if meant(from, to) { loss } else { 0 })?;
-        self.lasts(3_000, 20_000);
+        self.sleep_between(3_000, 20_000);
         self.site.network.change(|_, _, link| link.loss = 0)?;
         self.site.fault(&kind, &nodes, Ends);
         Ok(())
     }
 
     pub(super) fn slow(&mut self) -> anyhow::Result<()> {
-        let (host, late) = (self.host(), self.dice.between(50, 1_500));
-        let kind = format!("slow: {}", self.site.network.slow(host, late)?);
+        let (host, late) = (self.random_host(), self.dice.between(50, 1_500));
+        let kind = format!("slow: {}", self.site.network.add_delay(host, late)?);
         self.site.fault(&kind, &[host], Begins);
-        self.lasts(3_000, 20_000);
-        self.site.network.fast(host)?;
+        self.sleep_between(3_000, 20_000);
+        self.site.network.remove_delay(host)?;
         self.site.fault(&kind, &[host], Ends);
         Ok(())
     }
 
     pub(super) fn cable(&mut self) -> anyhow::Result<()> {
-        let host = self.host();
+        let host = self.random_host();
         self.site.fault("cable", &[host], Begins);
         self.site.network.cable(host, false)?;
-        self.lasts(1_000, 15_000);
+        self.sleep_between(1_000, 15_000);
         self.site.network.cable(host, true)?;
         self.site.fault("cable", &[host], Ends);
         Ok(())

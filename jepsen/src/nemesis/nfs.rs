@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use super::Lane;
 use crate::history::Phase::{Begins, Ends};
-use crate::lab::{Export, MOUNTED, SERVER};
+use crate::lab::{Export, MOUNT_POINT, SERVER};
 
 /// Timeout for a command in a guest.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// Fills the disk completely with files of decreasing size. Space that other processes free afterwards stays
 /// free.
 const FILL: &str = "n=0; for size in 64M 8M 1M 64K 4K; do while fallocate -l $size /srv/disk/filler.$n 2>/dev/null; \
@@ -21,7 +21,7 @@ impl Lane<'_> {
         let lab = self.site.lab()?;
         self.site.fault("server-restart", &[SERVER], Begins);
         lab.server().power_off()?;
-        self.lasts(0, 10_000);
+        self.sleep_between(0, 10_000);
         lab.boot(lab.server())?;
         self.site.fault("server-restart", &[SERVER], Ends);
         Ok(())
@@ -32,7 +32,7 @@ impl Lane<'_> {
         self.site.fault("server-pause", &[SERVER], Begins);
         lab.server().pause()?;
         let (low, high) = self.dice.pick(&[(1, 5), (5, 20), (20, 60), (60, 90)]).copied().unwrap_or((1, 90));
-        self.lasts(low * 1_000, high * 1_000);
+        self.sleep_between(low * 1_000, high * 1_000);
         lab.server().resume()?;
         self.site.fault("server-pause", &[SERVER], Ends);
         Ok(())
@@ -40,12 +40,12 @@ impl Lane<'_> {
 
     /// Partitions one NFS client from the file server. The other nodes can still reach the client.
     pub(super) fn server_cut(&mut self) -> anyhow::Result<()> {
-        let host = self.host();
+        let host = self.random_host();
         self.site.fault("server-cut", &[host], Begins);
         self.site
             .network
             .change(|from, to, link| link.cut = [(host, SERVER), (SERVER, host)].contains(&(from, to)))?;
-        self.lasts(1_000, 40_000);
+        self.sleep_between(1_000, 40_000);
         self.site.network.change(|_, _, link| link.cut = false)?;
         self.site.fault("server-cut", &[host], Ends);
         Ok(())
@@ -53,7 +53,7 @@ impl Lane<'_> {
 
     /// Drops traffic in one direction between an NFS client and the file server.
     pub(super) fn server_one_way(&mut self) -> anyhow::Result<()> {
-        let host = self.host();
+        let host = self.random_host();
         let (lost, kind) = if self.dice.once_in(2) {
             ((SERVER, host), "server-one-way: answers are lost")
         } else {
@@ -61,7 +61,7 @@ impl Lane<'_> {
         };
         self.site.fault(kind, &[host], Begins);
         self.site.network.change(|from, to, link| link.cut = (from, to) == lost)?;
-        self.lasts(1_000, 30_000);
+        self.sleep_between(1_000, 30_000);
         self.site.network.change(|_, _, link| link.cut = false)?;
         self.site.fault(kind, &[host], Ends);
         Ok(())
@@ -69,36 +69,36 @@ impl Lane<'_> {
 
     /// Power-cycles an NFS client, which loses the writes cached in its kernel.
     pub(super) fn power_off(&mut self) -> anyhow::Result<()> {
-        let host = self.host();
+        let host = self.random_host();
         let lab = self.site.lab()?;
         let guest = lab.client(host)?;
         guest.power_off()?;
-        self.site.lose(host, "power-off")?;
-        self.lasts(500, 10_000);
+        self.site.mark_powered_off(host, "power-off")?;
+        self.sleep_between(500, 10_000);
         lab.boot(guest)?;
         self.site.bring_up(host, "power-off")
     }
 
     /// Freezes an NFS client, as a hypervisor would. Its NFS locks and leases may expire meanwhile.
     pub(super) fn client_pause(&mut self) -> anyhow::Result<()> {
-        let host = self.host();
+        let host = self.random_host();
         let guest = self.site.lab()?.client(host)?;
         self.site.fault("client-pause", &[host], Begins);
         guest.pause()?;
         let (low, high) = self.dice.pick(&[(5, 12), (12, 25), (12, 40)]).copied().unwrap_or((5, 40));
-        self.lasts(low * 1_000, high * 1_000);
+        self.sleep_between(low * 1_000, high * 1_000);
         guest.resume()?;
         self.site.fault("client-pause", &[host], Ends);
         Ok(())
     }
 
     pub(super) fn renames(&mut self) -> anyhow::Result<()> {
-        let host = self.host();
-        let mail = format!("{MOUNTED}/mail/example.org");
+        let host = self.random_host();
+        let mail = format!("{MOUNT_POINT}/mail/example.org");
         let words = [std::env::current_exe()?.display().to_string(), "rename".to_owned(), mail];
         self.site.fault("renames", &[host], Begins);
         let running = self.site.lab()?.client(host)?.start(&words, Path::new("/"), "renames.log")?;
-        self.lasts(5_000, 20_000);
+        self.sleep_between(5_000, 20_000);
         drop(running);
         self.site.fault("renames", &[host], Ends);
         Ok(())
@@ -108,9 +108,9 @@ impl Lane<'_> {
     pub(super) fn export_full(&mut self) -> anyhow::Result<()> {
         let lab = self.site.lab()?;
         self.site.fault("export-full", &[SERVER], Begins);
-        let filled = lab.server().shell(FILL, PATIENCE);
-        self.lasts(2_000, 15_000);
-        lab.server().shell(FREE, PATIENCE)?;
+        let filled = lab.server().shell(FILL, TIMEOUT);
+        self.sleep_between(2_000, 15_000);
+        lab.server().shell(FREE, TIMEOUT)?;
         self.site.fault("export-full", &[SERVER], Ends);
         filled.map(drop)
     }
@@ -121,7 +121,7 @@ impl Lane<'_> {
         let lab = self.site.lab()?;
         self.site.fault("export-read-only", &[SERVER], Begins);
         lab.export(Export::ReadOnly)?;
-        self.lasts(2_000, 15_000);
+        self.sleep_between(2_000, 15_000);
         lab.export(Export::Normal)?;
         self.site.fault("export-read-only", &[SERVER], Ends);
         Ok(())

@@ -30,9 +30,9 @@ use crate::wait;
 pub use roost::binary as roost_binary;
 pub(crate) use roost::{TOKEN, is_ready};
 
-const START_PATIENCE: Duration = Duration::from_secs(60);
-const STOP_PATIENCE: Duration = Duration::from_secs(60);
-const CLIENT_PATIENCE: Duration = Duration::from_secs(60);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
+const STOP_TIMEOUT: Duration = Duration::from_secs(60);
+const CLIENT_TIMEOUT: Duration = Duration::from_secs(60);
 const LOGIN: &str = "auth::authenticator: login user=";
 const LOG_TAIL_LINES: usize = 40;
 
@@ -55,7 +55,9 @@ impl Kind {
     pub fn missing(self) -> Option<String> {
         match self {
             Self::Roost => roost::binary().err().map(|error| error.to_string()),
-            Self::Dovecot => (!Path::new(dovecot::BINARY).exists()).then(|| "Dovecot is not installed".to_owned()),
+            Self::Dovecot => {
+                (!Path::new(dovecot::BINARY).exists()).then(|| "Dovecot is not installed".to_owned())
+            }
         }
     }
 }
@@ -97,15 +99,15 @@ pub struct Ports {
 
 impl Ports {
     pub fn imap(&self, number: usize) -> Result<Imap> {
-        Imap::login(self.imap, &user(number), &password(number), CLIENT_PATIENCE)
+        Imap::login(self.imap, &user(number), &password(number), CLIENT_TIMEOUT)
     }
 
     pub fn pop3(&self, number: usize) -> Result<Pop3> {
-        Pop3::login(self.pop3, &user(number), &password(number), CLIENT_PATIENCE)
+        Pop3::login(self.pop3, &user(number), &password(number), CLIENT_TIMEOUT)
     }
 
     pub fn lmtp(&self) -> Result<Lmtp> {
-        Lmtp::connect(self.lmtp, CLIENT_PATIENCE)
+        Lmtp::connect(self.lmtp, CLIENT_TIMEOUT)
     }
 
     /// Delivers one message to one user.
@@ -157,7 +159,7 @@ impl Setup {
 }
 
 /// Returns the last lines of a log. Logins are omitted, because retrying clients flood the log with them.
-pub fn end_of(log: &str) -> String {
+pub fn tail_of(log: &str) -> String {
     let lines: Vec<&str> = log.lines().filter(|line| !line.contains(LOGIN)).collect();
     lines.get(lines.len().saturating_sub(LOG_TAIL_LINES)..).unwrap_or_default().join("\n")
 }
@@ -223,13 +225,13 @@ impl Server {
             Kind::Roost => roost::configure(self)?,
             Kind::Dovecot => dovecot::configure(self)?,
         }
-        self.own(self.dir.path())?;
-        self.own(&state)?;
-        self.own(&self.mail_root())
+        self.chown(self.dir.path())?;
+        self.chown(&state)?;
+        self.chown(&self.mail_root())
     }
 
     /// Changes the owner of a path to the server's user.
-    pub fn own(&self, path: &Path) -> anyhow::Result<()> {
+    pub fn chown(&self, path: &Path) -> anyhow::Result<()> {
         if let Some(owner) = unprivileged()? {
             nix::unistd::chown(path, Some(owner.uid), Some(owner.gid))
                 .with_context(|| format!("chown {}", path.display()))?;
@@ -244,7 +246,7 @@ impl Server {
     }
 
     /// Stops the server and restarts it under a new wrapper command, which may be empty.
-    pub fn restart_below(&mut self, wrapper: Vec<String>) -> anyhow::Result<()> {
+    pub fn restart_with_wrapper(&mut self, wrapper: Vec<String>) -> anyhow::Result<()> {
         self.stop()?;
         self.setup.wrapper = wrapper;
         self.restart()
@@ -277,7 +279,7 @@ impl Server {
 
     pub fn wait_ready(&mut self) -> anyhow::Result<()> {
         let (kind, ports) = (self.setup.kind, self.ports);
-        let ready = wait::until(START_PATIENCE, || {
+        let ready = wait::until(START_TIMEOUT, || {
             if let Err(gone) = self.alive() {
                 return Some(Err(gone));
             }
@@ -289,7 +291,7 @@ impl Server {
         });
         match ready {
             Some(outcome) => outcome,
-            None => bail!("not ready within {START_PATIENCE:?}; its log ends:\n{}", self.log_tail()),
+            None => bail!("not ready within {START_TIMEOUT:?}; its log ends:\n{}", self.log_tail()),
         }
     }
 
@@ -314,10 +316,10 @@ impl Server {
     pub fn stop(&mut self) -> anyhow::Result<()> {
         let mut child = self.child.take().context("not started")?;
         signal(&child, Signal::SIGTERM);
-        let ended = wait::until(STOP_PATIENCE, || child.try_wait().transpose());
+        let ended = wait::until(STOP_TIMEOUT, || child.try_wait().transpose());
         let Some(status) = ended.transpose()? else {
             signal(&child, Signal::SIGKILL);
-            bail!("did not stop within {STOP_PATIENCE:?}; its log ends:\n{}", self.log_tail());
+            bail!("did not stop within {STOP_TIMEOUT:?}; its log ends:\n{}", self.log_tail());
         };
         if !status.success() {
             bail!("stopped with {status}; its log ends:\n{}", self.log_tail());
@@ -370,7 +372,7 @@ impl Server {
     }
 
     pub fn log_tail(&self) -> String {
-        end_of(&self.log())
+        tail_of(&self.log())
     }
 
     /// Kills the server and keeps its directory for inspection. Returns the path.
@@ -399,7 +401,7 @@ impl Server {
     fn write(&self, name: &str, content: &str) -> anyhow::Result<PathBuf> {
         let path = self.dir.path().join(name);
         fs::write(&path, content)?;
-        self.own(&path)?;
+        self.chown(&path)?;
         Ok(path)
     }
 
@@ -494,7 +496,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_process_counts_with_its_children_if_it_is_of_the_group() {
+    fn stat_parsing_filters_by_group_and_includes_child_time() {
         let stat = "12 (a (b) c) S 1 7 7 0 -1 4194560 1 1 0 0 5 6 7 8 20 0 1 0 100 1 1";
         let expected = Process { pid: 12, name: "a (b) c".to_owned(), ticks: 26 };
         assert_eq!(process_of(stat, 7), Some(expected));

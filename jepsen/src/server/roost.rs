@@ -12,7 +12,7 @@ use super::{Server, unprivileged};
 /// The bearer token that a node requires from HTTP clients on other hosts.
 pub(crate) const TOKEN: &str = "stranger";
 
-const PROBE_PATIENCE: Duration = Duration::from_secs(5);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Returns `ROOST_BIN`, or else the `roost` binary in Cargo's target directory.
 pub fn binary() -> anyhow::Result<PathBuf> {
@@ -74,8 +74,8 @@ pub(crate) fn is_ready(address: SocketAddr) -> bool {
 
 /// Sends a GET request and returns the raw response, including its headers.
 pub(super) fn http_get(address: SocketAddr, path: &str) -> std::io::Result<String> {
-    let mut stream = TcpStream::connect_timeout(&address, PROBE_PATIENCE)?;
-    stream.set_read_timeout(Some(PROBE_PATIENCE))?;
+    let mut stream = TcpStream::connect_timeout(&address, PROBE_TIMEOUT)?;
+    stream.set_read_timeout(Some(PROBE_TIMEOUT))?;
     write!(
         stream,
         "GET {path} HTTP/1.1\r\nHost: {address}\r\nAuthorization: Bearer {TOKEN}\r\nConnection: close\r\n\r\n"

@@ -10,8 +10,8 @@ use tempfile::TempDir;
 
 use super::{Options, System};
 use crate::client::imap::Imap;
-use crate::hosts::Number;
-use crate::lab::{Guest, Lab, MOUNTED, Running};
+use crate::hosts::HostNumber;
+use crate::lab::{Guest, GuestProcess, Lab, MOUNT_POINT};
 use crate::server::{password, user};
 use crate::wait;
 
@@ -24,7 +24,7 @@ const ADVISED: &str =
     "mmap_disable = yes\nmail_fsync = always\nmail_nfs_storage = yes\nmail_nfs_index = yes\n";
 
 pub(super) struct Dovecots {
-    running: Vec<Running>,
+    running: Vec<GuestProcess>,
     lab: Lab,
     /// Holds the configuration and the user file.
     dir: TempDir,
@@ -65,7 +65,7 @@ impl Dovecots {
     }
 }
 
-fn log_of(client: Number) -> String {
+fn log_of(client: HostNumber) -> String {
     format!("a{client}.log")
 }
 
@@ -81,7 +81,7 @@ pub(crate) fn write(dir: &Path, tree: &str, system: System, accounts: usize) -> 
 }
 
 /// Starts Dovecot with the configuration in `dir`, without waiting for it to become ready.
-pub(crate) fn start(guest: &Guest, dir: &Path, log: &str) -> anyhow::Result<Running> {
+pub(crate) fn start(guest: &Guest, dir: &Path, log: &str) -> anyhow::Result<GuestProcess> {
     anyhow::ensure!(Path::new(BINARY).exists(), "Dovecot not found: install dovecot-imapd and dovecot-lmtpd");
     let config = dir.join(CONFIG).display().to_string();
     guest.start(&[BINARY, "-F", "-c", &config].map(str::to_owned), Path::new("/run"), log)
@@ -108,9 +108,9 @@ fn config(dir: &Path, tree: &str, system: System) -> String {
         "base_dir = /run/dovecot\nstate_dir = /run/dovecot\nprotocols = imap lmtp\nlog_path = /dev/stderr\nssl = no\nlisten = *\n\
          disable_plaintext_auth = no\nmail_max_userip_connections = 0\nauth_failure_delay = 0\n\
          mail_uid = nobody\nmail_gid = nogroup\nfirst_valid_uid = 1\nfirst_valid_gid = 1\n\
-         mail_location = {format}:{MOUNTED}/{tree}/%d/%n/{format}\n{options}\
+         mail_location = {format}:{MOUNT_POINT}/{tree}/%d/%n/{format}\n{options}\
          passdb {{\n  driver = passwd-file\n  args = {users}\n}}\n\
-         userdb {{\n  driver = static\n  args = uid=nobody gid=nogroup home={MOUNTED}/{tree}/%d/%n\n}}\n\
+         userdb {{\n  driver = static\n  args = uid=nobody gid=nogroup home={MOUNT_POINT}/{tree}/%d/%n\n}}\n\
          namespace inbox {{\n  inbox = yes\n  separator = /\n}}\n\
          protocol lmtp {{\n  postmaster_address = postmaster@example.org\n  auth_username_format = %u\n}}\n\
          service imap-login {{\n  inet_listener imaps {{\n    port = 0\n  }}\n}}\n\

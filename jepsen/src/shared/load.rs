@@ -8,28 +8,28 @@ use std::time::{Duration, Instant};
 use crate::client::imap::Imap;
 use crate::client::lmtp::Lmtp;
 use crate::client::{Failure, Result};
-use crate::dice::Dice;
+use crate::dice::SeedRng;
 use crate::server::{password, user};
-use crate::strangers::is_below_trace;
+use crate::strangers::equals_ignoring_trace;
 use crate::workload::kill::message::{compose, token_of};
 
 pub(super) const IMAP: u16 = 143;
 pub(super) const LMTP: u16 = 24;
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// One in this many messages is selected for expunging.
-const EXPUNGED: u32 = 3;
+const EXPUNGE_ONE_IN: u32 = 3;
 const FLAGS: [&str; 4] = ["\\Flagged", "\\Answered", "$Forwarded", "Later"];
 
 /// Identifies a message by account and token.
-pub(super) type Name = (usize, String);
+pub(super) type AccountToken = (usize, String);
 
 /// The operations that clients attempted and the servers acknowledged.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Ledger {
-    pub(super) delivered: BTreeSet<Name>,
-    pub(super) expunging: BTreeSet<Name>,
-    pub(super) expunged: BTreeSet<Name>,
-    pub(super) flagged: BTreeSet<(Name, String)>,
+    pub(super) delivered: BTreeSet<AccountToken>,
+    pub(super) expunging: BTreeSet<AccountToken>,
+    pub(super) expunged: BTreeSet<AccountToken>,
+    pub(super) flagged: BTreeSet<(AccountToken, String)>,
     /// The tokens seen under each (account, UIDVALIDITY, UID).
     pub(super) places: BTreeMap<(usize, u32, u32), BTreeSet<String>>,
     /// The number of operations that were refused or lost their connection.
@@ -37,7 +37,7 @@ pub(super) struct Ledger {
 }
 
 /// INBOX as one server shows it, or `None` if it could not be read.
-pub(super) type Reading = Option<Vec<Message>>;
+pub(super) type InboxContents = Option<Vec<Message>>;
 
 #[derive(Clone, Debug)]
 pub(super) struct Message {
@@ -53,7 +53,7 @@ struct Worker<'a> {
     server: Ipv4Addr,
     account: usize,
     name: String,
-    dice: Dice,
+    dice: SeedRng,
     until: Instant,
     ledger: &'a Mutex<Ledger>,
 }
@@ -71,7 +71,7 @@ pub(super) fn run(seed: u64, servers: [Ipv4Addr; 2], accounts: usize, lasting: D
                         server: *server,
                         account,
                         name: format!("s{seed}-{at}-{number}"),
-                        dice: Dice::part(seed, number),
+                        dice: SeedRng::substream(seed, number),
                         until,
                         ledger: &ledger,
                     };
@@ -88,28 +88,28 @@ impl Worker<'_> {
         self.ledger.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn goes_on(&self) -> bool {
+    fn is_running(&self) -> bool {
         Instant::now() < self.until
     }
 
     /// Pauses briefly, to imitate the pace of users and MTAs.
-    fn rest(&mut self) {
+    fn pause(&mut self) {
         std::thread::sleep(Duration::from_millis(self.dice.between(10, 60)));
     }
 
     fn work(&mut self, delivers: bool) {
         let mut number = 0;
-        while self.goes_on() {
+        while self.is_running() {
             let ended = if delivers { self.deliver(&mut number) } else { self.change() };
             if ended.is_err() {
                 self.ledger().refused += 1;
             }
-            self.rest();
+            self.pause();
         }
     }
 
     fn deliver(&mut self, number: &mut u32) -> Result<()> {
-        let mut lmtp = Lmtp::connect((self.server, LMTP).into(), PATIENCE)?;
+        let mut lmtp = Lmtp::connect((self.server, LMTP).into(), TIMEOUT)?;
         for _ in 0..self.dice.between(1, 5) {
             *number += 1;
             let token = format!("{}-{number}", self.name);
@@ -120,7 +120,7 @@ impl Worker<'_> {
                 }
                 Some(Err(_)) | None => self.ledger().refused += 1,
             }
-            self.rest();
+            self.pause();
         }
         lmtp.quit()
     }
@@ -128,7 +128,7 @@ impl Worker<'_> {
     /// Runs one session that fetches, flags and expunges messages.
     fn change(&mut self) -> Result<()> {
         let mut imap =
-            Imap::login((self.server, IMAP).into(), &user(self.account), &password(self.account), PATIENCE)?;
+            Imap::login((self.server, IMAP).into(), &user(self.account), &password(self.account), TIMEOUT)?;
         let selected = imap.select("INBOX")?;
         for _ in 0..self.dice.between(1, 8) {
             let mut seen = BTreeMap::new();
@@ -143,17 +143,17 @@ impl Worker<'_> {
             for _ in 0..3 {
                 let Some((uid, token)) = self.dice.pick(&seen).cloned() else { break };
                 self.change_one(&mut imap, uid, (self.account, token))?;
-                self.rest();
+                self.pause();
             }
-            if !self.goes_on() {
+            if !self.is_running() {
                 break;
             }
         }
         imap.logout()
     }
 
-    fn change_one(&mut self, imap: &mut Imap, uid: u32, name: Name) -> Result<()> {
-        if is_expunged(&name.1) {
+    fn change_one(&mut self, imap: &mut Imap, uid: u32, name: AccountToken) -> Result<()> {
+        if should_expunge(&name.1) {
             self.ledger().expunging.insert(name.clone());
             imap.command(&format!("UID STORE {uid} +FLAGS (\\Deleted)"))?;
             imap.command(&format!("UID EXPUNGE {uid}"))?;
@@ -174,18 +174,18 @@ impl Worker<'_> {
 }
 
 /// Whether this token selects the message for expunging instead of flagging.
-fn is_expunged(token: &str) -> bool {
+fn should_expunge(token: &str) -> bool {
     let sum = token.bytes().fold(0_u32, |sum, byte| sum.wrapping_mul(31).wrapping_add(u32::from(byte)));
-    sum.is_multiple_of(EXPUNGED)
+    sum.is_multiple_of(EXPUNGE_ONE_IN)
 }
 
 /// Reads each account's INBOX through both servers in turn.
-pub(super) fn read(servers: [Ipv4Addr; 2], accounts: usize) -> Vec<[Reading; 2]> {
+pub(super) fn read(servers: [Ipv4Addr; 2], accounts: usize) -> Vec<[InboxContents; 2]> {
     (0..accounts).map(|account| servers.map(|server| inbox(server, account).ok())).collect()
 }
 
 fn inbox(server: Ipv4Addr, account: usize) -> Result<Vec<Message>> {
-    let mut imap = Imap::login((server, IMAP).into(), &user(account), &password(account), PATIENCE)?;
+    let mut imap = Imap::login((server, IMAP).into(), &user(account), &password(account), TIMEOUT)?;
     let selected = imap.select("INBOX")?;
     let mut messages = Vec::new();
     if selected.exists > 0 {
@@ -193,7 +193,7 @@ fn inbox(server: Ipv4Addr, account: usize) -> Result<Vec<Message>> {
             let broken = || Failure::Broken("FETCH without UID".to_owned());
             let token = one.body().and_then(token_of);
             let sent = token.as_deref().map(compose);
-            let intact = sent.zip(one.body()).is_some_and(|(sent, body)| is_below_trace(body, &sent));
+            let intact = sent.zip(one.body()).is_some_and(|(sent, body)| equals_ignoring_trace(body, &sent));
             let (uid, flags) = (one.uid().ok_or_else(broken)?, one.flags().unwrap_or_default());
             messages.push(Message { uidvalidity: selected.uidvalidity, uid, token, flags, intact });
         }

@@ -125,7 +125,7 @@ pub fn json(options: &Options) -> anyhow::Result<String> {
         System::Roost => {
             let site = Site::start(&site::Options {
                 nfs: Some(options.vers),
-                ..site::Options::calm(options.seed, 5, options.accounts)
+                ..site::Options::without_faults(options.seed, 5, options.accounts)
             })?;
             let addresses = [site.lab()?.client(1)?.address(), site.lab()?.client(2)?.address()];
             let tally = measure(options, addresses)?;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::load::{Ledger, Message, Reading};
+use super::load::{InboxContents, Ledger, Message};
 
 pub(super) const ROWS: [&str; 14] = [
     "deliveries acknowledged",
@@ -64,12 +64,12 @@ impl Tally {
     }
 
     /// The sum of all rows that indicate an error.
-    pub fn wrong(&self) -> usize {
+    pub fn anomalies(&self) -> usize {
         self.rows().iter().skip(4).sum()
     }
 }
 
-pub(super) fn count(ledger: &Ledger, readings: &[[Reading; 2]]) -> Tally {
+pub(super) fn count(ledger: &Ledger, readings: &[[InboxContents; 2]]) -> Tally {
     let mut tally = Tally {
         delivered: ledger.delivered.len(),
         flagged: ledger.flagged.len(),
@@ -153,27 +153,27 @@ mod tests {
         Message { uidvalidity: 7, uid, token: Some(token.to_owned()), flags, intact: true }
     }
 
-    fn told(delivered: &[&str]) -> Ledger {
+    fn ledger_with(delivered: &[&str]) -> Ledger {
         let delivered = delivered.iter().map(|token| (0, (*token).to_owned())).collect();
         Ledger { delivered, ..Ledger::default() }
     }
 
     #[test]
-    fn what_is_as_it_was_acknowledged_counts_nothing() {
-        let mut ledger = told(&["a", "b", "c"]);
+    fn mailboxes_that_match_the_ledger_have_no_anomalies() {
+        let mut ledger = ledger_with(&["a", "b", "c"]);
         ledger.expunging.insert((0, "c".to_owned()));
         ledger.expunged.insert((0, "c".to_owned()));
         ledger.flagged.insert(((0, "a".to_owned()), "\\Flagged".to_owned()));
         ledger.places.insert((0, 7, 1), BTreeSet::from(["a".to_owned()]));
         let inbox = vec![message(1, "a", &["\\Flagged"]), message(2, "b", &[])];
         let tally = count(&ledger, &[[Some(inbox.clone()), Some(inbox)]]);
-        assert_eq!(tally.wrong(), 0, "{tally:?}");
+        assert_eq!(tally.anomalies(), 0, "{tally:?}");
         assert_eq!((tally.delivered, tally.flagged, tally.expunged), (3, 1, 1));
     }
 
     #[test]
     fn each_fault_is_counted_in_its_row() {
-        let mut ledger = told(&["a", "b", "c", "d"]);
+        let mut ledger = ledger_with(&["a", "b", "c", "d"]);
         ledger.expunging.insert((0, "c".to_owned()));
         ledger.expunged.insert((0, "c".to_owned()));
         ledger.flagged.insert(((0, "a".to_owned()), "Later".to_owned()));

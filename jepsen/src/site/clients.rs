@@ -18,14 +18,14 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread::Scope;
 use std::time::Duration;
 
-use self::caching::Kept;
-use super::{Work, node::Node};
+use self::caching::InboxCache;
+use super::{SiteWorkload, node::Node};
 use crate::client::imap::{Imap, Selected};
 use crate::client::lmtp::Lmtp;
 use crate::client::pop3::{FROZEN, Pop3};
 use crate::client::{Failure, Result};
-use crate::dice::Dice;
-use crate::history::{Op, Outcome, Place, Recorder, SECOND_SITE};
+use crate::dice::SeedRng;
+use crate::history::{Op, Outcome, Recorder, SECOND_SITE, UidLocation};
 use crate::server::{password, user};
 use crate::wait;
 use crate::workload::kill::message::{compose, token_of};
@@ -33,17 +33,17 @@ use crate::workload::kill::message::{compose, token_of};
 /// Readers fetch this many of the newest UIDs.
 const NEWEST: u32 = 40;
 /// Maximum number of keywords used. Maildir file names can encode only 26 per mailbox.
-const MARKS_MAX: u32 = 24;
+const KEYWORDS_MAX: u32 = 24;
 
 /// An MTA waits for minutes (RFC 5321 §4.5.3.2.6), and a node holds a delivery for at most 20 seconds.
-const MAILER_PATIENCE: Duration = Duration::from_secs(40);
+const MTA_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// Timeout for the final reads, when all nodes are healthy and no other client is active.
-const PATIENCE_IN_THE_END: Duration = Duration::from_secs(30);
+const FINAL_READ_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The client-facing addresses of a node.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Doors {
+pub(super) struct NodeEndpoints {
     /// The zero-based number of the node's site.
     pub(super) site: u8,
     pub(super) imap: SocketAddr,
@@ -51,7 +51,7 @@ pub(super) struct Doors {
     pub(super) lmtp: SocketAddr,
 }
 
-impl Doors {
+impl NodeEndpoints {
     pub(super) fn of(node: &Node) -> Self {
         Self { site: node.site, imap: node.imap(), pop3: node.pop3(), lmtp: node.lmtp() }
     }
@@ -79,8 +79,8 @@ struct Undelivered {
 
 /// State shared by all clients of a run.
 #[derive(Debug)]
-pub(super) struct Arena {
-    pub(super) doors: Vec<Doors>,
+pub(super) struct SiteClients {
+    pub(super) doors: Vec<NodeEndpoints>,
     pub(super) accounts: usize,
     pub(super) recorder: Recorder,
     pub(super) stopping: AtomicBool,
@@ -88,12 +88,12 @@ pub(super) struct Arena {
     patient: AtomicBool,
     acknowledged: AtomicUsize,
     sessions: AtomicU64,
-    places: Mutex<BTreeMap<(usize, String), Place>>,
+    places: Mutex<BTreeMap<(usize, String), UidLocation>>,
     undelivered: Mutex<Vec<Undelivered>>,
     /// For each IDLE session, its account and the time of its last new-message notification.
     ears: Mutex<BTreeMap<u64, (usize, u64)>>,
     /// The INBOX caches, by client and account.
-    kept: Mutex<BTreeMap<(u32, usize), Kept>>,
+    kept: Mutex<BTreeMap<(u32, usize), InboxCache>>,
     /// The number of cached messages that clients had to fetch again.
     fetched_again: AtomicUsize,
     /// The UIDVALIDITY values seen for each account's INBOX.
@@ -107,8 +107,8 @@ pub(super) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl Arena {
-    pub(super) fn new(doors: Vec<Doors>, accounts: usize, recorder: Recorder) -> Self {
+impl SiteClients {
+    pub(super) fn new(doors: Vec<NodeEndpoints>, accounts: usize, recorder: Recorder) -> Self {
         Self {
             doors,
             accounts,
@@ -128,16 +128,16 @@ impl Arena {
         }
     }
 
-    pub(super) fn fault(&self, what: String) {
+    pub(super) fn report_violation(&self, what: String) {
         locked(&self.faults).push(what);
     }
 
-    pub(super) fn faults(&self) -> Vec<String> {
+    pub(super) fn violations(&self) -> Vec<String> {
         locked(&self.faults).clone()
     }
 
     /// Returns the failed delivery attempts, including those whose retry succeeded.
-    pub(super) fn put_off(&self) -> Vec<String> {
+    pub(super) fn failed_attempts(&self) -> Vec<String> {
         locked(&self.put_off).clone()
     }
 
@@ -150,12 +150,12 @@ impl Arena {
         self.fetched_again.load(Ordering::Acquire)
     }
 
-    pub(super) fn waiting(&self) -> usize {
+    pub(super) fn pending_retries(&self) -> usize {
         locked(&self.undelivered).len()
     }
 
     /// Makes clients wait as long as an MTA would, so that any later failure is attributable to a node.
-    pub(super) fn wait_as_mailers_do(&self) {
+    pub(super) fn use_mta_timeout(&self) {
         self.patient.store(true, Ordering::Release);
     }
 
@@ -164,11 +164,11 @@ impl Arena {
     }
 
     /// Allocates a unique session number.
-    fn session(&self) -> u64 {
+    fn next_session(&self) -> u64 {
         self.sessions.fetch_add(1, Ordering::AcqRel)
     }
 
-    fn working(&self) -> bool {
+    fn is_running(&self) -> bool {
         !self.stopping.load(Ordering::Acquire)
     }
 
@@ -176,11 +176,11 @@ impl Arena {
         &'arena self,
         scope: &'scope Scope<'scope, '_>,
         seed: u64,
-        works: &[Work],
+        works: &[SiteWorkload],
     ) {
         let each = works.iter().flat_map(|work| (0..work.clients()).map(move |share| (*work, share)));
         for (client, (work, share)) in (1_u32..).zip(each) {
-            let dice = Dice::part(seed, u64::from(client));
+            let dice = SeedRng::substream(seed, u64::from(client));
             let marks = BTreeMap::new();
             let mut worker = Worker { arena: self, client, at: client, share, seed, dice, made: 0, marks };
             scope.spawn(move || worker.work(work));
@@ -218,7 +218,7 @@ impl Arena {
                 unknown.push(*account);
             }
             let op = Op::Add { token: token.to_owned(), mailbox: "INBOX".to_owned(), placed: None };
-            self.recorder.told(client, *account, begun, outcome, op);
+            self.recorder.record(client, *account, begun, outcome, op);
             if matches!(verdict, Err(Failure::Lost(_) | Failure::Broken(_))) && end.is_ok() {
                 end = verdict;
             }
@@ -230,15 +230,21 @@ impl Arena {
     }
 
     /// Delivers one new message and returns whether it was acknowledged.
-    pub(super) fn deliver_one(&self, node: &Doors, account: usize, token: &str, patience: Duration) -> bool {
-        let before = self.waiting();
+    pub(super) fn deliver_one(
+        &self,
+        node: &NodeEndpoints,
+        account: usize,
+        token: &str,
+        patience: Duration,
+    ) -> bool {
+        let before = self.pending_retries();
         let done = Lmtp::connect(node.lmtp, patience)
             .and_then(|mut lmtp| self.deliver(&mut lmtp, 0, token, &[account]));
-        done.is_ok() && self.waiting() <= before
+        done.is_ok() && self.pending_retries() <= before
     }
 
     /// Retries all deliveries with an unknown outcome through this node.
-    pub(super) fn deliver_again(&self, node: &Doors, patience: Duration) -> Result<()> {
+    pub(super) fn retry_deliveries(&self, node: &NodeEndpoints, patience: Duration) -> Result<()> {
         let mut lmtp = Lmtp::connect(node.lmtp, patience)?;
         let again = std::mem::take(&mut *locked(&self.undelivered));
         let mut again = again.into_iter();
@@ -253,33 +259,35 @@ impl Arena {
 }
 
 struct Worker<'a> {
-    arena: &'a Arena,
+    arena: &'a SiteClients,
     client: u32,
     /// This client's number in the history at its current site.
     at: u32,
     /// This client's index among the clients of the same workload.
     share: usize,
     seed: u64,
-    dice: Dice,
+    dice: SeedRng,
     made: u32,
     /// The number of the last keyword set on each message.
     marks: BTreeMap<(usize, String), u32>,
 }
 
 impl Worker<'_> {
-    fn work(&mut self, work: Work) {
-        while self.arena.working() {
+    fn work(&mut self, work: SiteWorkload) {
+        while self.arena.is_running() {
             let ended = match work {
-                Work::Deliver => self.deliver(),
-                Work::Uid => self.look(),
-                Work::Flags => self.mark(),
-                Work::Pop3 => self.pop(),
-                Work::Idle => self.listen(),
-                Work::Cache => self.renew(),
+                SiteWorkload::Deliver => self.deliver(),
+                SiteWorkload::Uid => self.read_inbox(),
+                SiteWorkload::Flags => self.add_keywords(),
+                SiteWorkload::Pop3 => self.pop(),
+                SiteWorkload::Idle => self.run_idle_session(),
+                SiteWorkload::Cache => self.resync_cache(),
             };
             match ended {
                 Ok(()) => {}
-                Err(Failure::Broken(what)) => self.arena.fault(format!("client {}: {what}", self.client)),
+                Err(Failure::Broken(what)) => {
+                    self.arena.report_violation(format!("client {}: {what}", self.client))
+                }
                 Err(Failure::Refused(_) | Failure::Lost(_)) => self.rest(50, 300),
             }
         }
@@ -288,35 +296,35 @@ impl Worker<'_> {
     /// Pauses for a random time, to imitate the pace of a user or an MTA.
     fn rest(&mut self, low_ms: u64, high_ms: u64) {
         let time = Duration::from_millis(self.dice.between(low_ms, high_ms));
-        let _over = wait::until(time, || (!self.arena.working()).then_some(()));
+        let _over = wait::until(time, || (!self.arena.is_running()).then_some(()));
     }
 
-    fn node(&mut self) -> Doors {
+    fn pick_node(&mut self) -> NodeEndpoints {
         let all = &self.arena.doors;
         let node = all[self.dice.index(all.len())];
         self.at = node.as_client(self.client);
         node
     }
 
-    fn patience(&mut self) -> Duration {
+    fn pick_timeout(&mut self) -> Duration {
         if self.arena.patient.load(Ordering::Acquire) {
-            return MAILER_PATIENCE;
+            return MTA_TIMEOUT;
         }
         Duration::from_millis(self.dice.between(3_000, 26_000))
     }
 
-    fn account(&mut self) -> usize {
+    fn pick_account(&mut self) -> usize {
         self.dice.index(self.arena.accounts)
     }
 
-    fn told(&self, account: usize, begun: u64, outcome: Outcome, op: Op) {
-        self.arena.recorder.told(self.at, account, begun, outcome, op);
+    fn record(&self, account: usize, begun: u64, outcome: Outcome, op: Op) {
+        self.arena.recorder.record(self.at, account, begun, outcome, op);
     }
 
     fn deliver(&mut self) -> Result<()> {
-        let mut lmtp = Lmtp::connect(self.node().lmtp, self.patience())?;
+        let mut lmtp = Lmtp::connect(self.pick_node().lmtp, self.pick_timeout())?;
         for _ in 0..self.dice.between(1, 10) {
-            if !self.arena.working() {
+            if !self.arena.is_running() {
                 break;
             }
             let again = if self.dice.once_in(2) { locked(&self.arena.undelivered).pop() } else { None };
@@ -330,21 +338,21 @@ impl Worker<'_> {
     fn new_message(&mut self) -> Undelivered {
         self.made += 1;
         let token = format!("s{}-c{}-{}", self.seed, self.client, self.made);
-        let mut accounts = BTreeSet::from([self.account()]);
+        let mut accounts = BTreeSet::from([self.pick_account()]);
         if self.dice.once_in(5) {
-            accounts.insert(self.account());
+            accounts.insert(self.pick_account());
         }
         Undelivered { token, accounts: accounts.into_iter().collect() }
     }
 
     /// Runs a session that reads INBOX once or polls it repeatedly.
-    fn look(&mut self) -> Result<()> {
-        let (node, account, patience) = (self.node(), self.account(), self.patience());
+    fn read_inbox(&mut self) -> Result<()> {
+        let (node, account, patience) = (self.pick_node(), self.pick_account(), self.pick_timeout());
         let mut imap = node.imap(account, patience)?;
         let mut begun = self.arena.recorder.now_us();
         let selected = imap.select("INBOX")?;
-        self.selected(account, begun, &selected, imap.is_frozen());
-        let session = self.arena.session();
+        self.record_select(account, begun, &selected, imap.is_frozen());
+        let session = self.arena.next_session();
         let looks = if self.dice.once_in(3) { self.dice.between(5, 40) } else { 1 };
         for look in 1..=looks {
             let first = selected.uidnext.saturating_sub(NEWEST).max(1);
@@ -352,15 +360,16 @@ impl Worker<'_> {
             let mut counters = BTreeMap::new();
             for one in imap.uid_fetch(&format!("{first}:*"), items)? {
                 let (Some(uid), Some(token)) = (one.uid(), one.body().and_then(token_of)) else { continue };
-                let place = Place { mailbox: "INBOX".to_owned(), uidvalidity: selected.uidvalidity, uid };
+                let place =
+                    UidLocation { mailbox: "INBOX".to_owned(), uidvalidity: selected.uidvalidity, uid };
                 counters.insert(token.clone(), counter(&one.flags().unwrap_or_default()));
                 locked(&self.arena.places).insert((account, token.clone()), place.clone());
-                self.told(account, begun, Outcome::Ok, Op::Met { token, place });
+                self.record(account, begun, Outcome::Ok, Op::Met { token, place });
             }
             let frozen = imap.is_frozen();
-            self.told(account, begun, Outcome::Ok, Op::Counters { session, frozen, counters });
+            self.record(account, begun, Outcome::Ok, Op::Counters { session, frozen, counters });
             self.rest(50, 300);
-            if look == looks || !self.arena.working() {
+            if look == looks || !self.arena.is_running() {
                 break;
             }
             begun = self.arena.recorder.now_us();
@@ -369,29 +378,30 @@ impl Worker<'_> {
         imap.logout()
     }
 
-    fn selected(&self, account: usize, begun: u64, selected: &Selected, frozen: bool) {
+    fn record_select(&self, account: usize, begun: u64, selected: &Selected, frozen: bool) {
         let (uidvalidity, uidnext, modseq) = (selected.uidvalidity, selected.uidnext, selected.modseq);
         let mailbox = "INBOX".to_owned();
         let op = Op::Glance { frozen, mailbox, uidvalidity, uidnext, modseq };
-        self.told(account, begun, Outcome::Ok, op);
+        self.record(account, begun, Outcome::Ok, op);
     }
 
     /// Runs a session that adds successive counter keywords to messages.
-    fn mark(&mut self) -> Result<()> {
-        let (node, patience, clients) = (self.node(), self.patience(), Work::Flags.clients());
-        let account = self.account() / clients * clients + self.share;
+    fn add_keywords(&mut self) -> Result<()> {
+        let (node, patience, clients) =
+            (self.pick_node(), self.pick_timeout(), SiteWorkload::Flags.clients());
+        let account = self.pick_account() / clients * clients + self.share;
         if account >= self.arena.accounts {
             return Ok(());
         }
         let mut imap = node.imap(account, patience)?;
         let begun = self.arena.recorder.now_us();
         let selected = imap.select("INBOX")?;
-        self.selected(account, begun, &selected, imap.is_frozen());
+        self.record_select(account, begun, &selected, imap.is_frozen());
         for _ in 0..self.dice.between(1, 12) {
-            let Some((token, uid)) = self.some_message(account, selected.uidvalidity) else { break };
+            let Some((token, uid)) = self.pick_message(account, selected.uidvalidity) else { break };
             let mark = self.marks.entry((account, token.clone())).or_default();
             *mark += 1;
-            if *mark > MARKS_MAX {
+            if *mark > KEYWORDS_MAX {
                 continue;
             }
             let flag = format!("n{mark}");
@@ -405,15 +415,15 @@ impl Worker<'_> {
                 Err(_) => Outcome::Info,
             };
             let counter = u64::from(*mark);
-            self.told(account, begun, outcome, Op::Flag { token: token.clone(), flag, set: true });
-            self.told(account, begun, outcome, Op::Raise { token, counter });
+            self.record(account, begun, outcome, Op::Flag { token: token.clone(), flag, set: true });
+            self.record(account, begun, outcome, Op::Raise { token, counter });
             verdict?;
             self.rest(20, 120);
         }
         imap.logout()
     }
 
-    fn some_message(&mut self, account: usize, uidvalidity: u32) -> Option<(String, u32)> {
+    fn pick_message(&mut self, account: usize, uidvalidity: u32) -> Option<(String, u32)> {
         let places = locked(&self.arena.places);
         let ours =
             places.iter().filter(|((of, _), place)| *of == account && place.uidvalidity == uidvalidity);
@@ -428,21 +438,21 @@ impl Worker<'_> {
     fn pop(&mut self) -> Result<()> {
         // Use only the last two accounts, so that the others keep enough messages.
         let account = self.arena.accounts.saturating_sub(1 + self.dice.index(2));
-        let (node, patience) = (self.node(), self.patience());
-        let session = self.arena.session();
+        let (node, patience) = (self.pick_node(), self.pick_timeout());
+        let session = self.arena.next_session();
         let begun = self.arena.recorder.now_us();
         let mut pop3 = node.pop3(account, patience)?;
-        self.told(account, begun, Outcome::Ok, Op::MaildropOpened { session });
+        self.record(account, begun, Outcome::Ok, Op::MaildropOpened { session });
         let marked = self.hold(&mut pop3, account, session)?;
         let begun = self.arena.recorder.now_us();
         let verdict = pop3.quit();
         // -ERR means that some messages were not deleted, without saying which (RFC 1939 §6).
         let certain = verdict.as_ref().is_ok_and(|told| !told.contains(FROZEN));
         let outcome = if certain { Outcome::Ok } else { Outcome::Info };
-        self.told(account, begun, outcome, Op::Quit { session });
+        self.record(account, begun, outcome, Op::Quit { session });
         for token in marked {
             locked(&self.arena.places).remove(&(account, token.clone()));
-            self.told(account, begun, outcome, Op::Expunge { token, mailbox: "INBOX".to_owned() });
+            self.record(account, begun, outcome, Op::Expunge { token, mailbox: "INBOX".to_owned() });
         }
         verdict?;
         self.rest(50, 400);
@@ -457,11 +467,11 @@ impl Worker<'_> {
             let begun = self.arena.recorder.now_us();
             let (told, head) = pop3.top(number)?;
             let token = token_of(&head).ok_or_else(|| Failure::Broken("TOP without token".to_owned()))?;
-            self.answered(account, begun, session, &told);
+            self.record_maildrop_held(account, begun, session, &told);
             if self.dice.once_in(2) {
                 let begun = self.arena.recorder.now_us();
                 pop3.delete(number)?;
-                self.told(account, begun, Outcome::Ok, Op::Marked { session, token: token.clone() });
+                self.record(account, begun, Outcome::Ok, Op::Marked { session, token: token.clone() });
                 marked.push(token);
             }
         }
@@ -469,16 +479,16 @@ impl Worker<'_> {
             self.rest(50, 150);
             let begun = self.arena.recorder.now_us();
             let told = pop3.command("NOOP")?;
-            self.answered(account, begun, session, &told);
+            self.record_maildrop_held(account, begun, session, &told);
         }
         Ok(marked)
     }
 
     /// Records that a session still holds its maildrop. A response marked as possibly stale does not prove
     /// that, and is skipped.
-    fn answered(&self, account: usize, begun: u64, session: u64, told: &str) {
+    fn record_maildrop_held(&self, account: usize, begun: u64, session: u64, told: &str) {
         if !told.contains(FROZEN) {
-            self.told(account, begun, Outcome::Ok, Op::MaildropAnswered { session });
+            self.record(account, begun, Outcome::Ok, Op::MaildropAnswered { session });
         }
     }
 }

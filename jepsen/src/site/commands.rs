@@ -7,43 +7,47 @@ use anyhow::{Context as _, bail};
 use serde_json::Value;
 
 use super::Site;
-use crate::hosts::Number;
+use crate::hosts::HostNumber;
 use crate::server::{roost_binary, user};
 use crate::strangers::run_with;
 
 /// Timeout for an admin command, which blocks until its operation completes.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Site {
     /// Runs `roost WORDS` against a node and returns its output. On failure, the error includes the output.
-    pub(crate) fn ask(&self, node: Number, words: &[&str]) -> anyhow::Result<String> {
+    pub(crate) fn admin(&self, node: HostNumber, words: &[&str]) -> anyhow::Result<String> {
         let (counter, socket) = {
             let node = self.node(node)?;
-            (node.counter(), node.socket().display().to_string())
+            (node.admin_cli(), node.socket().display().to_string())
         };
         let all: Vec<&str> = words.iter().copied().chain(["--socket", &socket]).collect();
-        let ran = counter.ask(&all, PATIENCE)?;
+        let ran = counter.run(&all, TIMEOUT)?;
         if !ran.status.success() {
-            bail!("roost {} at {}: {}", words.join(" "), self.name(node), ran.said().trim());
+            bail!("roost {} at {}: {}", words.join(" "), self.name(node), ran.combined_output().trim());
         }
         Ok(String::from_utf8_lossy(&ran.stdout).into_owned())
     }
 
     /// Tries a command on each node of `node`'s site until one succeeds.
-    pub(crate) fn ask_site_of(&self, node: Number, words: &[&str]) -> anyhow::Result<String> {
-        self.ask_one_of(self.nodes().filter(|other| self.are_together(*other, node)), words)
+    pub(crate) fn admin_in_site(&self, node: HostNumber, words: &[&str]) -> anyhow::Result<String> {
+        self.admin_on_any(self.nodes().filter(|other| self.same_site(*other, node)), words)
     }
 
     /// Tries a command on each other node of `node`'s site until one succeeds.
-    pub(crate) fn ask_others_than(&self, node: Number, words: &[&str]) -> anyhow::Result<String> {
-        let others = self.nodes().filter(|other| *other != node && self.are_together(*other, node));
-        self.ask_one_of(others, words)
+    pub(crate) fn admin_on_peers(&self, node: HostNumber, words: &[&str]) -> anyhow::Result<String> {
+        let others = self.nodes().filter(|other| *other != node && self.same_site(*other, node));
+        self.admin_on_any(others, words)
     }
 
-    fn ask_one_of(&self, nodes: impl Iterator<Item = Number>, words: &[&str]) -> anyhow::Result<String> {
+    fn admin_on_any(
+        &self,
+        nodes: impl Iterator<Item = HostNumber>,
+        words: &[&str],
+    ) -> anyhow::Result<String> {
         let mut last = None;
         for node in nodes {
-            match self.ask(node, words) {
+            match self.admin(node, words) {
                 Ok(told) => return Ok(told),
                 Err(error) => last = Some(error),
             }
@@ -52,9 +56,9 @@ impl Site {
     }
 
     /// Returns the node that reports itself as the account's owner.
-    pub(crate) fn owner(&self, account: usize) -> Option<Number> {
+    pub(crate) fn owner(&self, account: usize) -> Option<HostNumber> {
         self.nodes().find(|node| {
-            let told = self.ask(*node, &["lock", "show", &user(account), "--json"]);
+            let told = self.admin(*node, &["lock", "show", &user(account), "--json"]);
             let told: Option<Value> = told.ok().and_then(|told| serde_json::from_str(&told).ok());
             let owner = told.as_ref().and_then(|told| told.get(0)?.get("owner")?.as_str());
             owner == Some(&self.name(*node))
@@ -63,10 +67,10 @@ impl Site {
 }
 
 /// Whether the binary under test has this `roost cluster` subcommand.
-pub(crate) fn has(command: &str) -> bool {
+pub(crate) fn has_cluster_command(command: &str) -> bool {
     let help = roost_binary().and_then(|roost| {
-        let ran = run_with(Command::new(roost).args(["cluster", "--help"]), b"", PATIENCE)?;
-        Ok(ran.said())
+        let ran = run_with(Command::new(roost).args(["cluster", "--help"]), b"", TIMEOUT)?;
+        Ok(ran.combined_output())
     });
     help.is_ok_and(|help| help.lines().any(|line| line.split_whitespace().next() == Some(command)))
 }

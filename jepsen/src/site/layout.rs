@@ -8,7 +8,7 @@ use anyhow::Context as _;
 
 use super::Options;
 use super::node::Node;
-use crate::hosts::{Number, tool};
+use crate::hosts::{HostNumber, tool};
 use crate::server::{TOKEN, password, roost_binary, unprivileged, user};
 
 pub(super) const IMAP: u16 = 143;
@@ -18,21 +18,21 @@ pub(super) const HTTP: u16 = 8080;
 const PEER: u16 = 7001;
 
 /// Returns the name of a site: `a` for 0 and `b` for 1.
-fn letter(site: Number) -> char {
+fn letter(site: HostNumber) -> char {
     char::from(b'a' + site)
 }
 
-pub(super) fn name(site: Number, node: Number) -> String {
+pub(super) fn name(site: HostNumber, node: HostNumber) -> String {
     format!("{}{node}", letter(site))
 }
 
 /// The mail root of a site whose nodes run in network namespaces.
-pub(super) fn mail(dir: &Path, site: Number) -> PathBuf {
+pub(super) fn mail(dir: &Path, site: HostNumber) -> PathBuf {
     dir.join(format!("mail-{}", letter(site)))
 }
 
 /// Changes the owner of a path to the user that nodes run as.
-pub(crate) fn give(path: &Path) -> anyhow::Result<()> {
+pub(crate) fn chown_to_server(path: &Path) -> anyhow::Result<()> {
     let Some(owner) = unprivileged()? else { return Ok(()) };
     nix::unistd::chown(path, Some(owner.uid), Some(owner.gid))
         .with_context(|| format!("chown {}", path.display()))
@@ -46,15 +46,15 @@ pub(super) fn write(dir: &Path, nodes: &[&Node], options: &Options) -> anyhow::R
     fs::write(dir.join("users"), users)?;
     certificates(dir, nodes)?;
     for path in [dir.to_owned(), dir.join("users")] {
-        give(&path)?;
+        chown_to_server(&path)?;
     }
     for site in 0..options.sites {
         fs::create_dir_all(mail(dir, site))?;
-        give(&mail(dir, site))?;
+        chown_to_server(&mail(dir, site))?;
     }
     for node in nodes {
         fs::write(node.config(), config(dir, node, nodes, options)?)?;
-        give(&node.config())?;
+        chown_to_server(&node.config())?;
     }
     Ok(())
 }
@@ -79,11 +79,11 @@ fn config(dir: &Path, node: &Node, nodes: &[&Node], options: &Options) -> anyhow
         state = node.state().display(),
         socket = node.socket().display(),
         members = members(node.site, nodes),
-        others = others(dir, node.site, nodes, *sites),
+        others = replication_config(dir, node.site, nodes, *sites),
     ))
 }
 
-fn members(site: Number, nodes: &[&Node]) -> String {
+fn members(site: HostNumber, nodes: &[&Node]) -> String {
     let ours = nodes.iter().filter(|node| node.site == site);
     let each = ours.map(|node| {
         let (id, address) = (node.number, node.address());
@@ -93,7 +93,7 @@ fn members(site: Number, nodes: &[&Node]) -> String {
 }
 
 /// Returns the `[replication]` configuration that describes the peer sites.
-fn others(dir: &Path, own: Number, nodes: &[&Node], sites: Number) -> String {
+fn replication_config(dir: &Path, own: HostNumber, nodes: &[&Node], sites: HostNumber) -> String {
     let others = (0..sites).filter(|site| *site != own).map(|site| {
         let there = nodes.iter().filter(|node| node.site == site);
         let peers: Vec<String> = there.map(|node| format!("{}:{PEER}", node.address())).collect();
@@ -118,7 +118,7 @@ fn certificates(dir: &Path, nodes: &[&Node]) -> anyhow::Result<()> {
         tool(&roost, ["cluster", "pki", "issue"].into_iter().chain(to))?;
     }
     for entry in fs::read_dir(pki)? {
-        give(&entry?.path())?;
+        chown_to_server(&entry?.path())?;
     }
-    give(Path::new(pki))
+    chown_to_server(Path::new(pki))
 }

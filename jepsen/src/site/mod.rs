@@ -37,33 +37,33 @@ use anyhow::{Context as _, bail};
 use clap::{Args, ValueEnum};
 use tempfile::TempDir;
 
-use crate::dice::Dice;
+use crate::dice::SeedRng;
 use crate::history::{Fault, Op, Outcome, Phase, Recorder};
-use crate::hosts::{self, Number, disk::Disk, network::Network};
+use crate::hosts::{self, HostNumber, disk::Disk, network::Network};
 use crate::lab::{self, Lab};
 use crate::nemesis::Kind;
 use crate::server::roost_binary;
 use crate::wait;
-use clients::{Arena, Doors};
+use clients::{NodeEndpoints, SiteClients};
 use node::Node;
 
-pub(crate) use layout::give;
+pub(crate) use layout::chown_to_server;
 pub use run::{Report, run};
 
 /// Delay before the supervisor restarts a node that has exited.
-const RESTARTED_AFTER: Duration = Duration::from_secs(1);
+const RESTART_DELAY: Duration = Duration::from_secs(1);
 /// How long a node may still exit after the fault that allowed it has ended. A node with a full disk first
 /// waits for a quorum to hand over its accounts, and another node may be down at that time.
-const EXCUSED_AFTER: Duration = Duration::from_secs(15);
+const EXIT_GRACE: Duration = Duration::from_secs(15);
 /// The file to which the history is streamed.
 const HISTORY: &str = "history.json";
 /// The size of a site's mail volume.
 const MAIL_BYTES: u64 = 2 << 30;
-const START_PATIENCE: Duration = Duration::from_secs(60);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A client workload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum Work {
+pub enum SiteWorkload {
     /// Check that every acknowledged message exists exactly once
     Deliver,
     /// Check that UIDs are stable and that UIDNEXT and HIGHESTMODSEQ never decrease
@@ -78,7 +78,7 @@ pub enum Work {
     Cache,
 }
 
-impl Work {
+impl SiteWorkload {
     fn clients(self) -> usize {
         match self {
             Self::Deliver => 4,
@@ -100,8 +100,8 @@ pub struct Options {
     /// Run the clients for this many seconds
     #[arg(long, default_value_t = 60)]
     pub seconds: u64,
-    #[arg(long, value_enum, value_delimiter = ',', default_values_t = Work::value_variants().to_vec())]
-    pub workloads: Vec<Work>,
+    #[arg(long, value_enum, value_delimiter = ',', default_values_t = SiteWorkload::value_variants().to_vec())]
+    pub workloads: Vec<SiteWorkload>,
     /// Inject only these faults instead of all
     #[arg(long, value_enum, value_delimiter = ',')]
     pub nemeses: Vec<Kind>,
@@ -110,10 +110,10 @@ pub struct Options {
     pub lease: u64,
     /// Run this many nodes per site
     #[arg(long, default_value_t = 3)]
-    pub nodes: Number,
+    pub nodes: HostNumber,
     /// Run this many sites, with the same accounts and separate mail roots
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=2))]
-    pub sites: Number,
+    pub sites: HostNumber,
     #[arg(long, default_value_t = 6)]
     pub accounts: usize,
     /// Set `mail.format`
@@ -134,7 +134,7 @@ pub struct Options {
     pub nfs: Option<lab::Version>,
     /// The number of extra guests that mount the export but run no node.
     #[arg(skip)]
-    pub neighbours: Number,
+    pub neighbours: HostNumber,
     /// The value of `mail.observe`.
     #[arg(skip = OBSERVE.to_owned())]
     pub observe: String,
@@ -147,7 +147,7 @@ pub const MAILDIR: &str = "maildir";
 
 impl Options {
     /// Options for three nodes without workloads or faults, which the caller drives itself.
-    pub fn calm(seed: u64, lease: u64, accounts: usize) -> Self {
+    pub fn without_faults(seed: u64, lease: u64, accounts: usize) -> Self {
         Self {
             seed,
             seconds: 0,
@@ -173,16 +173,16 @@ fn lease_seconds(text: &str) -> Result<u64, String> {
 }
 
 /// A node and the state that the supervisor expects of it.
-struct Seat {
+struct SupervisedNode {
     node: Mutex<Node>,
     /// True if the node was stopped deliberately.
     down: AtomicBool,
     /// Tracks whether a fault currently allows the node to exit.
-    excuse: Mutex<Excuse>,
+    excuse: Mutex<ExitAllowance>,
 }
 
 #[derive(Default)]
-struct Excuse {
+struct ExitAllowance {
     held: u32,
     until: Option<Instant>,
 }
@@ -191,13 +191,13 @@ struct Excuse {
 pub struct Site {
     pub(crate) network: Network,
     /// The number of nodes per site. The first site has the lowest node numbers.
-    nodes_each: Number,
+    nodes_each: HostNumber,
     /// The NFS lab, if the nodes run in guests.
     lab: Option<Arc<Lab>>,
-    seats: Vec<Seat>,
+    seats: Vec<SupervisedNode>,
     /// The fixed length of a partition of the sites in seconds, from `--apart`.
     pub(crate) apart: Option<u64>,
-    arena: Arena,
+    arena: SiteClients,
     /// One mail volume per site, or none with NFS. Declared before `dir`, so that they are unmounted before
     /// it is removed.
     mail: Mutex<Vec<Disk>>,
@@ -205,27 +205,32 @@ pub struct Site {
 }
 
 /// While this guard exists, an exit of the node is not a violation.
-pub(crate) struct Excused<'a>(&'a Seat);
+pub(crate) struct ExitAllowedGuard<'a>(&'a SupervisedNode);
 
-impl Drop for Excused<'_> {
+impl Drop for ExitAllowedGuard<'_> {
     fn drop(&mut self) {
         let mut excuse = self.0.excuse.lock().unwrap_or_else(PoisonError::into_inner);
         excuse.held = excuse.held.saturating_sub(1);
-        excuse.until = Some(Instant::now() + EXCUSED_AFTER);
+        excuse.until = Some(Instant::now() + EXIT_GRACE);
     }
 }
 
 impl Site {
     /// Bootstraps all sites and waits until every node is ready. Must run inside the private namespaces.
     pub fn start(options: &Options) -> anyhow::Result<Self> {
-        Self::start_as(options, None)
+        Self::start_with_binary(options, None)
     }
 
     /// Like `start`, but runs the binary `roost`, if given, instead of the binary under test.
-    fn start_as(options: &Options, roost: Option<&Path>) -> anyhow::Result<Self> {
+    fn start_with_binary(options: &Options, roost: Option<&Path>) -> anyhow::Result<Self> {
         anyhow::ensure!(options.sites == 1 || options.nfs.is_none(), "NFS runs support only one site");
         let dir = tempfile::Builder::new().prefix("jepsen-site-").tempdir()?;
-        let run = dir.path().file_name().and_then(|name| name.to_str()).context("the run's directory has no UTF-8 name")?.to_owned();
+        let run = dir
+            .path()
+            .file_name()
+            .and_then(|name| name.to_str())
+            .context("the run's directory has no UTF-8 name")?
+            .to_owned();
         let (network, lab) = match options.nfs {
             None => (hosts::make(options.nodes * options.sites)?, None),
             Some(version) => {
@@ -237,7 +242,7 @@ impl Site {
         let trees = (0..trees).map(|site| layout::mail(dir.path(), site));
         let mail = trees.map(|tree| Disk::make(&tree.with_extension("img"), &tree, MAIL_BYTES));
         let mail = Mutex::new(mail.collect::<anyhow::Result<Vec<_>>>()?);
-        let mut dice = Dice::part(options.seed, 7);
+        let mut dice = SeedRng::substream(options.seed, 7);
         let nodes_each = options.nodes;
         let disk_bytes = if options.paged { paged::DISK_BYTES } else { place::DISK_BYTES };
         let nodes: anyhow::Result<Vec<Node>> = (1..=nodes_each * options.sites)
@@ -252,8 +257,9 @@ impl Site {
         let nodes = nodes?;
         layout::write(dir.path(), &nodes.iter().collect::<Vec<_>>(), options)?;
         let recorder = Recorder::writing_to(&dir.path().join(HISTORY))?;
-        let arena = Arena::new(nodes.iter().map(Doors::of).collect(), options.accounts, recorder);
-        let seats = nodes.into_iter().map(|node| Seat {
+        let arena =
+            SiteClients::new(nodes.iter().map(NodeEndpoints::of).collect(), options.accounts, recorder);
+        let seats = nodes.into_iter().map(|node| SupervisedNode {
             node: Mutex::new(node),
             down: AtomicBool::new(false),
             excuse: Mutex::default(),
@@ -265,51 +271,51 @@ impl Site {
             roost.map_or(Ok(()), |roost| node.install(roost))?;
             node.start()?;
         }
-        if let Err(error) = site.founded() {
+        if let Err(error) = site.wait_bootstrapped() {
             return Err(error.context(format!("the site did not start\n{}", site.log_tails())));
         }
         Ok(site)
     }
 
-    fn founded(&self) -> anyhow::Result<()> {
+    fn wait_bootstrapped(&self) -> anyhow::Result<()> {
         for number in self.nodes() {
-            let ready = wait::until(START_PATIENCE, || match self.node(number) {
-                Ok(mut node) => match node.ended() {
+            let ready = wait::until(START_TIMEOUT, || match self.node(number) {
+                Ok(mut node) => match node.poll_exit() {
                     Ok(None) => node.is_ready().then_some(Ok(())),
                     Ok(Some(status)) => Some(Err(anyhow::anyhow!("node {number} exited: {status}"))),
                     Err(error) => Some(Err(error)),
                 },
                 Err(error) => Some(Err(error)),
             });
-            ready.unwrap_or_else(|| bail!("node {number} did not become ready within {START_PATIENCE:?}"))?;
+            ready.unwrap_or_else(|| bail!("node {number} did not become ready within {START_TIMEOUT:?}"))?;
         }
         Ok(())
     }
 
-    pub fn nodes(&self) -> impl Iterator<Item = Number> + use<> {
-        1..=Number::try_from(self.seats.len()).unwrap_or(Number::MAX)
+    pub fn nodes(&self) -> impl Iterator<Item = HostNumber> + use<> {
+        1..=HostNumber::try_from(self.seats.len()).unwrap_or(HostNumber::MAX)
     }
 
-    fn site_of(&self, node: Number) -> Number {
+    fn site_of(&self, node: HostNumber) -> HostNumber {
         node.saturating_sub(1) / self.nodes_each
     }
 
     /// Whether two nodes belong to the same site.
-    pub(crate) fn are_together(&self, one: Number, other: Number) -> bool {
+    pub(crate) fn same_site(&self, one: HostNumber, other: HostNumber) -> bool {
         self.site_of(one) == self.site_of(other)
     }
 
     /// The node's configured name, such as `a1`.
-    pub(crate) fn name(&self, node: Number) -> String {
+    pub(crate) fn name(&self, node: HostNumber) -> String {
         layout::name(self.site_of(node), node)
     }
 
-    fn seat(&self, number: Number) -> anyhow::Result<&Seat> {
+    fn supervised(&self, number: HostNumber) -> anyhow::Result<&SupervisedNode> {
         self.seats.get(usize::from(number).wrapping_sub(1)).with_context(|| format!("no node {number}"))
     }
 
-    pub(crate) fn node(&self, number: Number) -> anyhow::Result<MutexGuard<'_, Node>> {
-        Ok(self.seat(number)?.node.lock().unwrap_or_else(PoisonError::into_inner))
+    pub(crate) fn node(&self, number: HostNumber) -> anyhow::Result<MutexGuard<'_, Node>> {
+        Ok(self.supervised(number)?.node.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     pub(crate) fn accounts(&self) -> usize {
@@ -325,61 +331,61 @@ impl Site {
     }
 
     /// Records a fault or another node event in the history.
-    pub(crate) fn fault(&self, kind: &str, nodes: &[Number], phase: Phase) {
+    pub(crate) fn fault(&self, kind: &str, nodes: &[HostNumber], phase: Phase) {
         let recorder = &self.arena.recorder;
         let nodes = nodes.iter().map(|node| self.name(*node)).collect();
         let fault = Fault { kind: kind.to_owned(), nodes, phase };
-        recorder.told(0, 0, recorder.now_us(), Outcome::Info, Op::Nemesis(fault));
+        recorder.record(0, 0, recorder.now_us(), Outcome::Info, Op::Nemesis(fault));
     }
 
     /// Marks a node as down after its guest was powered off.
-    pub(crate) fn lose(&self, number: Number, why: &str) -> anyhow::Result<()> {
-        self.seat(number)?.down.store(true, Ordering::Release);
+    pub(crate) fn mark_powered_off(&self, number: HostNumber, why: &str) -> anyhow::Result<()> {
+        self.supervised(number)?.down.store(true, Ordering::Release);
         self.fault(why, &[number], Phase::Begins);
-        self.node(number)?.lose();
+        self.node(number)?.forget_process();
         Ok(())
     }
 
-    pub(crate) fn take_down(&self, number: Number, why: &str) -> anyhow::Result<()> {
-        self.seat(number)?.down.store(true, Ordering::Release);
+    pub(crate) fn take_down(&self, number: HostNumber, why: &str) -> anyhow::Result<()> {
+        self.supervised(number)?.down.store(true, Ordering::Release);
         self.fault(why, &[number], Phase::Begins);
         self.node(number)?.kill();
         Ok(())
     }
 
     /// Stops a node with SIGTERM and waits for it to exit.
-    pub(crate) fn end(&self, number: Number, why: &str) -> anyhow::Result<()> {
-        self.seat(number)?.down.store(true, Ordering::Release);
+    pub(crate) fn stop_node(&self, number: HostNumber, why: &str) -> anyhow::Result<()> {
+        self.supervised(number)?.down.store(true, Ordering::Release);
         self.fault(why, &[number], Phase::Begins);
         self.node(number)?.stop()
     }
 
-    pub(crate) fn bring_up(&self, number: Number, why: &str) -> anyhow::Result<()> {
+    pub(crate) fn bring_up(&self, number: HostNumber, why: &str) -> anyhow::Result<()> {
         self.node(number)?.start()?;
-        self.seat(number)?.down.store(false, Ordering::Release);
+        self.supervised(number)?.down.store(false, Ordering::Release);
         self.fault(why, &[number], Phase::Ends);
         Ok(())
     }
 
     /// Power-cycles all state disks and mail volumes. All nodes must be down.
-    pub(crate) fn power_fails(&self) -> anyhow::Result<()> {
+    pub(crate) fn power_cycle(&self) -> anyhow::Result<()> {
         let mut mail = self.mail.lock().unwrap_or_else(PoisonError::into_inner);
         anyhow::ensure!(!mail.is_empty(), "the harness cannot control the file server's disk");
         mail.iter().try_for_each(Disk::cut_power)?;
         for number in self.nodes() {
-            self.node(number)?.power_fails()?;
+            self.node(number)?.power_cycle()?;
         }
         mail.iter_mut().try_for_each(Disk::boot)
     }
 
     /// Backs up all disks of this node's site. All its nodes must be down.
-    pub(crate) fn back_up(&self, node: Number) -> anyhow::Result<()> {
+    pub(crate) fn back_up(&self, node: HostNumber) -> anyhow::Result<()> {
         self.each_disk_of(node, Disk::back_up)
     }
 
     /// Deletes the journals and checkpoints of all accounts at this node's site, but keeps the messages. All
     /// its nodes must be down.
-    pub(crate) fn unindex(&self, node: Number) -> anyhow::Result<()> {
+    pub(crate) fn delete_indexes(&self, node: HostNumber) -> anyhow::Result<()> {
         let mail = layout::mail(self.dir(), self.site_of(node));
         for account in 0..self.accounts() {
             let home = mail
@@ -397,27 +403,27 @@ impl Site {
     }
 
     /// Restores all disks of this node's site from their backups. All its nodes must be down.
-    pub(crate) fn put_back(&self, node: Number) -> anyhow::Result<()> {
-        self.each_disk_of(node, Disk::put_back)
+    pub(crate) fn restore_backup(&self, node: HostNumber) -> anyhow::Result<()> {
+        self.each_disk_of(node, Disk::restore_backup)
     }
 
     fn each_disk_of(
         &self,
-        node: Number,
+        node: HostNumber,
         act: impl Fn(&mut Disk) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
         let mut mail = self.mail.lock().unwrap_or_else(PoisonError::into_inner);
         act(mail
             .get_mut(usize::from(self.site_of(node)))
             .context("the harness cannot control the file server's disk")?)?;
-        let mut together = self.nodes().filter(|other| self.are_together(*other, node));
+        let mut together = self.nodes().filter(|other| self.same_site(*other, node));
         together.try_for_each(|node| act(self.node(node)?.disk_mut()?))
     }
 
-    pub(crate) fn excuse(&self, number: Number) -> anyhow::Result<Excused<'_>> {
-        let seat = self.seat(number)?;
+    pub(crate) fn allow_exit(&self, number: HostNumber) -> anyhow::Result<ExitAllowedGuard<'_>> {
+        let seat = self.supervised(number)?;
         seat.excuse.lock().unwrap_or_else(PoisonError::into_inner).held += 1;
-        Ok(Excused(seat))
+        Ok(ExitAllowedGuard(seat))
     }
 
     /// Waits until every node reports that it can acknowledge changes.
@@ -437,20 +443,20 @@ impl Site {
         let mut ended: Vec<Option<Instant>> = vec![None; self.seats.len()];
         while !over.load(Ordering::Acquire) {
             for ((number, seat), ended) in self.nodes().zip(&self.seats).zip(&mut ended) {
-                match seat.look() {
+                match seat.poll_exit() {
                     Ok(Some(status)) => {
                         *ended = Some(Instant::now());
                         self.fault(&format!("ended by itself, {status}"), &[number], Phase::Once);
-                        if !seat.is_excused() {
+                        if !seat.may_exit() {
                             wrong.push(format!("node {number} exited unexpectedly: {status}"));
                         }
                     }
                     Ok(None) => {}
                     Err(error) => wrong.push(format!("node {number}: {error:#}")),
                 }
-                if ended.is_some_and(|ended| ended.elapsed() > RESTARTED_AFTER) {
+                if ended.is_some_and(|ended| ended.elapsed() > RESTART_DELAY) {
                     *ended = None;
-                    let started = seat.start_if_meant();
+                    let started = seat.start_unless_down();
                     wrong.extend(started.err().map(|error| format!("node {number}: {error:#}")));
                 }
             }
@@ -471,7 +477,7 @@ impl Site {
 
     /// Keeps the run's directory, and adds the replay command and the log tails to an error. The cause comes
     /// first, because reports may be truncated.
-    fn failed(&mut self, error: &anyhow::Error, command: &str) -> anyhow::Error {
+    fn failure_report(&mut self, error: &anyhow::Error, command: &str) -> anyhow::Error {
         self.dir.disable_cleanup(true);
         anyhow::anyhow!(
             "{error:#}\nrun it again: cargo run -p jepsen -- {command}\nlogs and disks are in {dir}\n{tails}",
@@ -490,27 +496,27 @@ impl Site {
 }
 
 /// Boots the NFS lab and creates the mail root on its export.
-fn make_lab(guests: Number, version: lab::Version, dir: &Path) -> anyhow::Result<(Lab, Network)> {
+fn make_lab(guests: HostNumber, version: lab::Version, dir: &Path) -> anyhow::Result<(Lab, Network)> {
     let roost = roost_binary()?;
     let seen =
         vec![dir.to_owned(), roost.parent().context("the server's binary has no directory")?.to_owned()];
     let (lab, network) = Lab::make(guests, version, dir, seen)?;
     let line = "mkdir -p /srv/export/mail && chown nobody /srv/export/mail";
-    lab.server().shell(line, START_PATIENCE)?;
+    lab.server().shell(line, START_TIMEOUT)?;
     Ok((lab, network))
 }
 
-impl Seat {
-    fn look(&self) -> anyhow::Result<Option<ExitStatus>> {
-        self.node.lock().unwrap_or_else(PoisonError::into_inner).ended()
+impl SupervisedNode {
+    fn poll_exit(&self) -> anyhow::Result<Option<ExitStatus>> {
+        self.node.lock().unwrap_or_else(PoisonError::into_inner).poll_exit()
     }
 
-    fn is_excused(&self) -> bool {
+    fn may_exit(&self) -> bool {
         let excuse = self.excuse.lock().unwrap_or_else(PoisonError::into_inner);
         excuse.held > 0 || excuse.until.is_some_and(|until| Instant::now() < until)
     }
 
-    fn start_if_meant(&self) -> anyhow::Result<()> {
+    fn start_unless_down(&self) -> anyhow::Result<()> {
         let mut node = self.node.lock().unwrap_or_else(PoisonError::into_inner);
         if self.down.load(Ordering::Acquire) { Ok(()) } else { node.start() }
     }

@@ -16,8 +16,8 @@ use clap::Args;
 use super::{Options, Site, lease_seconds, reading};
 use crate::checker;
 use crate::client::imap::Imap;
-use crate::history::{Op, Outcome, Place};
-use crate::lab::{self, Guest, MOUNTED};
+use crate::history::{Op, Outcome, UidLocation};
+use crate::lab::{self, Guest, MOUNT_POINT};
 use crate::strangers::{find, with_lf};
 use crate::wait;
 use crate::workload::kill::message::{compose, token_of};
@@ -26,7 +26,7 @@ use crate::workload::kill::message::{compose, token_of};
 const OBSERVE: Duration = Duration::from_secs(10);
 /// Extra time for guests, which may share two CPUs with the rest of the test.
 const SLACK: Duration = Duration::from_secs(8);
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const NODES: u8 = 3;
 /// The guest that runs the external programs.
 const NEIGHBOUR: u8 = NODES + 1;
@@ -34,7 +34,7 @@ const ACCOUNT: usize = 0;
 const CLIENT: u32 = 9;
 
 #[derive(Args, Clone, Debug)]
-pub struct Beside {
+pub struct NeighboursArgs {
     #[arg(long, value_enum, default_value = "4.2")]
     pub vers: lab::Version,
     /// Include this seed in the message tokens
@@ -57,17 +57,20 @@ enum Neighbour {
 }
 
 /// Runs the test and reports how soon the changes became visible. Must run inside the private namespaces.
-pub fn run(options: &Beside) -> anyhow::Result<String> {
-    ensure!(find("neomutt").is_some() && find("script").is_some(), "this test needs the programs `neomutt` and `script`");
+pub fn run(options: &NeighboursArgs) -> anyhow::Result<String> {
+    ensure!(
+        find("neomutt").is_some() && find("script").is_some(),
+        "this test needs the programs `neomutt` and `script`"
+    );
     let mut site = Site::start(&Options {
         nodes: NODES,
         nfs: Some(options.vers),
         neighbours: 1,
-        ..Options::calm(options.seed, options.lease, 1)
+        ..Options::without_faults(options.seed, options.lease, 1)
     })?;
-    site.beside_neighbours(options).map_err(|error| {
+    site.run_neighbours(options).map_err(|error| {
         let (vers, seed, rounds) = (options.vers.name(), options.seed, options.rounds);
-        site.failed(&error, &format!("neighbours --vers {vers} --seed {seed} --rounds {rounds}"))
+        site.failure_report(&error, &format!("neighbours --vers {vers} --seed {seed} --rounds {rounds}"))
     })
 }
 
@@ -78,12 +81,12 @@ struct Watchers<'a> {
 }
 
 impl Site {
-    fn beside_neighbours(&self, options: &Beside) -> anyhow::Result<String> {
+    fn run_neighbours(&self, options: &NeighboursArgs) -> anyhow::Result<String> {
         let lab = self.lab()?;
-        let street = Street::furnish(self, lab.client(NEIGHBOUR)?)?;
+        let street = NeighbourHost::prepare(self, lab.client(NEIGHBOUR)?)?;
         let ours = |token: &str, node: usize| {
             let doors = self.arena.doors.get(node % self.arena.doors.len()).context("no node")?;
-            ensure!(self.arena.deliver_one(doors, ACCOUNT, token, PATIENCE), "{token} is not acknowledged");
+            ensure!(self.arena.deliver_one(doors, ACCOUNT, token, TIMEOUT), "{token} is not acknowledged");
             anyhow::Ok(())
         };
         ours(&format!("n{}-first", options.seed), 0)?;
@@ -102,7 +105,7 @@ impl Site {
                     street.deliver(self, neighbour, &token)?;
                     beside.join().unwrap_or_else(|_| Err(anyhow::anyhow!("the LMTP client panicked")))
                 })?;
-                let times = watchers.until_all("delivered", &token, |_| true)?;
+                let times = watchers.wait_visible("delivered", &token, |_| true)?;
                 seen.entry(what).or_default().extend(times);
                 names.push(token);
             }
@@ -110,7 +113,7 @@ impl Site {
         for token in names.iter().take(3) {
             street.flag(token)?;
             let times =
-                watchers.until_all("flagged", token, |flags| flags.contains(&"\\Flagged".to_owned()))?;
+                watchers.wait_visible("flagged", token, |flags| flags.contains(&"\\Flagged".to_owned()))?;
             seen.entry("neomutt flags").or_default().extend(times);
         }
         let differ =
@@ -129,22 +132,22 @@ impl Site {
 }
 
 /// The guest and configuration files of the external programs.
-struct Street<'a> {
+struct NeighbourHost<'a> {
     guest: &'a Guest,
     dir: PathBuf,
     maildir: String,
 }
 
-impl<'a> Street<'a> {
-    fn furnish(site: &Site, guest: &'a Guest) -> anyhow::Result<Self> {
+impl<'a> NeighbourHost<'a> {
+    fn prepare(site: &Site, guest: &'a Guest) -> anyhow::Result<Self> {
         let dir = site.dir().join("neighbours");
         fs::create_dir(&dir)?;
-        let maildir = format!("{MOUNTED}/mail/example.org/user0/Maildir");
+        let maildir = format!("{MOUNT_POINT}/mail/example.org/user0/Maildir");
         let rules =
             format!("MAILDIR=/tmp\nORGMAIL=/tmp/orgmail\nLOGFILE=/tmp/procmail.log\nDEFAULT={maildir}/\n");
         fs::write(dir.join("procmailrc"), rules)?;
         for path in [dir.clone(), dir.join("procmailrc")] {
-            super::give(&path)?;
+            super::chown_to_server(&path)?;
         }
         Ok(Self { guest, dir, maildir })
     }
@@ -152,8 +155,8 @@ impl<'a> Street<'a> {
     /// Runs a shell command as the user that owns the mail.
     fn shell(&self, line: &str, input: &str) -> anyhow::Result<()> {
         let words = ["setpriv", "--reuid=nobody", "--regid=nogroup", "--clear-groups", "sh", "-ec", line];
-        let ran = self.guest.run_with(&words, input, PATIENCE)?;
-        ensure!(ran.status.success(), "`{line}`: {} {}", ran.status, ran.said().trim());
+        let ran = self.guest.run_with(&words, input, TIMEOUT)?;
+        ensure!(ran.status.success(), "`{line}`: {} {}", ran.status, ran.combined_output().trim());
         Ok(())
     }
 
@@ -171,7 +174,7 @@ impl<'a> Street<'a> {
         };
         self.shell(&line, &message)?;
         let op = Op::Add { token: token.to_owned(), mailbox: "INBOX".to_owned(), placed: None };
-        site.arena.recorder.told(CLIENT, ACCOUNT, begun, Outcome::Ok, op);
+        site.arena.recorder.record(CLIENT, ACCOUNT, begun, Outcome::Ok, op);
         Ok(())
     }
 
@@ -185,7 +188,7 @@ impl<'a> Street<'a> {
             maildir = self.maildir
         );
         fs::write(&rc, settings)?;
-        super::give(&rc)?;
+        super::chown_to_server(&rc)?;
         let line = format!(
             "HOME=/tmp TERM=xterm LANG=C.UTF-8 script -qec 'neomutt -n -F {} -f {}' /dev/null",
             rc.display(),
@@ -199,7 +202,7 @@ impl<'a> Watchers<'a> {
     fn watch(site: &'a Site) -> anyhow::Result<Self> {
         let mut sessions = Vec::new();
         for (doors, node) in site.arena.doors.iter().zip(1..) {
-            let mut imap = doors.imap(ACCOUNT, PATIENCE)?;
+            let mut imap = doors.imap(ACCOUNT, TIMEOUT)?;
             let selected = imap.select("INBOX")?;
             sessions.push((node, imap, selected.uidvalidity));
         }
@@ -208,7 +211,7 @@ impl<'a> Watchers<'a> {
 
     /// Waits until every session shows the message with flags that satisfy `will_do`. Returns the time that
     /// each took.
-    fn until_all(
+    fn wait_visible(
         &mut self,
         what: &str,
         token: &str,
@@ -238,8 +241,8 @@ impl<'a> Watchers<'a> {
                     };
                     let flags: Vec<String> = one.flags().unwrap_or_default().into_iter().collect();
                     found |= name == token && will_do(&flags);
-                    let place = Place { mailbox: "INBOX".to_owned(), uidvalidity: *uidvalidity, uid };
-                    recorder.told(CLIENT, ACCOUNT, at, Outcome::Ok, Op::Met { token: name, place });
+                    let place = UidLocation { mailbox: "INBOX".to_owned(), uidvalidity: *uidvalidity, uid };
+                    recorder.record(CLIENT, ACCOUNT, at, Outcome::Ok, Op::Met { token: name, place });
                 }
                 found.then_some(())
             });

@@ -11,10 +11,10 @@ use std::time::Duration;
 use anyhow::Context as _;
 use serde_json::Value;
 
-use super::clients::Doors;
+use super::clients::NodeEndpoints;
 use super::{Options, Site};
 use crate::checker::uidvalidity::LINKED;
-use crate::dice::Dice;
+use crate::dice::SeedRng;
 use crate::history::{Op, Outcome, Phase};
 use crate::wait;
 
@@ -22,8 +22,8 @@ const ACCOUNTS: usize = 24;
 /// This many accounts are created without a pause, before the first fault. The rest are spread over the run.
 const AT_THE_START: usize = 6;
 const CLIENT: u32 = 900;
-const PATIENCE: Duration = Duration::from_secs(5);
-const LINK_PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(5);
+const LINK_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The numbers of the accounts that no workload uses.
 pub(super) fn numbers(options: &Options) -> Range<usize> {
@@ -33,19 +33,19 @@ pub(super) fn numbers(options: &Options) -> Range<usize> {
 /// Waits until every node reaches the other site, and records that.
 pub(super) fn wait_linked(site: &Site) -> anyhow::Result<()> {
     let is_linked = |node| {
-        let told = site.ask(node, &["replication", "status", "--json"]).unwrap_or_default();
+        let told = site.admin(node, &["replication", "status", "--json"]).unwrap_or_default();
         let status: Value = serde_json::from_str(&told).unwrap_or_default();
         status.as_array().is_some_and(|nodes| nodes.iter().all(|node| node["sites"][0]["up"] == true))
     };
-    wait::until(LINK_PATIENCE, || site.nodes().all(is_linked).then_some(()))
-        .with_context(|| format!("not every node reaches the other site within {LINK_PATIENCE:?}"))?;
+    wait::until(LINK_TIMEOUT, || site.nodes().all(is_linked).then_some(()))
+        .with_context(|| format!("not every node reaches the other site within {LINK_TIMEOUT:?}"))?;
     site.fault(LINKED, &[], Phase::Once);
     Ok(())
 }
 
 /// Logs in to one new account after another until `over` is set. Returns the accounts used.
 pub(super) fn create(site: &Site, options: &Options, over: &AtomicBool) -> Range<usize> {
-    let (all, mut dice) = (numbers(options), Dice::part(options.seed, CLIENT.into()));
+    let (all, mut dice) = (numbers(options), SeedRng::substream(options.seed, CLIENT.into()));
     let pause = Duration::from_secs(options.seconds).div_f64(ACCOUNTS as f64);
     for (turn, account) in all.clone().enumerate() {
         let pause = if turn < AT_THE_START { Duration::ZERO } else { pause };
@@ -54,8 +54,8 @@ pub(super) fn create(site: &Site, options: &Options, over: &AtomicBool) -> Range
         }
         let sites = [1..=1, 0..=0, 0..=1][turn % 3].clone();
         std::thread::scope(|scope| {
-            for doors in sites.filter_map(|at| some_node(site, at, &mut dice)) {
-                scope.spawn(move || glance(site, doors, account));
+            for doors in sites.filter_map(|at| pick_node(site, at, &mut dice)) {
+                scope.spawn(move || select_inbox(site, doors, account));
             }
         });
     }
@@ -64,11 +64,11 @@ pub(super) fn create(site: &Site, options: &Options, over: &AtomicBool) -> Range
 
 /// Reads the accounts at both sites after the faults are healed. Returns the liveness violations.
 pub(super) fn read(site: &Site, options: &Options, accounts: Range<usize>) -> Vec<String> {
-    let mut dice = Dice::new(options.seed);
+    let mut dice = SeedRng::new(options.seed);
     let mut wrong = Vec::from_iter(wait_linked(site).err().map(|error| format!("liveness: {error:#}")));
     for (account, at) in accounts.flat_map(|account| [(account, 0), (account, 1)]) {
-        let look = || glance(site, some_node(site, at, &mut dice)?, account).then_some(());
-        if wait::until(LINK_PATIENCE, look).is_none() {
+        let look = || select_inbox(site, pick_node(site, at, &mut dice)?, account).then_some(());
+        if wait::until(LINK_TIMEOUT, look).is_none() {
             wrong.push(format!("liveness: new account {account} cannot be read at site {at}"));
             break;
         }
@@ -76,22 +76,23 @@ pub(super) fn read(site: &Site, options: &Options, accounts: Range<usize>) -> Ve
     wrong
 }
 
-fn some_node(site: &Site, at: u8, dice: &mut Dice) -> Option<Doors> {
-    let nodes: Vec<Doors> = site.arena.doors.iter().copied().filter(|doors| doors.site == at).collect();
+fn pick_node(site: &Site, at: u8, dice: &mut SeedRng) -> Option<NodeEndpoints> {
+    let nodes: Vec<NodeEndpoints> =
+        site.arena.doors.iter().copied().filter(|doors| doors.site == at).collect();
     dice.pick(&nodes).copied()
 }
 
 /// Logs in and selects INBOX. A failed attempt is recorded too, because it may have created the mailbox.
-fn glance(site: &Site, doors: Doors, account: usize) -> bool {
+fn select_inbox(site: &Site, doors: NodeEndpoints, account: usize) -> bool {
     let recorder = &site.arena.recorder;
     let begun = recorder.now_us();
     let selected =
-        doors.imap(account, PATIENCE).and_then(|mut imap| Ok((imap.select("INBOX")?, imap.is_frozen())));
+        doors.imap(account, TIMEOUT).and_then(|mut imap| Ok((imap.select("INBOX")?, imap.is_frozen())));
     let (outcome, uidvalidity, uidnext, frozen) = match selected {
         Ok((selected, frozen)) => (Outcome::Ok, selected.uidvalidity, selected.uidnext, frozen),
         Err(_) => (Outcome::Info, 0, 0, false),
     };
     let op = Op::Glance { frozen, mailbox: "INBOX".to_owned(), uidvalidity, uidnext, modseq: None };
-    recorder.told(doors.as_client(CLIENT), account, begun, outcome, op);
+    recorder.record(doors.as_client(CLIENT), account, begun, outcome, op);
     outcome == Outcome::Ok
 }

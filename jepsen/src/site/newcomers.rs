@@ -11,20 +11,20 @@ use clap::Args;
 use super::{Options, Site, lease_seconds};
 use crate::checker;
 use crate::client::lmtp::Lmtp;
-use crate::dice::Dice;
+use crate::dice::SeedRng;
 use crate::lab;
 
 /// The number of recipients per message.
-const AT_ONCE: usize = 3;
+const RECIPIENTS: usize = 3;
 /// Maximum random offset between the deliveries to different nodes.
-const APART_MS: u64 = 20;
-const FAR: &str = "tc qdisc add dev vec0 root netem delay 20ms";
-const NEAR: &str = "tc qdisc del dev vec0 root";
-const PATIENCE: Duration = Duration::from_secs(60);
+const JITTER_MS: u64 = 20;
+const ADD_DELAY: &str = "tc qdisc add dev vec0 root netem delay 20ms";
+const REMOVE_DELAY: &str = "tc qdisc del dev vec0 root";
+const TIMEOUT: Duration = Duration::from_secs(60);
 const SHOWN_MAX: usize = 20;
 
 #[derive(Args, Clone, Debug)]
-pub struct First {
+pub struct NewcomersArgs {
     #[arg(long, value_enum, default_value = "3")]
     pub vers: lab::Version,
     /// Seed the delivery timing and the message tokens with this value
@@ -38,34 +38,34 @@ pub struct First {
 }
 
 /// Runs the test and returns a summary. Must run inside the private namespaces.
-pub fn run(options: &First) -> anyhow::Result<String> {
+pub fn run(options: &NewcomersArgs) -> anyhow::Result<String> {
     let mut site = Site::start(&Options {
         nfs: Some(options.vers),
-        ..Options::calm(options.seed, options.lease, options.accounts)
+        ..Options::without_faults(options.seed, options.lease, options.accounts)
     })?;
-    site.welcome(options.seed).map_err(|error| {
+    site.race_first_deliveries(options.seed).map_err(|error| {
         let (vers, seed, accounts) = (options.vers.name(), options.seed, options.accounts);
-        site.failed(&error, &format!("newcomers --vers {vers} --seed {seed} --accounts {accounts}"))
+        site.failure_report(&error, &format!("newcomers --vers {vers} --seed {seed} --accounts {accounts}"))
     })
 }
 
 impl Site {
-    fn route(&self, line: &str) -> anyhow::Result<()> {
-        self.nodes().try_for_each(|node| self.lab()?.client(node)?.shell(line, PATIENCE).map(drop))
+    fn shell_on_all(&self, line: &str) -> anyhow::Result<()> {
+        self.nodes().try_for_each(|node| self.lab()?.client(node)?.shell(line, TIMEOUT).map(drop))
     }
 
-    fn welcome(&self, seed: u64) -> anyhow::Result<String> {
+    fn race_first_deliveries(&self, seed: u64) -> anyhow::Result<String> {
         let everybody: Vec<usize> = (0..self.accounts()).collect();
-        self.route(FAR)?;
-        let mut dice = Dice::part(seed, 13);
-        for (round, some) in everybody.chunks(AT_ONCE).enumerate() {
+        self.shell_on_all(ADD_DELAY)?;
+        let mut dice = SeedRng::substream(seed, 13);
+        for (round, some) in everybody.chunks(RECIPIENTS).enumerate() {
             let together = Barrier::new(self.arena.doors.len());
             std::thread::scope(|scope| {
                 for (doors, node) in self.arena.doors.iter().zip(1..) {
                     let together = &together;
-                    let later = Duration::from_millis(dice.below(APART_MS));
+                    let later = Duration::from_millis(dice.below(JITTER_MS));
                     scope.spawn(move || {
-                        let lmtp = Lmtp::connect(doors.lmtp, PATIENCE);
+                        let lmtp = Lmtp::connect(doors.lmtp, TIMEOUT);
                         together.wait();
                         std::thread::sleep(later);
                         let token = format!("f{seed}-a{node}-{round}");
@@ -76,8 +76,8 @@ impl Site {
                 }
             });
         }
-        self.route(NEAR)?;
-        let mut wrong = super::run::read(self);
+        self.shell_on_all(REMOVE_DELAY)?;
+        let mut wrong = super::run::retry_and_read(self);
         let history = self.arena.recorder.history();
         wrong.extend(checker::check_site(&history).iter().map(ToString::to_string));
         let shown = wrong.get(..SHOWN_MAX).unwrap_or(&wrong).join("\n");

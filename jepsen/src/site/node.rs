@@ -12,11 +12,11 @@ use std::time::Duration;
 use anyhow::{Context as _, bail};
 use nix::sys::signal::Signal;
 
-use super::layout::{HTTP, IMAP, LMTP, POP3, give, name};
-use super::place::{Counter, Host, Place, Process};
-use crate::hosts::{Number, disk::Disk};
+use super::layout::{HTTP, IMAP, LMTP, POP3, chown_to_server, name};
+use super::place::{Host, NodeAdminCli, NodeMachine, Process};
+use crate::hosts::{HostNumber, disk::Disk};
 use crate::lab::Lab;
-use crate::server::{end_of, is_ready};
+use crate::server::{is_ready, tail_of};
 use crate::wait;
 
 pub use super::place::faketime;
@@ -25,15 +25,15 @@ pub use super::place::faketime;
 /// wait this long.
 pub(super) const DRAIN: Duration = Duration::from_secs(15);
 /// Time allowed after SIGTERM for the handover (11 s), the drain timeout and a final sync.
-const STOP_PATIENCE: Duration = Duration::from_secs(40);
+const STOP_TIMEOUT: Duration = Duration::from_secs(40);
 
 #[derive(Debug)]
 pub struct Node {
     /// The zero-based number of the node's site.
-    pub site: Number,
-    pub number: Number,
+    pub site: HostNumber,
+    pub number: HostNumber,
     dir: PathBuf,
-    place: Place,
+    place: NodeMachine,
     process: Option<Process>,
     paused: bool,
 }
@@ -41,31 +41,31 @@ pub struct Node {
 impl Node {
     /// Creates a node that runs in its own network namespace.
     pub fn new(
-        (site, number): (Number, Number),
+        (site, number): (HostNumber, HostNumber),
         all: &Path,
         run: &str,
         clock_ahead_s: u64,
         disk_bytes: u64,
     ) -> anyhow::Result<Self> {
         let dir = Self::dir(site, number, all)?;
-        let place = Place::Host(Host::make(number, &dir, run, clock_ahead_s, disk_bytes)?);
+        let place = NodeMachine::Host(Host::make(number, &dir, run, clock_ahead_s, disk_bytes)?);
         Ok(Self { site, number, dir, place, process: None, paused: false })
     }
 
     /// Creates a node that runs in the guest with the same number.
-    pub fn in_guest(number: Number, all: &Path, lab: &Arc<Lab>) -> anyhow::Result<Self> {
-        let (dir, place) = (Self::dir(0, number, all)?, Place::Guest(number, Arc::clone(lab)));
+    pub fn in_guest(number: HostNumber, all: &Path, lab: &Arc<Lab>) -> anyhow::Result<Self> {
+        let (dir, place) = (Self::dir(0, number, all)?, NodeMachine::Guest(number, Arc::clone(lab)));
         let node = Self { site: 0, number, dir, place, process: None, paused: false };
         let state = node.state();
         let line = format!("mkdir -p {0} && chown nobody {0}", state.display());
-        lab.client(number)?.shell(&line, STOP_PATIENCE)?;
+        lab.client(number)?.shell(&line, STOP_TIMEOUT)?;
         Ok(node)
     }
 
-    fn dir(site: Number, number: Number, all: &Path) -> anyhow::Result<PathBuf> {
+    fn dir(site: HostNumber, number: HostNumber, all: &Path) -> anyhow::Result<PathBuf> {
         let dir = all.join(name(site, number));
         fs::create_dir_all(&dir)?;
-        give(&dir)?;
+        chown_to_server(&dir)?;
         Ok(dir)
     }
 
@@ -87,20 +87,20 @@ impl Node {
     /// The node's state disk. Fails for a node in a guest.
     pub fn disk(&self) -> anyhow::Result<&Disk> {
         match &self.place {
-            Place::Host(host) => Ok(&host.disk),
-            Place::Guest(..) => bail!("the harness cannot control a guest's disk"),
+            NodeMachine::Host(host) => Ok(&host.disk),
+            NodeMachine::Guest(..) => bail!("the harness cannot control a guest's disk"),
         }
     }
 
     pub fn disk_mut(&mut self) -> anyhow::Result<&mut Disk> {
         match &mut self.place {
-            Place::Host(host) => Ok(&mut host.disk),
-            Place::Guest(..) => bail!("the harness cannot control a guest's disk"),
+            NodeMachine::Host(host) => Ok(&mut host.disk),
+            NodeMachine::Guest(..) => bail!("the harness cannot control a guest's disk"),
         }
     }
 
     /// Power-cycles the state disk. The node must be down.
-    pub fn power_fails(&mut self) -> anyhow::Result<()> {
+    pub fn power_cycle(&mut self) -> anyhow::Result<()> {
         let disk = self.disk_mut()?;
         disk.cut_power()?;
         disk.boot()
@@ -138,13 +138,13 @@ impl Node {
         is_ready(self.at(HTTP))
     }
 
-    pub fn runs(&self) -> bool {
+    pub fn is_running(&self) -> bool {
         self.process.is_some()
     }
 
     /// Starts the node without waiting for it to become ready.
     pub fn start(&mut self) -> anyhow::Result<()> {
-        if self.runs() {
+        if self.is_running() {
             return Ok(());
         }
         let config = self.config().display().to_string();
@@ -154,8 +154,8 @@ impl Node {
     }
 
     /// Returns a handle that runs admin commands on the node's host.
-    pub(super) fn counter(&self) -> Counter {
-        self.place.counter()
+    pub(super) fn admin_cli(&self) -> NodeAdminCli {
+        self.place.admin_cli()
     }
 
     /// Sends SIGKILL and waits for the process to exit.
@@ -167,7 +167,7 @@ impl Node {
     }
 
     /// Forgets the process after its guest was powered off, since no exit status will arrive.
-    pub fn lose(&mut self) {
+    pub fn forget_process(&mut self) {
         self.process = None;
     }
 
@@ -176,11 +176,11 @@ impl Node {
         let served = self.is_ready();
         self.signal(Signal::SIGTERM);
         let Some(mut process) = self.process.take() else { return Ok(()) };
-        let ended = wait::until(STOP_PATIENCE, || process.ended().transpose());
+        let ended = wait::until(STOP_TIMEOUT, || process.poll_exit().transpose());
         let Some(status) = ended.transpose()? else {
             self.place.signal(&process, Signal::SIGKILL);
             process.reap();
-            bail!("node {} did not stop within {STOP_PATIENCE:?} of SIGTERM", self.number);
+            bail!("node {} did not stop within {STOP_TIMEOUT:?} of SIGTERM", self.number);
         };
         if served && !status.success() {
             bail!("node {} stopped with {status}", self.number);
@@ -205,9 +205,9 @@ impl Node {
     }
 
     /// Returns the exit status if the node has exited on its own.
-    pub fn ended(&mut self) -> anyhow::Result<Option<ExitStatus>> {
+    pub fn poll_exit(&mut self) -> anyhow::Result<Option<ExitStatus>> {
         let Some(process) = &mut self.process else { return Ok(None) };
-        let status = process.ended()?;
+        let status = process.poll_exit()?;
         if status.is_some() {
             self.process = None;
         }
@@ -216,21 +216,23 @@ impl Node {
 
     /// Sets the offset of the node's wall clock. The change takes effect within a second.
     pub fn shift_clock(&self, seconds: i64) -> anyhow::Result<()> {
-        let Place::Host(host) = &self.place else { bail!("cannot shift a guest's clock") };
+        let NodeMachine::Host(host) = &self.place else { bail!("cannot shift a guest's clock") };
         // Write in place instead of renaming, because libfaketime holds the file open.
         fs::write(host.clock(), format!("{seconds:+}s\n")).context("cannot shift the clock")
     }
 
     /// Sets the binary that the node runs from its next start.
     pub fn install(&mut self, roost: &Path) -> anyhow::Result<()> {
-        let Place::Host(host) = &mut self.place else { bail!("guests run the server that ROOST_BIN names") };
+        let NodeMachine::Host(host) = &mut self.place else {
+            bail!("guests run the server that ROOST_BIN names")
+        };
         roost.clone_into(&mut host.roost);
         Ok(())
     }
 
     /// Simulates a reboot by setting the monotonic clock offset for the next start.
     pub fn boot_at(&mut self, clock_ahead_s: u64) {
-        if let Place::Host(host) = &mut self.place {
+        if let NodeMachine::Host(host) = &mut self.place {
             host.clock_ahead_s = clock_ahead_s;
         }
     }
@@ -241,7 +243,7 @@ impl Node {
     }
 
     pub fn log_tail(&self) -> String {
-        end_of(&self.log())
+        tail_of(&self.log())
     }
 }
 

@@ -17,7 +17,7 @@ pub(super) const DISK_BYTES: u64 = 512 << 20;
 /// The server pages an account of at least 2,000 messages when it writes a checkpoint.
 const MESSAGES: usize = 2_500;
 const MESSAGES_PER_CONNECTION: usize = 250;
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Fills the first account, and waits until a node has written its pages.
 pub(super) fn fill(site: &Site) -> anyhow::Result<()> {
@@ -29,16 +29,16 @@ pub(super) fn fill(site: &Site) -> anyhow::Result<()> {
         connections.into_iter().try_for_each(|thread| thread.join().ok().context("a client panicked")?)
     })?;
     // Deliveries alone do not make the owner write a checkpoint soon. A session does.
-    let mut imap = site.arena.doors.first().context("the site has no node")?.imap(0, PATIENCE)?;
+    let mut imap = site.arena.doors.first().context("the site has no node")?.imap(0, TIMEOUT)?;
     imap.select("INBOX")?;
     let is_paged = || site.nodes().any(|number| site.node(number).is_ok_and(|node| has_pages(&node.state())));
-    wait::until(PATIENCE, || is_paged().then_some(()))
+    wait::until(TIMEOUT, || is_paged().then_some(()))
         .with_context(|| format!("no node paged the account of {MESSAGES} messages\n{}", site.log_tails()))
 }
 
 fn deliver(site: &Site, first: usize) -> anyhow::Result<()> {
     let node = site.arena.doors.first().context("the site has no node")?;
-    let mut lmtp = Lmtp::connect(node.lmtp, PATIENCE)?;
+    let mut lmtp = Lmtp::connect(node.lmtp, TIMEOUT)?;
     for number in first..first + MESSAGES_PER_CONNECTION {
         site.arena.deliver(&mut lmtp, 0, &format!("fill-{number}"), &[0])?;
     }

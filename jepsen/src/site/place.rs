@@ -12,11 +12,11 @@ use anyhow::Context as _;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use super::layout::give;
-use crate::hosts::{self, Number, disk::Disk};
-use crate::lab::{DISK, Lab, MOUNTED, Running};
+use super::layout::chown_to_server;
+use crate::hosts::{self, HostNumber, disk::Disk};
+use crate::lab::{DISK, GuestProcess, Lab, MOUNT_POINT};
 use crate::server::roost_binary;
-use crate::strangers::{Ran, run_with};
+use crate::strangers::{ProgramOutput, run_with};
 use crate::wait;
 
 /// Candidate paths of libfaketime. It fakes only the wall clock, so leases still use the kernel's clocks.
@@ -30,7 +30,7 @@ const SEEDED: &str = "ROOST_SEEDED_BUG";
 /// The size of a node's state disk.
 pub(super) const DISK_BYTES: u64 = 192 << 20;
 /// A killed process that is blocked on NFS may not exit until the server responds or the kernel gives up.
-const DIES_WITHIN: Duration = Duration::from_secs(150);
+const KILL_TIMEOUT: Duration = Duration::from_secs(150);
 
 /// Returns the path of libfaketime, if it is installed.
 pub fn faketime() -> Option<&'static Path> {
@@ -38,14 +38,14 @@ pub fn faketime() -> Option<&'static Path> {
 }
 
 #[derive(Debug)]
-pub(super) enum Place {
+pub(super) enum NodeMachine {
     Host(Host),
-    Guest(Number, Arc<Lab>),
+    Guest(HostNumber, Arc<Lab>),
 }
 
 #[derive(Debug)]
 pub(super) struct Host {
-    number: Number,
+    number: HostNumber,
     dir: PathBuf,
     /// The `roost` binary that this host runs.
     pub(super) roost: PathBuf,
@@ -56,20 +56,20 @@ pub(super) struct Host {
 
 impl Host {
     pub(super) fn make(
-        number: Number,
+        number: HostNumber,
         dir: &Path,
         run: &str,
         clock_ahead_s: u64,
         disk_bytes: u64,
     ) -> anyhow::Result<Self> {
         let disk = Disk::make(&dir.join("disk.img"), &dir.join("disk"), disk_bytes)?;
-        let disk = disk.grouped(&format!("{run}-{number}"));
+        let disk = disk.with_cgroup(&format!("{run}-{number}"));
         let host = Self { number, dir: dir.to_owned(), roost: roost_binary()?, disk, clock_ahead_s };
         let state = host.dir.join("disk").join("state");
         fs::create_dir(&state)?;
         fs::write(host.clock(), "+0s\n")?;
         for path in [state, host.clock()] {
-            give(&path)?;
+            chown_to_server(&path)?;
         }
         Ok(host)
     }
@@ -88,7 +88,7 @@ impl Host {
             command.env("FAKETIME_DONT_FAKE_MONOTONIC", "1").env("DONT_FAKE_MONOTONIC", "1");
         }
         let child = command.spawn().context("cannot start the node")?;
-        self.disk.takes(child.id())?;
+        self.disk.add_process(child.id())?;
         Ok(child)
     }
 }
@@ -97,11 +97,11 @@ impl Host {
 #[derive(Debug)]
 pub(super) enum Process {
     Here(Child),
-    InGuest(Running),
+    InGuest(GuestProcess),
 }
 
-impl Place {
-    pub(super) fn address(&self, number: Number) -> Ipv4Addr {
+impl NodeMachine {
+    pub(super) fn address(&self, number: HostNumber) -> Ipv4Addr {
         match self {
             Self::Host(_) => hosts::address(number),
             Self::Guest(guest, lab) => {
@@ -129,7 +129,7 @@ impl Place {
     pub(super) fn mail(&self, shared: &Path) -> PathBuf {
         match self {
             Self::Host(_) => shared.to_owned(),
-            Self::Guest(..) => Path::new(MOUNTED).join("mail"),
+            Self::Guest(..) => Path::new(MOUNT_POINT).join("mail"),
         }
     }
 
@@ -155,10 +155,10 @@ impl Place {
         }
     }
 
-    pub(super) fn counter(&self) -> Counter {
+    pub(super) fn admin_cli(&self) -> NodeAdminCli {
         match self {
-            Self::Host(host) => Counter::Here(host.roost.clone()),
-            Self::Guest(number, lab) => Counter::InGuest(*number, Arc::clone(lab)),
+            Self::Host(host) => NodeAdminCli::Here(host.roost.clone()),
+            Self::Guest(number, lab) => NodeAdminCli::InGuest(*number, Arc::clone(lab)),
         }
     }
 
@@ -169,7 +169,7 @@ impl Place {
                 let _gone = process.map(|process| kill(Pid::from_raw(process), signal));
             }
             (Self::Guest(number, lab), Process::InGuest(running)) => {
-                let line = format!("kill -{} -{}", signal as i32, running.process());
+                let line = format!("kill -{} -{}", signal as i32, running.pid());
                 // The process or its guest may already be gone.
                 let _gone = lab.client(*number).and_then(|guest| guest.run(&["sh", "-c", &line]));
             }
@@ -180,15 +180,15 @@ impl Place {
 
 /// Runs admin commands on the machine that has the node's admin socket.
 #[derive(Debug)]
-pub(super) enum Counter {
+pub(super) enum NodeAdminCli {
     /// Runs the node's own binary on this machine.
     Here(PathBuf),
-    InGuest(Number, Arc<Lab>),
+    InGuest(HostNumber, Arc<Lab>),
 }
 
-impl Counter {
+impl NodeAdminCli {
     /// Runs `roost WORDS` to completion.
-    pub(super) fn ask(&self, words: &[&str], patience: Duration) -> anyhow::Result<Ran> {
+    pub(super) fn run(&self, words: &[&str], patience: Duration) -> anyhow::Result<ProgramOutput> {
         match self {
             Self::Here(roost) => run_with(Command::new(roost).args(words), b"", patience),
             Self::InGuest(number, lab) => {
@@ -200,26 +200,26 @@ impl Counter {
     }
 }
 
-fn log_of(guest: Number) -> String {
+fn log_of(guest: HostNumber) -> String {
     format!("a{guest}.log")
 }
 
 impl Process {
-    pub(super) fn ended(&mut self) -> anyhow::Result<Option<ExitStatus>> {
+    pub(super) fn poll_exit(&mut self) -> anyhow::Result<Option<ExitStatus>> {
         match self {
             Self::Here(child) => Ok(child.try_wait()?),
-            Self::InGuest(running) => Ok(running.ended()),
+            Self::InGuest(running) => Ok(running.exit_status()),
         }
     }
 
     /// Waits for the process to exit after SIGKILL.
     pub(super) fn reap(mut self) {
-        let gone = wait::until(DIES_WITHIN, || match self.ended() {
+        let gone = wait::until(KILL_TIMEOUT, || match self.poll_exit() {
             Ok(ended) => ended,
             Err(_) => Some(ExitStatus::from_raw(0)),
         });
         if gone.is_none() {
-            eprintln!("a process is still running {DIES_WITHIN:?} after SIGKILL");
+            eprintln!("a process is still running {KILL_TIMEOUT:?} after SIGKILL");
         }
     }
 }

@@ -6,23 +6,23 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::clients::Arena;
+use super::clients::SiteClients;
 use crate::client::{Failure, Result};
-use crate::history::{MailboxView, Op, Outcome, Seen};
+use crate::history::{MailboxView, ObservedMessage, Op, Outcome};
 use crate::wait;
 use crate::workload::kill::reader::all_mailboxes;
 
 const READER: u32 = 0;
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// Time allowed for nodes to agree, because requests that clients abandoned may still take effect.
-const SETTLING: Duration = Duration::from_secs(30);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Reads every account through every node until all agree, and records the last reads. Returns any remaining
 /// differences.
-pub(super) fn read_all(arena: &Arena) -> Result<Vec<String>> {
+pub(super) fn read_all(arena: &SiteClients) -> Result<Vec<String>> {
     let mut last = None;
-    let agreed = wait::until(SETTLING, || {
-        let outcome = once(arena);
+    let agreed = wait::until(SETTLE_TIMEOUT, || {
+        let outcome = read_and_compare(arena);
         let agreed = outcome.as_ref().is_ok_and(|(_, differ)| differ.is_empty());
         last = Some(outcome);
         agreed.then_some(())
@@ -30,7 +30,7 @@ pub(super) fn read_all(arena: &Arena) -> Result<Vec<String>> {
     let (views, differ) = last.unwrap_or_else(|| Err(Failure::Lost("nothing was read".to_owned())))?;
     for View { node, account, begun, mailboxes } in views {
         let reader = arena.doors.get(node).map_or(READER, |doors| doors.as_client(READER));
-        arena.recorder.told(reader, account, begun, Outcome::Ok, Op::Read { mailboxes });
+        arena.recorder.record(reader, account, begun, Outcome::Ok, Op::Read { mailboxes });
     }
     Ok(if agreed.is_some() { Vec::new() } else { differ })
 }
@@ -43,7 +43,7 @@ struct View {
     mailboxes: Vec<MailboxView>,
 }
 
-fn once(arena: &Arena) -> Result<(Vec<View>, Vec<String>)> {
+fn read_and_compare(arena: &SiteClients) -> Result<(Vec<View>, Vec<String>)> {
     let mut views = Vec::new();
     let mut differ = Vec::new();
     for account in 0..arena.accounts {
@@ -59,7 +59,7 @@ fn once(arena: &Arena) -> Result<(Vec<View>, Vec<String>)> {
         let beside = |node: usize| seen.iter().find(|(other, _)| site(**other) == site(node));
         let differs = |node: usize, view: &Vec<MailboxView>| {
             beside(node).is_some_and(|(_, beside)| beside != view)
-                || what_is_there(view) != what_is_there(&first)
+                || replicated_state(view) != replicated_state(&first)
         };
         for (node, view) in seen.iter().filter(|(node, view)| differs(**node, view)) {
             let count = |view: &[MailboxView]| view.iter().map(|one| one.messages.len()).sum::<usize>();
@@ -76,7 +76,7 @@ fn once(arena: &Arena) -> Result<(Vec<View>, Vec<String>)> {
 }
 
 /// Returns the parts of a view that must match across sites, which excludes UIDNEXT and HIGHESTMODSEQ.
-fn what_is_there(view: &[MailboxView]) -> Vec<(&str, u32, &[Seen])> {
+fn replicated_state(view: &[MailboxView]) -> Vec<(&str, u32, &[ObservedMessage])> {
     view.iter().map(|one| (one.mailbox.as_str(), one.uidvalidity, one.messages.as_slice())).collect()
 }
 
@@ -89,9 +89,9 @@ fn difference(first: &[MailboxView], other: &[MailboxView]) -> Option<String> {
     ))
 }
 
-fn read(arena: &Arena, node: usize, account: usize) -> Result<Vec<MailboxView>> {
+fn read(arena: &SiteClients, node: usize, account: usize) -> Result<Vec<MailboxView>> {
     let doors = arena.doors.get(node).ok_or_else(|| Failure::Lost("no such node".to_owned()))?;
-    let mut mailboxes = all_mailboxes(doors.imap(account, PATIENCE)?)?;
+    let mut mailboxes = all_mailboxes(doors.imap(account, TIMEOUT)?)?;
     // Only the first session sees `\Recent`.
     for seen in mailboxes.iter_mut().flat_map(|mailbox| &mut mailbox.messages) {
         seen.flags.remove("\\Recent");

@@ -14,7 +14,7 @@ use clap::{Args, ValueEnum};
 
 use super::{Options, Site, lease_seconds};
 use crate::client::Failure;
-use crate::dice::Dice;
+use crate::dice::SeedRng;
 use crate::history::MailboxView;
 use crate::hosts::tool;
 use crate::lab::{self, Export};
@@ -24,9 +24,9 @@ use crate::workload::kill::reader::all_mailboxes;
 
 /// A node tolerates a stale view for 65 seconds before it declares a loss. The rest allows for startup and
 /// ownership changes.
-const JUDGED_WITHIN: Duration = Duration::from_secs(65 + 60);
-const PATIENCE: Duration = Duration::from_secs(30);
-const COMMAND_PATIENCE: Duration = Duration::from_secs(60);
+const VERDICT_TIMEOUT: Duration = Duration::from_secs(65 + 60);
+const TIMEOUT: Duration = Duration::from_secs(30);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 const ALARM: &str = "ALARM: account offline (durability)";
 
 /// How the file server loses acknowledged writes.
@@ -39,7 +39,7 @@ pub enum Loss {
 }
 
 #[derive(Args, Clone, Debug)]
-pub struct Lossy {
+pub struct RollbackTestArgs {
     #[arg(long, value_enum, default_value = "4.2")]
     pub vers: lab::Version,
     #[arg(long, value_enum, default_value = "snapshot")]
@@ -56,7 +56,7 @@ pub struct Lossy {
 
 /// The state of an account after the data loss.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Fate {
+enum AccountVerdict {
     /// All acknowledged messages are present.
     Whole,
     /// The account is refused, and an alarm names it.
@@ -66,32 +66,32 @@ enum Fate {
 type Acknowledged = BTreeMap<usize, BTreeSet<String>>;
 
 /// Runs the test and reports the state of each account. Must run inside the private namespaces.
-pub fn run(options: &Lossy) -> anyhow::Result<String> {
+pub fn run(options: &RollbackTestArgs) -> anyhow::Result<String> {
     let mut site = Site::start(&Options {
         nfs: Some(options.vers),
-        ..Options::calm(options.seed, options.lease, options.accounts)
+        ..Options::without_faults(options.seed, options.lease, options.accounts)
     })?;
-    play(&site, options).map_err(|error| {
+    run_scenario(&site, options).map_err(|error| {
         let loss =
             options.loss.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default();
-        let Lossy { vers, seed, lease, accounts, .. } = options;
+        let RollbackTestArgs { vers, seed, lease, accounts, .. } = options;
         let vers = vers.name();
         let command = format!(
             "rollback --vers {vers} --loss {loss} --seed {seed} --lease {lease}s --accounts {accounts}"
         );
-        site.failed(&error, &command)
+        site.failure_report(&error, &command)
     })
 }
 
-fn play(site: &Site, options: &Lossy) -> anyhow::Result<String> {
-    let mut dice = Dice::part(options.seed, 11);
+fn run_scenario(site: &Site, options: &RollbackTestArgs) -> anyhow::Result<String> {
+    let mut dice = SeedRng::substream(options.seed, 11);
     let lab = site.lab()?;
     if options.loss == Loss::Async {
         lab.export(Export::Async)?;
     }
     let mut acknowledged = Acknowledged::new();
     site.deliver_some(&mut acknowledged, &mut dice, "before", |_| true)?;
-    lab.server().shell("sync", COMMAND_PATIENCE)?;
+    lab.server().shell("sync", COMMAND_TIMEOUT)?;
     let (disk, aside) = (lab.server().image(), lab.server().image().with_extension("aside"));
     if options.loss == Loss::Snapshot {
         lab.server().pause()?;
@@ -109,10 +109,13 @@ fn play(site: &Site, options: &Lossy) -> anyhow::Result<String> {
     }
     lab.boot(lab.server())?;
     site.restart_all(dice.once_in(2))?;
-    let fates = site.judge(&acknowledged, JUDGED_WITHIN)?;
+    let fates = site.check_accounts(&acknowledged, VERDICT_TIMEOUT)?;
     let mut told = table(options, &acknowledged, &fates)?;
-    let reported: Vec<usize> =
-        fates.iter().filter(|(_, fate)| **fate == Fate::Reported).map(|(account, _)| *account).collect();
+    let reported: Vec<usize> = fates
+        .iter()
+        .filter(|(_, fate)| **fate == AccountVerdict::Reported)
+        .map(|(account, _)| *account)
+        .collect();
     if options.loss == Loss::Snapshot {
         let expected: Vec<usize> = (0..options.accounts).filter(|account| account % 2 == 0).collect();
         ensure!(
@@ -122,9 +125,9 @@ fn play(site: &Site, options: &Lossy) -> anyhow::Result<String> {
         lab.server().power_off()?;
         fs::rename(&newest, &disk)?;
         lab.boot(lab.server())?;
-        lab.wait_answers()?;
+        lab.wait_writable()?;
         acknowledged.retain(|account, _| reported.contains(account));
-        let fates = site.judge_until_whole(&acknowledged)?;
+        let fates = site.wait_intact(&acknowledged)?;
         writeln!(told, "when the volume was as before: {} of {} whole again", fates.len(), reported.len())?;
     }
     Ok(told)
@@ -136,9 +139,9 @@ fn copy(from: &std::path::Path, to: &std::path::Path) -> anyhow::Result<()> {
 }
 
 fn table(
-    options: &Lossy,
+    options: &RollbackTestArgs,
     acknowledged: &Acknowledged,
-    fates: &BTreeMap<usize, Fate>,
+    fates: &BTreeMap<usize, AccountVerdict>,
 ) -> anyhow::Result<String> {
     let mut told = format!("nfs={} seed={} loss={:?}\n", options.vers.name(), options.seed, options.loss);
     for (account, fate) in fates {
@@ -153,7 +156,7 @@ impl Site {
     fn deliver_some(
         &self,
         acknowledged: &mut Acknowledged,
-        dice: &mut Dice,
+        dice: &mut SeedRng,
         stage: &str,
         is_for: impl Fn(usize) -> bool,
     ) -> anyhow::Result<()> {
@@ -161,7 +164,7 @@ impl Site {
             for number in 0..dice.between(2, 8) {
                 let doors = dice.pick(&self.arena.doors).copied().context("no node")?;
                 let token = format!("{stage}-{account}-{number}");
-                let delivered = self.arena.deliver_one(&doors, account, &token, PATIENCE);
+                let delivered = self.arena.deliver_one(&doors, account, &token, TIMEOUT);
                 ensure!(delivered, "{token} was not acknowledged although no fault was active");
                 acknowledged.entry(account).or_default().insert(token);
             }
@@ -176,7 +179,7 @@ impl Site {
         for node in self.nodes() {
             if machines {
                 lab.client(node)?.power_off()?;
-                self.lose(node, "power-off")?;
+                self.mark_powered_off(node, "power-off")?;
             } else {
                 self.take_down(node, "kill-all")?;
             }
@@ -185,17 +188,17 @@ impl Site {
             lab.boot_if_off(lab.client(node)?)?;
             self.bring_up(node, if machines { "power-off" } else { "kill-all" })?;
         }
-        lab.wait_answers()?;
-        self.wait_ready(COMMAND_PATIENCE)
+        lab.wait_writable()?;
+        self.wait_ready(COMMAND_TIMEOUT)
     }
 
     /// Determines the state of each account. Fails if one is served with missing mail, or is refused without
     /// an alarm.
-    fn judge(
+    fn check_accounts(
         &self,
         acknowledged: &Acknowledged,
         patience: Duration,
-    ) -> anyhow::Result<BTreeMap<usize, Fate>> {
+    ) -> anyhow::Result<BTreeMap<usize, AccountVerdict>> {
         let mut fates = BTreeMap::new();
         let mut wrong = None;
         let mut last = BTreeMap::new();
@@ -204,7 +207,7 @@ impl Site {
                 if fates.contains_key(account) {
                     continue;
                 }
-                match self.look(*account, tokens) {
+                match self.check_account(*account, tokens) {
                     Ok(Some(fate)) => {
                         fates.insert(*account, fate);
                     }
@@ -219,22 +222,26 @@ impl Site {
         });
         ensure!(wrong.is_none(), "{}", wrong.unwrap_or_default());
         last.retain(|account, _| !fates.contains_key(account));
-        ensure!(all.is_some(), "accounts were neither served nor reported by an alarm within {patience:?}: {last:?}");
+        ensure!(
+            all.is_some(),
+            "accounts were neither served nor reported by an alarm within {patience:?}: {last:?}"
+        );
         Ok(fates)
     }
 
     /// Waits for the refused accounts to recover after the data has returned to the volume.
-    fn judge_until_whole(&self, acknowledged: &Acknowledged) -> anyhow::Result<BTreeMap<usize, Fate>> {
+    fn wait_intact(&self, acknowledged: &Acknowledged) -> anyhow::Result<BTreeMap<usize, AccountVerdict>> {
         let mut fates = BTreeMap::new();
         // Until the nodes reconnect to the file server, an account may be neither served nor reported.
-        let whole = wait::until(JUDGED_WITHIN * 2, || {
-            match self.judge(acknowledged, JUDGED_WITHIN) {
+        let whole = wait::until(VERDICT_TIMEOUT * 2, || {
+            match self.check_accounts(acknowledged, VERDICT_TIMEOUT) {
                 Ok(found) => fates = found,
                 Err(error) => return Some(Err(error)),
             }
-            fates.values().all(|fate| *fate == Fate::Whole).then_some(Ok(()))
+            fates.values().all(|fate| *fate == AccountVerdict::Whole).then_some(Ok(()))
         });
-        let late = fates.iter().filter(|(_, fate)| **fate != Fate::Whole).map(|(account, _)| *account);
+        let late =
+            fates.iter().filter(|(_, fate)| **fate != AccountVerdict::Whole).map(|(account, _)| *account);
         let refusals = || late.flat_map(|account| self.refusals(account)).collect::<Vec<_>>().join("; ");
         whole.with_context(|| {
             format!("the volume has its data back, but these accounts did not recover: {}", refusals())
@@ -245,30 +252,34 @@ impl Site {
     /// Returns the error from each node that does not serve the account.
     fn refusals(&self, account: usize) -> Vec<String> {
         let asked = self.arena.doors.iter().zip(1..).filter_map(|(doors, node)| {
-            let refused = doors.imap(account, PATIENCE).and_then(all_mailboxes).err()?;
+            let refused = doors.imap(account, TIMEOUT).and_then(all_mailboxes).err()?;
             Some(format!("{} at a{node}: {refused:?}", user(account)))
         });
         asked.collect()
     }
 
     /// Reads one account through every node. A refusal without an alarm is returned as an error.
-    fn look(&self, account: usize, tokens: &BTreeSet<String>) -> crate::client::Result<Option<Fate>> {
+    fn check_account(
+        &self,
+        account: usize,
+        tokens: &BTreeSet<String>,
+    ) -> crate::client::Result<Option<AccountVerdict>> {
         let mut refused = None;
         for (doors, node) in self.arena.doors.iter().zip(1..) {
-            match doors.imap(account, PATIENCE).and_then(all_mailboxes) {
-                Ok(mailboxes) => lacks_none(account, node, tokens, &mailboxes)?,
+            match doors.imap(account, TIMEOUT).and_then(all_mailboxes) {
+                Ok(mailboxes) => check_complete(account, node, tokens, &mailboxes)?,
                 Err(failure @ Failure::Broken(_)) => return Err(failure),
                 Err(failure @ (Failure::Refused(_) | Failure::Lost(_))) => refused = Some(failure),
             }
         }
         match refused {
-            None => Ok(Some(Fate::Whole)),
-            Some(_) if self.is_alarmed(account) => Ok(Some(Fate::Reported)),
+            None => Ok(Some(AccountVerdict::Whole)),
+            Some(_) if self.has_alarm(account) => Ok(Some(AccountVerdict::Reported)),
             Some(failure) => Err(failure),
         }
     }
 
-    fn is_alarmed(&self, account: usize) -> bool {
+    fn has_alarm(&self, account: usize) -> bool {
         let name = user(account);
         let logs = self.nodes().filter_map(|node| Some(self.node(node).ok()?.log()));
         logs.into_iter().any(|log| log.lines().any(|line| line.contains(ALARM) && line.contains(&name)))
@@ -276,7 +287,7 @@ impl Site {
 }
 
 /// Checks that a served account has every acknowledged message, intact.
-fn lacks_none(
+fn check_complete(
     account: usize,
     node: u8,
     tokens: &BTreeSet<String>,

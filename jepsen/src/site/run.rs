@@ -6,25 +6,25 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use super::{MAILDIR, Options, Site, Work, digests, new_accounts, paged, reading};
-use crate::checker::idle::{SETTLED, heard_within};
+use super::{MAILDIR, Options, Site, SiteWorkload, digests, new_accounts, paged, reading};
+use crate::checker::idle::{SETTLE_TIME, notify_limit};
 use crate::checker::{self, Violation};
 use crate::client::Failure;
 use crate::history::{Entry, Op, Outcome, Phase, to_edn};
-use crate::hosts::Number;
+use crate::hosts::HostNumber;
 use crate::lab::Version;
-use crate::nemesis::{self, Done, Ground, Kind};
+use crate::nemesis::{self, EpisodeCounts, Kind, Testbed};
 use crate::server::user;
 use crate::{timeline, wait};
 
 /// After the faults are healed, every node must acknowledge a delivery to every account within this time
 /// (J7).
-const ACKNOWLEDGED_AGAIN: Duration = Duration::from_secs(15);
+const RECOVERY_TARGET: Duration = Duration::from_secs(15);
 /// Guests get longer, because their kernels share the CPUs and a delivery takes about a dozen NFS requests.
-const ACKNOWLEDGED_AGAIN_IN_GUESTS: Duration = Duration::from_secs(30);
+const NFS_RECOVERY_TARGET: Duration = Duration::from_secs(30);
 /// A site that has not recovered by then has failed, however loaded the machine is.
 const RECOVERY_DEADLINE: Duration = Duration::from_secs(90);
-const RETRIED: Duration = Duration::from_secs(60);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 const SHOWN_MAX: usize = 20;
 
 /// The results of a run.
@@ -34,10 +34,10 @@ pub struct Report {
     pub seconds: u64,
     pub lease_s: u64,
     pub nfs: Option<Version>,
-    pub sites: Number,
+    pub sites: HostNumber,
     /// `mail.format`
     pub format: String,
-    pub done: Done,
+    pub done: EpisodeCounts,
     pub acknowledged: usize,
     pub refused: usize,
     pub unknown: usize,
@@ -83,7 +83,7 @@ impl Report {
 /// Runs the test. Violations are in the report, and an error means that the run was inconclusive.
 pub fn run(options: &Options) -> anyhow::Result<Report> {
     let mut site = Site::start(options)?;
-    let kinds = possible(options)?;
+    let kinds = available_faults(options)?;
     if options.paged {
         paged::fill(&site)?;
     }
@@ -93,7 +93,7 @@ pub fn run(options: &Options) -> anyhow::Result<Report> {
     let struck = AtomicBool::new(false);
     let over = AtomicBool::new(false);
     let mut violations = Vec::new();
-    let mut done = Done::new();
+    let mut done = EpisodeCounts::new();
     let (mut recovered, mut level) = (Duration::ZERO, None);
     std::thread::scope(|scope| {
         let supervisor = scope.spawn(|| site.supervise(&over));
@@ -113,33 +113,34 @@ pub fn run(options: &Options) -> anyhow::Result<Report> {
                 Ok(after) => recovered = after,
                 Err(error) => violations.push(format!("liveness: {error:#}")),
             }
-            if options.workloads.contains(&Work::Idle) {
-                listen(&site, healed);
+            if options.workloads.contains(&SiteWorkload::Idle) {
+                probe_idle_sessions(&site, healed);
             }
             site.arena.stop();
         });
         if options.sites > 1 {
-            match digests::wait_level(&site) {
+            match digests::wait_converged(&site) {
                 Ok(after) => level = Some(after),
-                Err(said) => violations
-                    .push(format!("liveness: accounts still lag long after the faults were healed (I10): {said}")),
+                Err(said) => violations.push(format!(
+                    "liveness: accounts still lag long after the faults were healed (I10): {said}"
+                )),
             }
         }
-        violations.extend(read(&site));
+        violations.extend(retry_and_read(&site));
         if options.sites > 1 {
             violations.extend(digests::compare(&site, options.accounts));
             violations.extend(new_accounts::read(&site, options, created.join().unwrap_or_default()));
         }
-        if options.workloads.contains(&Work::Cache) {
-            violations.extend(site.arena.judge_kept());
+        if options.workloads.contains(&SiteWorkload::Cache) {
+            violations.extend(site.arena.check_caches());
         }
         over.store(true, Ordering::Release);
         violations.extend(supervisor.join().unwrap_or_default());
     });
-    violations.extend(site.arena.faults());
+    violations.extend(site.arena.violations());
     violations.extend(panics(&site));
     let history = site.arena.recorder.history();
-    violations.extend(idle(options, &history));
+    violations.extend(starved_workloads(options, &history));
     let mut broken = checker::check_site(&history);
     broken.extend(checker::uidvalidity::check(&history, options.accounts));
     violations.extend(broken.iter().map(ToString::to_string));
@@ -148,7 +149,7 @@ pub fn run(options: &Options) -> anyhow::Result<Report> {
     let kept = if violations.is_empty() && !options.keep {
         None
     } else {
-        Some(keep(&mut site, &history, &broken, &violations)?)
+        Some(save_artifacts(&mut site, &history, &broken, &violations)?)
     };
     let (seed, seconds, lease_s) = (options.seed, options.seconds, options.lease);
     let (nfs, sites) = (options.nfs, options.sites);
@@ -170,17 +171,17 @@ pub fn run(options: &Options) -> anyhow::Result<Report> {
         kept,
     };
     if !report.violations.is_empty() {
-        eprintln!("{}", evidence(&site, options, &report));
+        eprintln!("{}", failure_report(&site, options, &report));
     }
     Ok(report)
 }
 
 /// Returns the requested faults that are available, and prints those that are skipped.
-fn possible(options: &Options) -> anyhow::Result<Vec<Kind>> {
+fn available_faults(options: &Options) -> anyhow::Result<Vec<Kind>> {
     let ground = match (options.nfs, options.sites) {
-        (Some(_), _) => Ground::Guests,
-        (None, 1) => Ground::Hosts,
-        (None, _) => Ground::Sites,
+        (Some(_), _) => Testbed::Guests,
+        (None, 1) => Testbed::Hosts,
+        (None, _) => Testbed::Sites,
     };
     let kinds = if options.nemeses.is_empty() { Kind::all(ground) } else { options.nemeses.clone() };
     let mut possible = Vec::new();
@@ -203,9 +204,9 @@ fn recover(site: &Site, options: &Options) -> anyhow::Result<Duration> {
     }
     if options.nfs.is_some() {
         // The recovery guarantee assumes a reachable volume, so the NFS clients' reconnection is not timed.
-        site.lab()?.wait_answers()?;
+        site.lab()?.wait_writable()?;
     }
-    let limit = if options.nfs.is_some() { ACKNOWLEDGED_AGAIN_IN_GUESTS } else { ACKNOWLEDGED_AGAIN };
+    let limit = if options.nfs.is_some() { NFS_RECOVERY_TARGET } else { RECOVERY_TARGET };
     let (begun, within) = (Instant::now(), RECOVERY_DEADLINE);
     site.wait_ready(within)?;
     let left = within.saturating_sub(begun.elapsed());
@@ -246,8 +247,8 @@ fn recover(site: &Site, options: &Options) -> anyhow::Result<Duration> {
 }
 
 /// Delivers to every account and waits for the IDLE notifications. The checker reports any that are missed.
-fn listen(site: &Site, calm_since: Instant) {
-    let within = SETTLED + heard_within() * 2;
+fn probe_idle_sessions(site: &Site, calm_since: Instant) {
+    let within = SETTLE_TIME + notify_limit() * 2;
     let mut since = BTreeMap::new();
     for (account, doors) in (0..site.accounts()).zip(site.arena.doors.iter().cycle()) {
         let begun = site.arena.recorder.now_us();
@@ -255,26 +256,25 @@ fn listen(site: &Site, calm_since: Instant) {
             since.insert(account, begun);
         }
     }
-    site.arena.wait_heard(&since, within.saturating_sub(calm_since.elapsed()));
+    site.arena.wait_notified(&since, within.saturating_sub(calm_since.elapsed()));
 }
 
 /// Retries the deliveries with an unknown outcome, then reads all mail from every node. Returns the
 /// violations.
-pub(super) fn read(site: &Site) -> Vec<String> {
+pub(super) fn retry_and_read(site: &Site) -> Vec<String> {
     let mut last = None;
     let mut turn = 0;
-    let delivered = wait::until(RETRIED, || {
+    let delivered = wait::until(RETRY_TIMEOUT, || {
         turn += 1;
         let doors = site.arena.doors.get(turn % site.arena.doors.len())?;
-        last = site.arena.deliver_again(doors, ACKNOWLEDGED_AGAIN).err();
-        (site.arena.waiting() == 0).then_some(())
+        last = site.arena.retry_deliveries(doors, RECOVERY_TARGET).err();
+        (site.arena.pending_retries() == 0).then_some(())
     });
     let mut wrong = Vec::new();
     if delivered.is_none() {
-        let waiting = site.arena.waiting();
-        wrong.push(format!(
-            "liveness: {waiting} deliveries are still unacknowledged after retries: {last:?}"
-        ));
+        let waiting = site.arena.pending_retries();
+        wrong
+            .push(format!("liveness: {waiting} deliveries are still unacknowledged after retries: {last:?}"));
     }
     match reading::read_all(&site.arena) {
         Ok(differ) => wrong.extend(differ.into_iter().map(|what| format!("views: {what}"))),
@@ -286,24 +286,24 @@ pub(super) fn read(site: &Site) -> Vec<String> {
 }
 
 /// Reports each workload without a successful operation, because its checks would pass vacuously.
-fn idle(options: &Options, history: &[Entry]) -> Vec<String> {
-    let came_of = |work: Work| {
+fn starved_workloads(options: &Options, history: &[Entry]) -> Vec<String> {
+    let came_of = |work: SiteWorkload| {
         let ok = history.iter().filter(|entry| entry.outcome == Outcome::Ok && entry.client != 0);
         let ok = ok.filter(|entry| entry.account < options.accounts);
         ok.filter(|entry| match entry.op {
-            Op::Add { .. } => work == Work::Deliver,
-            Op::Glance { .. } => work == Work::Uid,
-            Op::Raise { .. } => work == Work::Flags,
-            Op::MaildropOpened { .. } => work == Work::Pop3,
-            Op::Idle { .. } => work == Work::Idle,
+            Op::Add { .. } => work == SiteWorkload::Deliver,
+            Op::Glance { .. } => work == SiteWorkload::Uid,
+            Op::Raise { .. } => work == SiteWorkload::Flags,
+            Op::MaildropOpened { .. } => work == SiteWorkload::Pop3,
+            Op::Idle { .. } => work == SiteWorkload::Idle,
             Op::Met { .. } | Op::Counters { .. } | Op::Read { .. } | Op::Popped { .. } => false,
             Op::MaildropAnswered { .. } | Op::Marked { .. } | Op::Quit { .. } => false,
             Op::Move { .. } | Op::Flag { .. } | Op::Expunge { .. } | Op::Kill | Op::Nemesis(_) => false,
         })
         .count()
     };
-    // `judge_kept` makes this check for the cache workload.
-    let all = options.workloads.iter().filter(|work| **work != Work::Cache);
+    // `check_caches` makes this check for the cache workload.
+    let all = options.workloads.iter().filter(|work| **work != SiteWorkload::Cache);
     let idle = all.filter(|work| came_of(**work) == 0);
     idle.map(|work| format!("no {work:?} operation succeeded, so the run is inconclusive")).collect()
 }
@@ -332,7 +332,7 @@ fn count(history: &[Entry], outcome: Outcome) -> usize {
     changes.filter(|entry| entry.outcome == outcome).count()
 }
 
-fn keep(
+fn save_artifacts(
     site: &mut Site,
     history: &[Entry],
     broken: &[Violation],
@@ -347,7 +347,7 @@ fn keep(
 }
 
 /// Formats the violations, the replay command, the run's directory and the log tails.
-fn evidence(site: &Site, options: &Options, report: &Report) -> String {
+fn failure_report(site: &Site, options: &Options, report: &Report) -> String {
     let all = &report.violations;
     let shown = all.get(..SHOWN_MAX).unwrap_or(all).join("\n  ");
     let names: Vec<String> = options.nemeses.iter().map(|kind| kind.name()).collect();

@@ -9,18 +9,18 @@ use anyhow::{Context as _, ensure};
 use clap::{Args, ValueEnum};
 
 use super::{Options, Site, commands};
-use crate::dice::Dice;
-use crate::hosts::Number;
+use crate::dice::SeedRng;
+use crate::hosts::HostNumber;
 use crate::server::user;
 use crate::wait;
 
 /// A delivery that takes longer than this fails the test.
-const PATIENCE: Duration = Duration::from_secs(60);
-const READY: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The cause of an ownership change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
-pub enum Way {
+pub enum TakeoverScenario {
     /// Kill the owner and leave it down
     Dead,
     /// Kill the owner and restart it immediately
@@ -31,7 +31,7 @@ pub enum Way {
     Moved,
 }
 
-impl Way {
+impl TakeoverScenario {
     /// The `roost cluster` subcommand that this scenario needs.
     fn command(self) -> Option<&'static str> {
         match self {
@@ -42,7 +42,7 @@ impl Way {
     }
 
     /// The target for the 99th percentile.
-    fn promised(self, lease_s: u64) -> Duration {
+    fn p99_target(self, lease_s: u64) -> Duration {
         match self {
             Self::Dead => Duration::from_millis(lease_s * 1_300 + 1_000),
             Self::Restarted | Self::Declared => Duration::from_secs(1),
@@ -52,14 +52,14 @@ impl Way {
 }
 
 #[derive(Args, Clone, Debug)]
-pub struct Measured {
+pub struct TakeoverArgs {
     /// Repeat each scenario this many times
     #[arg(long, default_value_t = 20)]
     pub rounds: u64,
     #[arg(long, default_value_t = 1)]
     pub seed: u64,
-    #[arg(long, value_enum, value_delimiter = ',', default_values_t = Way::value_variants().to_vec())]
-    pub ways: Vec<Way>,
+    #[arg(long, value_enum, value_delimiter = ',', default_values_t = TakeoverScenario::value_variants().to_vec())]
+    pub ways: Vec<TakeoverScenario>,
     /// Set `cluster.lease`, in seconds
     #[arg(long, value_parser = super::lease_seconds, default_value = "5s")]
     pub lease: u64,
@@ -69,28 +69,28 @@ pub struct Measured {
 }
 
 /// Runs the measurements and returns a Markdown table. Must run inside the private namespaces.
-pub fn run(measured: &Measured) -> anyhow::Result<String> {
-    let site = Site::start(&Options::calm(measured.seed, measured.lease, measured.accounts))?;
-    let mut dice = Dice::part(measured.seed, 3);
+pub fn run(measured: &TakeoverArgs) -> anyhow::Result<String> {
+    let site = Site::start(&Options::without_faults(measured.seed, measured.lease, measured.accounts))?;
+    let mut dice = SeedRng::substream(measured.seed, 3);
     let mut table = "| how the owner goes | rounds | deliveries | p50 | p99 | max | promised p99 |\n\
                      |---|---|---|---|---|---|---|\n"
         .to_owned();
     for way in &measured.ways {
         let name = way.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default();
-        if let Some(command) = way.command().filter(|command| !commands::has(command)) {
+        if let Some(command) = way.command().filter(|command| !commands::has_cluster_command(command)) {
             writeln!(table, "| {name} | SKIPPED: no `roost cluster {command}` here |||||")?;
             continue;
         }
         let mut times = Vec::new();
         for round in 0..measured.rounds {
-            times.extend(site.round(*way, round, &mut dice)?);
+            times.extend(site.measure_takeover(*way, round, &mut dice)?);
         }
         times.sort_unstable();
         let at = |hundredths: usize| {
             let place = (times.len() * hundredths).div_ceil(100).saturating_sub(1);
             times.get(place).copied().unwrap_or_default().as_secs_f64() * 1_000.0
         };
-        let promised = way.promised(measured.lease).as_millis();
+        let promised = way.p99_target(measured.lease).as_millis();
         let (rounds, count) = (measured.rounds, times.len());
         let (p50, p99, max) = (at(50), at(99), at(100));
         writeln!(
@@ -103,14 +103,19 @@ pub fn run(measured: &Measured) -> anyhow::Result<String> {
 
 impl Site {
     /// Runs the scenario on one owner. Returns the failover time of each affected account.
-    fn round(&self, way: Way, round: u64, dice: &mut Dice) -> anyhow::Result<Vec<Duration>> {
-        self.wait_ready(READY)?;
+    fn measure_takeover(
+        &self,
+        way: TakeoverScenario,
+        round: u64,
+        dice: &mut SeedRng,
+    ) -> anyhow::Result<Vec<Duration>> {
+        self.wait_ready(READY_TIMEOUT)?;
         let accounts = self.accounts();
         for account in 0..accounts {
             self.deliver(1, account, &format!("{way:?}-{round}-before-{account}"))?;
         }
-        let owned = wait::until(READY, || {
-            let mut owned: BTreeMap<Number, Vec<usize>> = BTreeMap::new();
+        let owned = wait::until(READY_TIMEOUT, || {
+            let mut owned: BTreeMap<HostNumber, Vec<usize>> = BTreeMap::new();
             for account in 0..accounts {
                 owned.entry(self.owner(account)?).or_default().push(account);
             }
@@ -118,31 +123,31 @@ impl Site {
         });
         let owned: Vec<_> = owned.context("some accounts have no owner")?.into_iter().collect();
         let (owner, mut owned) = dice.pick(&owned).cloned().context("no node owns an account")?;
-        let others: Vec<Number> = self.nodes().filter(|node| *node != owner).collect();
+        let others: Vec<HostNumber> = self.nodes().filter(|node| *node != owner).collect();
         let through = dice.pick(&others).copied().context("the site has only one node")?;
-        if way == Way::Moved {
+        if way == TakeoverScenario::Moved {
             owned.truncate(1);
         }
         // Start at a random point between two renewals of the owner's session.
         std::thread::sleep(Duration::from_millis(dice.below(2_000)));
         let begun = Instant::now();
         match way {
-            Way::Dead | Way::Declared => self.take_down(owner, "takeover")?,
-            Way::Restarted => {
+            TakeoverScenario::Dead | TakeoverScenario::Declared => self.take_down(owner, "takeover")?,
+            TakeoverScenario::Restarted => {
                 self.take_down(owner, "takeover")?;
                 self.bring_up(owner, "takeover")?;
             }
-            Way::Moved => {}
+            TakeoverScenario::Moved => {}
         }
         let times = std::thread::scope(|scope| -> anyhow::Result<Vec<Duration>> {
             let commanded = scope.spawn(|| match way {
-                Way::Dead | Way::Restarted => Ok(()),
-                Way::Declared => self
-                    .ask(through, &["cluster", "declare-dead", "--yes-it-is-dead", &owner.to_string()])
+                TakeoverScenario::Dead | TakeoverScenario::Restarted => Ok(()),
+                TakeoverScenario::Declared => self
+                    .admin(through, &["cluster", "declare-dead", "--yes-it-is-dead", &owner.to_string()])
                     .map(drop),
-                Way::Moved => {
+                TakeoverScenario::Moved => {
                     let account = owned.first().copied().unwrap_or(0);
-                    self.ask(through, &["cluster", "move", &user(account), &through.to_string()]).map(drop)
+                    self.admin(through, &["cluster", "move", &user(account), &through.to_string()]).map(drop)
                 }
             });
             let each: Vec<_> = owned
@@ -154,25 +159,25 @@ impl Site {
                     })
                 })
                 .collect();
-            let times = each.into_iter().map(|one| one.join().unwrap_or_else(|_| Ok(PATIENCE))).collect();
+            let times = each.into_iter().map(|one| one.join().unwrap_or_else(|_| Ok(TIMEOUT))).collect();
             commanded.join().unwrap_or(Ok(()))?;
             times
         });
-        if !self.node(owner)?.runs() {
+        if !self.node(owner)?.is_running() {
             self.bring_up(owner, "takeover")?;
         }
         times
     }
 
     /// Retries a delivery until it is acknowledged or times out.
-    fn deliver(&self, through: Number, account: usize, token: &str) -> anyhow::Result<()> {
+    fn deliver(&self, through: HostNumber, account: usize, token: &str) -> anyhow::Result<()> {
         let doors = self.arena.doors.get(usize::from(through) - 1).context("no such node")?;
         let mut attempt = 0;
-        let delivered = wait::until(PATIENCE, || {
+        let delivered = wait::until(TIMEOUT, || {
             attempt += 1;
-            self.arena.deliver_one(doors, account, &format!("{token}-{attempt}"), PATIENCE).then_some(())
+            self.arena.deliver_one(doors, account, &format!("{token}-{attempt}"), TIMEOUT).then_some(())
         });
-        ensure!(delivered.is_some(), "{token} was not delivered through a{through} within {PATIENCE:?}");
+        ensure!(delivered.is_some(), "{token} was not delivered through a{through} within {TIMEOUT:?}");
         Ok(())
     }
 }

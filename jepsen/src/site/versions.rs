@@ -11,19 +11,19 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use clap::Args;
 
-use super::{Options, Site, Work, digests, lease_seconds};
+use super::{Options, Site, SiteWorkload, digests, lease_seconds};
 use crate::checker;
-use crate::hosts::Number;
+use crate::hosts::HostNumber;
 use crate::nemesis::{self, Kind};
 use crate::server::roost_binary;
 use crate::{timeline, wait};
 
 /// Time allowed for a restarted node to become ready.
-const SERVES_AGAIN: Duration = Duration::from_secs(30);
+const READY_TIMEOUT: Duration = Duration::from_secs(30);
 const SHOWN_MAX: usize = 20;
 
 #[derive(Args, Clone, Debug)]
-pub struct Side {
+pub struct VersionsArgs {
     /// Use this binary as the previous release
     #[arg(long, value_name = "BIN")]
     pub previous: PathBuf,
@@ -38,39 +38,40 @@ pub struct Side {
     pub lease: u64,
     /// Run this many sites with the same accounts, and upgrade them in turn
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=2))]
-    pub sites: Number,
+    pub sites: HostNumber,
     /// Skip the rollback, for a release that does not support one
     #[arg(long)]
     pub forward_only: bool,
 }
 
 /// Runs the test and returns a summary. Must run inside the private namespaces.
-pub fn run(side: &Side) -> anyhow::Result<String> {
+pub fn run(side: &VersionsArgs) -> anyhow::Result<String> {
     let previous = side.previous.canonicalize();
     let previous = previous.with_context(|| format!("--previous names {}", side.previous.display()))?;
     let mut options = Options {
         seconds: side.seconds,
-        workloads: vec![Work::Deliver, Work::Uid, Work::Flags, Work::Idle],
+        workloads: vec![SiteWorkload::Deliver, SiteWorkload::Uid, SiteWorkload::Flags, SiteWorkload::Idle],
         nemeses: vec![Kind::Move],
         sites: side.sites,
-        ..Options::calm(side.seed, side.lease, 6)
+        ..Options::without_faults(side.seed, side.lease, 6)
     };
     if side.sites > 1 {
-        options.workloads.push(Work::Cache);
+        options.workloads.push(SiteWorkload::Cache);
         options.nemeses.push(Kind::Apart);
     }
-    let mut site = Site::start_as(&options, Some(&previous)).context("cannot start the previous release")?;
-    site.arena.wait_as_mailers_do();
+    let mut site =
+        Site::start_with_binary(&options, Some(&previous)).context("cannot start the previous release")?;
+    site.arena.use_mta_timeout();
     let mut wrong = Vec::new();
-    let steps = site.steps(side, &options, &previous, &mut wrong);
+    let steps = site.roll_versions(side, &options, &previous, &mut wrong);
     wrong.extend(steps.as_ref().err().map(|error| format!("{error:#}")));
-    wrong.extend(super::run::read(&site));
+    wrong.extend(super::run::retry_and_read(&site));
     if side.sites > 1 {
         wrong.extend(digests::compare(&site, options.accounts));
-        wrong.extend(site.arena.judge_kept());
+        wrong.extend(site.arena.check_caches());
     }
-    wrong.extend(site.arena.put_off().into_iter().map(|what| format!("a delivery failed: {what}")));
-    wrong.extend(site.arena.faults());
+    wrong.extend(site.arena.failed_attempts().into_iter().map(|what| format!("a delivery failed: {what}")));
+    wrong.extend(site.arena.violations());
     let history = site.arena.recorder.history();
     let broken = checker::check_site(&history);
     wrong.extend(broken.iter().map(ToString::to_string));
@@ -93,9 +94,9 @@ pub fn run(side: &Side) -> anyhow::Result<String> {
 impl Site {
     /// Replaces the binaries node by node while clients run and accounts move. Returns the number of
     /// restarts.
-    fn steps(
+    fn roll_versions(
         &self,
-        side: &Side,
+        side: &VersionsArgs,
         options: &Options,
         previous: &Path,
         wrong: &mut Vec<String>,
@@ -106,7 +107,7 @@ impl Site {
         let back = self.nodes().map(|node| (node, previous));
         // Roll back in the same order as the upgrade, so that each pair of nodes runs both version
         // combinations.
-        let steps: Vec<(Number, &Path)> = if side.forward_only {
+        let steps: Vec<(HostNumber, &Path)> = if side.forward_only {
             forward().collect()
         } else {
             forward().chain(back).chain(forward()).collect()
@@ -134,13 +135,17 @@ impl Site {
     }
 
     /// Stops a node, installs a binary, starts the node and waits until it is ready.
-    fn replace_server(&self, number: Number, roost: &Path) -> anyhow::Result<()> {
-        self.end(number, "install")?;
+    fn replace_server(&self, number: HostNumber, roost: &Path) -> anyhow::Result<()> {
+        self.stop_node(number, "install")?;
         self.node(number)?.install(roost)?;
         self.bring_up(number, "install")?;
         let ready =
-            wait::until(SERVES_AGAIN, || self.node(number).is_ok_and(|node| node.is_ready()).then_some(()));
-        ensure!(ready.is_some(), "a{number} did not become ready within {SERVES_AGAIN:?} running {}", roost.display());
+            wait::until(READY_TIMEOUT, || self.node(number).is_ok_and(|node| node.is_ready()).then_some(()));
+        ensure!(
+            ready.is_some(),
+            "a{number} did not become ready within {READY_TIMEOUT:?} running {}",
+            roost.display()
+        );
         Ok(())
     }
 }

@@ -35,7 +35,7 @@ pub struct Bug {
 }
 
 /// The control run, which combines the workloads and faults of all [`BUGS`].
-const NONE: [Bug; 1] = [Bug {
+const CONTROL: [Bug; 1] = [Bug {
     name: "",
     look: "site --seconds 40 --lease 3s --nemeses kill,bounce,kill-all,stop,cut,flap --workloads deliver,uid,flags,pop3 \
            --accounts 8",
@@ -105,7 +105,7 @@ pub struct Options {
 
 /// How and when a bug was detected.
 #[derive(Clone, Debug)]
-struct Found {
+struct BugDetection {
     seed: u64,
     runs: u64,
     after: Duration,
@@ -126,14 +126,14 @@ pub fn run(options: &Options) -> anyhow::Result<()> {
     if bugs.is_empty() {
         bail!("unknown bug; choose one of {}", all.map(|bug| bug.name).join(", "));
     }
-    for look in if options.nfs { bugs.as_slice() } else { &NONE } {
+    for look in if options.nfs { bugs.as_slice() } else { &CONTROL } {
         let line = control(&server, *look, options.seed)?;
-        write_down(&line, options)?;
+        report_line(&line, options)?;
     }
     let mut missed = Vec::new();
     for bug in bugs {
-        let line = match look_for(&server, bug, options.seed)? {
-            Some(Found { seed, runs, after, what }) => {
+        let line = match detect(&server, bug, options.seed)? {
+            Some(BugDetection { seed, runs, after, what }) => {
                 format!(
                     "{}: found after {:.0} s in run {runs}, seed {seed}: {what}",
                     bug.name,
@@ -150,7 +150,7 @@ pub fn run(options: &Options) -> anyhow::Result<()> {
                 )
             }
         };
-        write_down(&line, options)?;
+        report_line(&line, options)?;
     }
     if !missed.is_empty() {
         bail!("the suite did not detect {}", missed.join(", "));
@@ -158,7 +158,7 @@ pub fn run(options: &Options) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn write_down(line: &str, options: &Options) -> anyhow::Result<()> {
+fn report_line(line: &str, options: &Options) -> anyhow::Result<()> {
     println!("{line}");
     let Some(list) = &options.list else { return Ok(()) };
     let before = fs::read_to_string(list).unwrap_or_default();
@@ -167,7 +167,7 @@ fn write_down(line: &str, options: &Options) -> anyhow::Result<()> {
 
 /// Runs a test with no bug enabled. Slow recovery does not fail this control run.
 fn control(server: &Path, look: Bug, seed: u64) -> anyhow::Result<String> {
-    let (status, told) = run_look(server, Bug { name: "", ..look }, seed, FOUND_WITHIN)?;
+    let (status, told) = run_once(server, Bug { name: "", ..look }, seed, FOUND_WITHIN)?;
     if let Some(what) = finding(&told, look.signs) {
         bail!("the control run with seed {seed} found a violation with no bug enabled: {what}\n{told}");
     }
@@ -180,16 +180,16 @@ fn control(server: &Path, look: Bug, seed: u64) -> anyhow::Result<String> {
     Ok(format!("without a bug{of}: no rule is broken, seed {seed}"))
 }
 
-fn look_for(server: &Path, bug: Bug, seed: u64) -> anyhow::Result<Option<Found>> {
+fn detect(server: &Path, bug: Bug, seed: u64) -> anyhow::Result<Option<BugDetection>> {
     let begun = Instant::now();
     for (runs, seed) in (1..).zip(seed..) {
         let left = FOUND_WITHIN.saturating_sub(begun.elapsed());
         if left.is_zero() {
             return Ok(None);
         }
-        let (_, told) = run_look(server, bug, seed, left)?;
+        let (_, told) = run_once(server, bug, seed, left)?;
         if let Some(what) = finding(&told, bug.signs) {
-            return Ok(Some(Found { seed, runs, after: begun.elapsed(), what }));
+            return Ok(Some(BugDetection { seed, runs, after: begun.elapsed(), what }));
         }
     }
     Ok(None)
@@ -203,7 +203,7 @@ fn finding(told: &str, signs: &[&str]) -> Option<String> {
 }
 
 /// Runs the test once and returns its exit status and output. The status is `None` after a timeout.
-fn run_look(
+fn run_once(
     server: &Path,
     bug: Bug,
     seed: u64,
@@ -244,7 +244,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_finding_is_a_violation_of_a_rule_that_knows_the_bug() {
+    fn only_violations_of_the_expected_rules_are_findings() {
         let told = "seed=1 ok\nliveness: late\n  uid: account 3: INBOX: UIDNEXT fell\n";
         assert_eq!(finding(told, &[SET, UID]).as_deref(), Some("uid: account 3: INBOX: UIDNEXT fell"));
         assert_eq!(finding(told, &[SET]), None);

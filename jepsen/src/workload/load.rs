@@ -29,7 +29,7 @@ pub const IDLE_KIB_MAX: u64 = 30;
 const LEFT_KIB_MAX: u64 = 16 << 10;
 /// Allowed increase in open files, because accounts keep their journals open for a while.
 const LEFT_FILES_MAX: usize = 64;
-const SETTLE_PATIENCE: Duration = Duration::from_secs(30);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Debug)]
 pub struct Options {
@@ -80,25 +80,25 @@ pub fn run(options: &Options) -> anyhow::Result<Report> {
     report.kib_without_sessions = resident_kib(pid)?;
     report.files_before = open_files(pid)?;
 
-    let idlers = idle(ports, options.idle, users)?;
+    let idlers = open_idlers(ports, options.idle, users)?;
     report.kib_with_idle = resident_kib(pid)?;
     let cost = report.kib_with_idle.saturating_sub(report.kib_without_sessions);
     report.kib_per_idle_session = cost / u64::try_from(options.idle.max(1))?;
     let half = Duration::from_secs(options.seconds) / 2;
     work(ports, options.busy, users, half, &mut report)?;
-    leave(idlers)?;
-    gone(pid, &mut report, 1)?;
+    close_idlers(idlers)?;
+    sample_after_cycle(pid, &mut report, 1)?;
 
-    let idlers = idle(ports, options.idle, users)?;
+    let idlers = open_idlers(ports, options.idle, users)?;
     work(ports, options.busy, users, half, &mut report)?;
-    leave(idlers)?;
-    gone(pid, &mut report, 2)?;
+    close_idlers(idlers)?;
+    sample_after_cycle(pid, &mut report, 2)?;
     server.alive()?;
-    judge(&report)?;
+    check_limits(&report)?;
     Ok(report)
 }
 
-fn judge(report: &Report) -> anyhow::Result<()> {
+fn check_limits(report: &Report) -> anyhow::Result<()> {
     let mut wrong = Vec::new();
     if report.kib_per_idle_session >= IDLE_KIB_MAX {
         wrong.push(format!("an idle session costs {} KiB", report.kib_per_idle_session));
@@ -119,7 +119,7 @@ fn judge(report: &Report) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn idle(ports: Ports, count: usize, users: usize) -> anyhow::Result<Vec<Idler>> {
+fn open_idlers(ports: Ports, count: usize, users: usize) -> anyhow::Result<Vec<Idler>> {
     let mut idlers = Vec::new();
     for number in 0..count {
         let mut imap = ports.imap(number % users).with_context(|| format!("idle session {number}"))?;
@@ -131,7 +131,7 @@ fn idle(ports: Ports, count: usize, users: usize) -> anyhow::Result<Vec<Idler>> 
 }
 
 /// Logs out the idle sessions. Fails if any was disconnected.
-fn leave(idlers: Vec<Idler>) -> anyhow::Result<()> {
+fn close_idlers(idlers: Vec<Idler>) -> anyhow::Result<()> {
     for (number, mut idler) in idlers.into_iter().enumerate() {
         idler.imap.idle_end(&idler.tag).with_context(|| format!("idle session {number} was lost"))?;
         idler.imap.logout()?;
@@ -140,9 +140,9 @@ fn leave(idlers: Vec<Idler>) -> anyhow::Result<()> {
 }
 
 /// Waits until the server has closed its sockets, then samples its memory and open files.
-fn gone(pid: u32, report: &mut Report, cycle: u32) -> anyhow::Result<()> {
+fn sample_after_cycle(pid: u32, report: &mut Report, cycle: u32) -> anyhow::Result<()> {
     let files_max = report.files_before + LEFT_FILES_MAX;
-    let _in_time = wait::until(SETTLE_PATIENCE, || (open_files(pid).ok()? <= files_max).then_some(()));
+    let _in_time = wait::until(SETTLE_TIMEOUT, || (open_files(pid).ok()? <= files_max).then_some(()));
     report.files_after = open_files(pid)?;
     let resident = resident_kib(pid)?;
     if cycle == 1 {

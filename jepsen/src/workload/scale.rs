@@ -23,11 +23,11 @@ use crate::wait;
 const USERS: usize = 60;
 const CONNECTIONS: [usize; 3] = [10, 50, 100];
 /// Deliveries per round, over all connections.
-const DELIVERED: usize = 4000;
+const DELIVERIES: usize = 4000;
 /// The number of sequential deliveries used to measure latency.
-const LONE: usize = 200;
+const LATENCY_SAMPLES: usize = 200;
 const MESSAGE_LINES: usize = 90;
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
@@ -44,7 +44,7 @@ pub struct Rate {
 
 /// The median latency of a delivery without other load.
 #[derive(Clone, Copy, Debug)]
-pub struct Lone {
+pub struct DeliveryLatency {
     pub single: Duration,
     /// Latency at the account's owner, which adds the cost of the witness.
     pub at_owner: Duration,
@@ -53,17 +53,17 @@ pub struct Lone {
 }
 
 #[derive(Debug, Deserialize)]
-struct Told {
-    sites: Vec<ToldSite>,
+struct DemoJson {
+    sites: Vec<DemoJsonSite>,
 }
 
 #[derive(Debug, Deserialize)]
-struct ToldSite {
-    nodes: Vec<ToldNode>,
+struct DemoJsonSite {
+    nodes: Vec<DemoJsonNode>,
 }
 
 #[derive(Debug, Deserialize)]
-struct ToldNode {
+struct DemoJsonNode {
     lmtp: SocketAddr,
 }
 
@@ -93,9 +93,9 @@ impl Demo {
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
         let child = command.spawn().context("cannot start the demo")?;
         let mut demo = Self { child, doors: Vec::new(), _dir: dir };
-        let told = wait::until(PATIENCE, || {
+        let told = wait::until(TIMEOUT, || {
             let told = fs::read(at.join("demo.json")).ok()?;
-            serde_json::from_slice::<Told>(&told).ok()
+            serde_json::from_slice::<DemoJson>(&told).ok()
         });
         let site = told.context("no demo.json")?.sites.into_iter().next().context("a demo without a site")?;
         demo.doors = site.nodes.iter().map(|node| node.lmtp).collect();
@@ -109,13 +109,14 @@ impl Demo {
 }
 
 /// Measures the throughput and latency of a single node and of a site.
-pub fn run(options: Options) -> anyhow::Result<(Vec<Rate>, Lone)> {
+pub fn run(options: Options) -> anyhow::Result<(Vec<Rate>, DeliveryLatency)> {
     let alone = Server::start(Setup { users: USERS, ..Setup::of(Kind::Roost) })?;
     let demo = Demo::start()?;
     let single = [alone.ports().lmtp];
     for doors in [&single[..], &demo.doors] {
         // Warm up, so that every account is open and has an owner.
-        wait::until(PATIENCE, || deliver(doors, 6, 5 * USERS).ok()).context("the warm-up deliveries failed")?;
+        wait::until(TIMEOUT, || deliver(doors, 6, 5 * USERS).ok())
+            .context("the warm-up deliveries failed")?;
     }
     let mut rates = Vec::new();
     for connections in CONNECTIONS {
@@ -124,22 +125,22 @@ pub fn run(options: Options) -> anyhow::Result<(Vec<Rate>, Lone)> {
             for turn in 0..2 {
                 let which = (round + turn) % 2;
                 let doors = if which == 0 { &single[..] } else { &demo.doors };
-                measured[which].push(deliver(doors, connections, DELIVERED)?);
+                measured[which].push(deliver(doors, connections, DELIVERIES)?);
             }
         }
         let [single, site] = measured.map(median);
         rates.push(Rate { connections, single, site });
     }
-    Ok((rates, lone(single[0], &demo.doors)?))
+    Ok((rates, measure_latency(single[0], &demo.doors)?))
 }
 
 /// Delivers to all accounts over connections spread across these addresses. Returns deliveries per second.
 fn deliver(doors: &[SocketAddr], connections: usize, messages: usize) -> Result<f64, Failure> {
     let begun = Instant::now();
     let share = |connection: usize| -> Result<(), Failure> {
-        let mut lmtp = Lmtp::connect(doors[connection % doors.len()], PATIENCE)?;
+        let mut lmtp = Lmtp::connect(doors[connection % doors.len()], TIMEOUT)?;
         for number in 0..messages / connections {
-            one(&mut lmtp, (connection + 7 * number) % USERS, &format!("{connection}-{number}"))?;
+            deliver_one(&mut lmtp, (connection + 7 * number) % USERS, &format!("{connection}-{number}"))?;
         }
         lmtp.quit()
     };
@@ -151,20 +152,20 @@ fn deliver(doors: &[SocketAddr], connections: usize, messages: usize) -> Result<
     Ok((messages / connections * connections) as f64 / begun.elapsed().as_secs_f64())
 }
 
-fn one(lmtp: &mut Lmtp, recipient: usize, what: &str) -> Result<(), Failure> {
+fn deliver_one(lmtp: &mut Lmtp, recipient: usize, what: &str) -> Result<(), Failure> {
     let body = "All work and no play makes Jack a dull boy.\r\n".repeat(MESSAGE_LINES);
     let text = format!("From: s@example.net\r\nSubject: {what}\r\n\r\n{body}");
     lmtp.deliver("s@example.net", &[&user(recipient)], text.as_bytes())?.into_iter().collect()
 }
 
 /// Measures delivery latency at each node. The fastest node of the site is assumed to be the owner.
-fn lone(single: SocketAddr, site: &[SocketAddr]) -> anyhow::Result<Lone> {
+fn measure_latency(single: SocketAddr, site: &[SocketAddr]) -> anyhow::Result<DeliveryLatency> {
     let time = |door: SocketAddr| -> anyhow::Result<f64> {
-        let mut lmtp = Lmtp::connect(door, PATIENCE)?;
+        let mut lmtp = Lmtp::connect(door, TIMEOUT)?;
         let mut times = Vec::new();
-        for number in 0..LONE {
+        for number in 0..LATENCY_SAMPLES {
             let begun = Instant::now();
-            one(&mut lmtp, 0, &number.to_string())?;
+            deliver_one(&mut lmtp, 0, &number.to_string())?;
             times.push(begun.elapsed().as_secs_f64());
         }
         Ok(median(times))
@@ -172,7 +173,7 @@ fn lone(single: SocketAddr, site: &[SocketAddr]) -> anyhow::Result<Lone> {
     let mut of_site = site.iter().map(|door| time(*door)).collect::<anyhow::Result<Vec<f64>>>()?;
     of_site.sort_by(f64::total_cmp);
     let (at_owner, carried) = of_site.split_first().context("a site without nodes")?;
-    Ok(Lone {
+    Ok(DeliveryLatency {
         single: Duration::from_secs_f64(time(single)?),
         at_owner: Duration::from_secs_f64(*at_owner),
         carried: Duration::from_secs_f64(median(carried.to_vec())),
@@ -185,7 +186,7 @@ fn median(mut values: Vec<f64>) -> f64 {
 }
 
 /// Formats the results as a text table.
-pub fn table(rates: &[Rate], lone: &Lone) -> anyhow::Result<String> {
+pub fn table(rates: &[Rate], lone: &DeliveryLatency) -> anyhow::Result<String> {
     ensure!(!rates.is_empty(), "nothing was measured");
     let mut text = format!("{:<26} {:>10} {:>12} {:>6}\n", "", "one node", "three nodes", "ratio");
     for Rate { connections, single, site } in rates {
@@ -193,7 +194,7 @@ pub fn table(rates: &[Rate], lone: &Lone) -> anyhow::Result<String> {
         text.push_str(&format!("{what:<26} {single:>8.0}/s {site:>10.0}/s {:>6.2}\n", site / single));
     }
     let ms = |time: Duration| time.as_secs_f64() * 1000.0;
-    let Lone { single, at_owner, carried } = lone;
+    let DeliveryLatency { single, at_owner, carried } = lone;
     text.push_str(&format!(
         "a delivery alone: {:.2} ms at one node, {:.2} ms at the owner in a site, {:.2} ms at another node of it\n",
         ms(*single),

@@ -7,7 +7,7 @@ use crate::hosts;
 
 #[test]
 #[ignore = "soak: tests a benchmark"]
-fn both_pairs_bring_everything_to_the_other_site() -> anyhow::Result<()> {
+fn both_pairs_replicate_all_messages() -> anyhow::Result<()> {
     if let Some(why) = compare_sites::missing() {
         testkit::skip(&why);
         return Ok(());

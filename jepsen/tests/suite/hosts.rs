@@ -3,17 +3,17 @@
 use std::process::Command;
 use std::sync::{Mutex, PoisonError};
 
-use jepsen::hosts::Missing;
+use jepsen::hosts::MissingPrerequisite;
 use jepsen::server::Kind;
 
 /// Runs `jepsen` with these arguments, or skips the test if the machine lacks something.
-pub(crate) fn run(missing: Option<Missing>, arguments: &[&str]) -> anyhow::Result<()> {
+pub(crate) fn run(missing: Option<MissingPrerequisite>, arguments: &[&str]) -> anyhow::Result<()> {
     // Concurrent runs would starve each other's leases. This lock is for `cargo test`; the xtask runner
     // schedules by cost.
     static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
     match (missing, Kind::Roost.missing()) {
-        (Some(why @ Missing::Privilege(_)), _) => testkit::skip_unsupported(&why.to_string()),
-        (Some(why @ Missing::Tool(..)), _) => testkit::skip(&why.to_string()),
+        (Some(why @ MissingPrerequisite::Privilege(_)), _) => testkit::skip_unsupported(&why.to_string()),
+        (Some(why @ MissingPrerequisite::Tool(..)), _) => testkit::skip(&why.to_string()),
         (None, Some(why)) => testkit::skip(&why),
         (None, None) => {
             let _alone = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);

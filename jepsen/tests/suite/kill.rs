@@ -4,7 +4,7 @@ use jepsen::server::{Format, Kind};
 use jepsen::workload::kill::{Options, run};
 
 #[test]
-fn what_was_acknowledged_survives_kill_9() -> anyhow::Result<()> {
+fn acknowledged_changes_survive_kill_9() -> anyhow::Result<()> {
     if let Some(why) = Kind::Roost.missing() {
         testkit::skip(&why);
         return Ok(());

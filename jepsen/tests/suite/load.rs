@@ -5,7 +5,7 @@ use jepsen::workload::load::{Options, run};
 
 #[test]
 #[ignore = "soak: a load test with 1,000 sessions"]
-fn idle_sessions_cost_little_and_nothing_stays_behind() -> anyhow::Result<()> {
+fn idle_sessions_use_little_memory_and_nothing_leaks() -> anyhow::Result<()> {
     let setup = Setup::from_environment();
     if let Some(why) = setup.kind.missing() {
         testkit::skip(&why);

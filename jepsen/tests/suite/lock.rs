@@ -3,7 +3,7 @@
 use jepsen::workload::lock::{Options, missing, run};
 
 #[test]
-fn grants_and_witnesses_are_linearizable_whatever_is_done_to_the_voters() -> anyhow::Result<()> {
+fn grants_and_witnesses_are_linearizable_under_faults() -> anyhow::Result<()> {
     if let Some(why) = missing() {
         testkit::skip(&why);
         return Ok(());
@@ -16,7 +16,7 @@ fn grants_and_witnesses_are_linearizable_whatever_is_done_to_the_voters() -> any
 
 #[test]
 #[ignore = "soak: whether the planted bug shows depends on timing"]
-fn voters_that_accept_under_an_epoch_that_is_over_are_caught() -> anyhow::Result<()> {
+fn voters_that_accept_a_stale_epoch_are_caught() -> anyhow::Result<()> {
     if let Some(why) = missing() {
         testkit::skip(&why);
         return Ok(());

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 use jepsen::hosts::tool;
 use jepsen::server::{Kind, Server, Setup};
-use jepsen::strangers::{find, is_below_trace};
+use jepsen::strangers::{equals_ignoring_trace, find};
 use tempfile::TempDir;
 
 /// Large enough for the minimum size of XFS.
@@ -28,7 +28,7 @@ struct Disk {
 
 impl Disk {
     /// Formats an image with the program `make` and mounts it. Returns `None` if the test is skipped.
-    fn made_by(make: &str, options: &[&str]) -> anyhow::Result<Option<Self>> {
+    fn create(make: &str, options: &[&str]) -> anyhow::Result<Option<Self>> {
         if !nix::unistd::geteuid().is_root() {
             testkit::skip_unsupported("only root may mount a disk");
             return Ok(None);
@@ -74,7 +74,7 @@ impl Drop for Disk {
 }
 
 fn survives(make: &str, options: &[&str]) -> anyhow::Result<()> {
-    let Some(disk) = Disk::made_by(make, options)? else { return Ok(()) };
+    let Some(disk) = Disk::create(make, options)? else { return Ok(()) };
     let mut server = disk.serve()?;
     assert!(!server.log().contains("nojournal"), "{}", server.log_tail());
     // Every second message is too large for the server to buffer in memory.
@@ -98,7 +98,7 @@ fn survives(make: &str, options: &[&str]) -> anyhow::Result<()> {
             let is_there = |number| {
                 fetched
                     .iter()
-                    .any(|one| is_below_trace(one.body().unwrap_or_default(), &message(user, number)))
+                    .any(|one| equals_ignoring_trace(one.body().unwrap_or_default(), &message(user, number)))
             };
             let lost: Vec<_> = (0..delivered).filter(|number| !is_there(*number)).collect();
             assert!(lost.is_empty(), "cut {cut}: user {user} has lost {lost:?}");
@@ -108,19 +108,19 @@ fn survives(make: &str, options: &[&str]) -> anyhow::Result<()> {
 }
 
 #[test]
-fn what_was_acknowledged_survives_on_ext4() -> anyhow::Result<()> {
+fn acknowledged_mail_survives_power_loss_on_ext4() -> anyhow::Result<()> {
     survives("mkfs.ext4", &["-qF"])
 }
 
 #[test]
-fn what_was_acknowledged_survives_on_xfs() -> anyhow::Result<()> {
+fn acknowledged_mail_survives_power_loss_on_xfs() -> anyhow::Result<()> {
     survives("mkfs.xfs", &["-qf"])
 }
 
 /// Without a journal, a rename takes two writes, and the power can fail between them.
 #[test]
 fn a_node_warns_of_ext4_without_a_journal() -> anyhow::Result<()> {
-    let Some(disk) = Disk::made_by("mkfs.ext4", &["-qF", "-O", "^has_journal"])? else { return Ok(()) };
+    let Some(disk) = Disk::create("mkfs.ext4", &["-qF", "-O", "^has_journal"])? else { return Ok(()) };
     let log = disk.serve()?.log();
     assert!(log.contains("tune2fs -O has_journal /dev/loop"), "{log}");
     Ok(())

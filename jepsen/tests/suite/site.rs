@@ -6,9 +6,9 @@ use crate::hosts;
 
 /// The faults that fit into a minute. `jepsen site` has more.
 const NEMESES: &str = "cut,one-way,loss,stop,kill,bounce,kill-all,rolling,full-disk,move";
-const NEMESES_OF_TWO: &str = "apart,kill,cut";
+const TWO_SITE_NEMESES: &str = "apart,kill,cut";
 
-fn play(soak_seconds: u64, arguments: &[&str]) -> anyhow::Result<()> {
+fn run_site(soak_seconds: u64, arguments: &[&str]) -> anyhow::Result<()> {
     let seed = testkit::seed(1).to_string();
     let seconds = testkit::size("ROOST_SITE_SECONDS", 20, soak_seconds).to_string();
     hosts::run(missing(), &[&["site", "--seed", &seed, "--seconds", &seconds], arguments].concat())
@@ -16,16 +16,16 @@ fn play(soak_seconds: u64, arguments: &[&str]) -> anyhow::Result<()> {
 
 #[test]
 fn a_site_whose_hosts_fail_loses_nothing() -> anyhow::Result<()> {
-    play(75, &["--nemeses", NEMESES])
+    run_site(75, &["--nemeses", NEMESES])
 }
 
 #[test]
-fn two_sites_that_are_cut_apart_become_the_same_and_lose_nothing() -> anyhow::Result<()> {
-    play(45, &["--sites", "2", "--nemeses", NEMESES_OF_TWO])
+fn two_sites_converge_after_a_partition_and_lose_nothing() -> anyhow::Result<()> {
+    run_site(45, &["--sites", "2", "--nemeses", TWO_SITE_NEMESES])
 }
 
 #[test]
 #[ignore = "soak: fills a large account first"]
 fn a_paged_account_loses_nothing_when_its_owner_fails() -> anyhow::Result<()> {
-    play(60, &["--paged", "--accounts", "3", "--nemeses", "kill,bounce,kill-all,stop,cut,move"])
+    run_site(60, &["--paged", "--accounts", "3", "--nemeses", "kill,bounce,kill-all,stop,cut,move"])
 }

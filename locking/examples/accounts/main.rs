@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio::time::Instant;
 
-use filled::{Filled, resident_bytes};
-use locking::raft::copy::Copy;
+use filled::{FilledState, resident_bytes};
+use locking::raft::copy::SledCache;
 use locking::raft::machine::Machine;
 use locking::raft::snapshot::Snapshots;
 use locking::raft::{SnapshotMeta, TypeConfig};
@@ -44,8 +44,8 @@ fn mib(bytes: u64) -> f64 {
 }
 
 /// Fills a state machine and prints the memory and time used per account.
-fn fill(accounts: u64) -> Filled {
-    let mut filled = Filled::founded();
+fn fill(accounts: u64) -> FilledState {
+    let mut filled = FilledState::founded();
     let before = resident_bytes();
     let begun = Instant::now();
     let accepted = filled.witness(0..accounts, 1);
@@ -64,7 +64,7 @@ fn fill(accounts: u64) -> Filled {
 }
 
 /// Writes a snapshot while more witnesses are applied, then restarts from the snapshot.
-async fn snapshot(mut filled: Filled, directory: &Path) -> Result<(), Failure> {
+async fn snapshot(mut filled: FilledState, directory: &Path) -> Result<(), Failure> {
     let snapshots = Arc::new(Snapshots::open(Arc::new(DiskFs::new()), directory)?);
     let meta = SnapshotMeta {
         last_log_id: Some(log_id::<TypeConfig>(1, 1, 9)),
@@ -93,15 +93,15 @@ async fn snapshot(mut filled: Filled, directory: &Path) -> Result<(), Failure> {
         verified.as_secs_f64(),
         machine.reader().read(locking::state::State::witness_count)
     );
-    copy(&machine, &directory.join("applied"))
+    measure_cache(&machine, &directory.join("applied"))
 }
 
 /// Builds the sled cache, then restarts from it.
-fn copy(machine: &Machine, directory: &Path) -> Result<(), Failure> {
+fn measure_cache(machine: &Machine, directory: &Path) -> Result<(), Failure> {
     let begun = Instant::now();
     let resident = resident_bytes();
-    let (copy, _) = Copy::open(directory, 1)?;
-    let (stop, thread) = copy.follow(machine.reader())?;
+    let (copy, _) = SledCache::open(directory, 1)?;
+    let (stop, thread) = copy.spawn_updater(machine.reader())?;
     drop(stop);
     thread.join().map_err(|_| "the sled cache thread panicked")?;
     println!(
@@ -110,7 +110,7 @@ fn copy(machine: &Machine, directory: &Path) -> Result<(), Failure> {
         mib(resident_bytes().saturating_sub(resident))
     );
     let begun = Instant::now();
-    let (_copy, found) = Copy::open(directory, 1)?;
+    let (_copy, found) = SledCache::open(directory, 1)?;
     let found = found.ok_or("the sled cache is empty")?;
     println!(
         "start from the local copy: {:.1} s; {} accounts",

@@ -18,17 +18,17 @@ use tokio::time::Instant;
 
 use super::counters::Counters;
 use super::lock;
-use super::prospect::Asked;
+use super::prospect::PendingSince;
 use crate::clock::boottime;
 use crate::command::{Answer, Command, RECORDS_MAX, Record, Refusal, Request, RequestId};
-use crate::server::{Failure, NoAnswer, Pending, Voter};
+use crate::server::{NoAnswer, PendingProposal, ProposalFailure, Voter};
 
 /// Bounds of the batching window. Within them, the window tracks half of the response time.
 const WINDOW_MIN: Duration = Duration::from_millis(2);
 const WINDOW_MAX: Duration = Duration::from_millis(10);
 /// Maximum number of requests in flight. Far below the number of answers that the service caches.
-const DEPTH: usize = 4;
-const _: () = assert!(DEPTH < crate::state::ANSWERS_MAX);
+const IN_FLIGHT_MAX: usize = 4;
+const _: () = assert!(IN_FLIGHT_MAX < crate::state::ANSWERS_MAX);
 
 /// Why a change is not committed, or is not known to be committed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -46,9 +46,9 @@ pub enum WitnessError {
 
 /// The pending result of a submitted witness.
 #[must_use = "a change is committed only when its witness is accepted"]
-pub struct Ticket(oneshot::Receiver<Result<(), WitnessError>>);
+pub struct WitnessTicket(oneshot::Receiver<Result<(), WitnessError>>);
 
-impl Ticket {
+impl WitnessTicket {
     pub async fn answer(self) -> Result<(), WitnessError> {
         self.0.await.unwrap_or(Err(WitnessError::Unknown))
     }
@@ -59,22 +59,26 @@ impl Ticket {
     }
 }
 
-struct Waiting {
+struct QueuedWitness {
     record: Record,
     done: oneshot::Sender<Result<(), WitnessError>>,
 }
 
 /// Destination of the batches: the voter, or a test double that loses requests.
-pub(super) trait Proposals: Send + Sync + 'static {
+pub(super) trait Proposer: Send + Sync + 'static {
     /// Starts a request. `after` is the sequence number of the previous request, if that is still in flight.
-    fn begin(&self, request: &Arc<Request>, after: Option<u64>) -> impl Future<Output = Pending> + Send;
+    fn begin(
+        &self,
+        request: &Arc<Request>,
+        after: Option<u64>,
+    ) -> impl Future<Output = PendingProposal> + Send;
     fn propose(&self, request: &Arc<Request>) -> impl Future<Output = Result<Answer, NoAnswer>> + Send;
     /// False once the voter has stopped, when a retry can no longer succeed.
-    fn goes_on(&self) -> bool;
+    fn is_running(&self) -> bool;
 }
 
-impl Proposals for Voter {
-    async fn begin(&self, request: &Arc<Request>, after: Option<u64>) -> Pending {
+impl Proposer for Voter {
+    async fn begin(&self, request: &Arc<Request>, after: Option<u64>) -> PendingProposal {
         Self::begin(self, request, after).await
     }
 
@@ -82,26 +86,26 @@ impl Proposals for Voter {
         Self::propose(self, request).await
     }
 
-    fn goes_on(&self) -> bool {
+    fn is_running(&self) -> bool {
         !self.is_stopped()
     }
 }
 
 /// Returns true while the node's lease is valid. Unanswered batches are retried for that long (L-CM3).
-pub(super) type Hope = Box<dyn Fn() -> bool + Send + Sync>;
+pub(super) type LeaseCheck = Box<dyn Fn() -> bool + Send + Sync>;
 
 /// Handle to the batching task.
 pub(super) struct Batcher {
-    queue: Mutex<Option<mpsc::UnboundedSender<Waiting>>>,
+    queue: Mutex<Option<mpsc::UnboundedSender<QueuedWitness>>>,
     task: Mutex<Option<tokio::task::JoinHandle<()>>>,
-    asked: Arc<Asked>,
+    asked: Arc<PendingSince>,
 }
 
 impl Batcher {
-    pub(super) fn start(voter: Arc<impl Proposals>, counters: Arc<Counters>, hope: Hope) -> Self {
+    pub(super) fn start(voter: Arc<impl Proposer>, counters: Arc<Counters>, hope: LeaseCheck) -> Self {
         let (sender, queue) = mpsc::unbounded_channel();
-        let asked = Arc::<Asked>::default();
-        let work = Work {
+        let asked = Arc::<PendingSince>::default();
+        let work = BatchTask {
             voter,
             counters,
             hope,
@@ -118,17 +122,17 @@ impl Batcher {
     }
 
     /// Send time of the oldest unanswered batch.
-    pub(super) fn asked(&self) -> Option<Duration> {
+    pub(super) fn pending_since(&self) -> Option<Duration> {
         self.asked.at()
     }
 
-    pub(super) fn submit(&self, record: Record) -> Ticket {
+    pub(super) fn submit(&self, record: Record) -> WitnessTicket {
         let (done, answer) = oneshot::channel();
         if let Some(queue) = self.queue.lock().unwrap_or_else(PoisonError::into_inner).as_ref() {
             // If the task has exited, `done` is dropped and the ticket resolves to `Unknown`.
-            let _ = queue.send(Waiting { record, done });
+            let _ = queue.send(QueuedWitness { record, done });
         }
-        Ticket(answer)
+        WitnessTicket(answer)
     }
 
     /// Closes the queue and waits until every submitted witness has a result.
@@ -143,47 +147,47 @@ impl Batcher {
     }
 }
 
-struct UnderWay {
+struct InFlightBatch {
     request: Arc<Request>,
     done: Vec<oneshot::Sender<Result<(), WitnessError>>>,
     begun: Duration,
-    pending: Pending,
+    pending: PendingProposal,
 }
 
-struct Work<P> {
+struct BatchTask<P> {
     voter: Arc<P>,
     counters: Arc<Counters>,
-    hope: Hope,
-    queue: mpsc::UnboundedReceiver<Waiting>,
+    hope: LeaseCheck,
+    queue: mpsc::UnboundedReceiver<QueuedWitness>,
     client: u64,
     seq: u64,
-    gathered: Vec<Waiting>,
+    gathered: Vec<QueuedWitness>,
     /// Deadline for sending `gathered`, even if the batch is not full.
     leave_at: Option<Instant>,
     window: Duration,
-    under_way: VecDeque<UnderWay>,
+    under_way: VecDeque<InFlightBatch>,
     /// Send time of the oldest batch in flight.
-    asked: Arc<Asked>,
+    asked: Arc<PendingSince>,
 }
 
 /// The reason why the task woke up.
 enum Event {
-    Settled(Result<Answer, Failure>),
+    Settled(Result<Answer, ProposalFailure>),
     Gathered(usize),
     WindowOver,
 }
 
-impl<P: Proposals> Work<P> {
+impl<P: Proposer> BatchTask<P> {
     async fn run(mut self) {
         let mut open = true;
         while open || !self.gathered.is_empty() || !self.under_way.is_empty() {
             self.asked.set(self.under_way.front().map(|front| front.begun));
-            if self.should_leave(open) {
-                self.leave().await;
+            if self.should_send(open) {
+                self.send_batch().await;
                 continue;
             }
             match self.next_event(open).await {
-                Event::Settled(result) => self.settle_front(result).await,
+                Event::Settled(result) => self.complete_oldest(result).await,
                 Event::Gathered(0) => open = false,
                 Event::Gathered(_) => {
                     self.leave_at.get_or_insert_with(|| Instant::now() + self.window);
@@ -194,17 +198,17 @@ impl<P: Proposals> Work<P> {
         self.asked.set(None);
     }
 
-    fn should_leave(&self, open: bool) -> bool {
+    fn should_send(&self, open: bool) -> bool {
         let due = self.under_way.is_empty()
             || self.gathered.len() >= RECORDS_MAX
             || !open
             || self.leave_at.is_some_and(|at| at <= Instant::now());
-        !self.gathered.is_empty() && self.under_way.len() < DEPTH && due
+        !self.gathered.is_empty() && self.under_way.len() < IN_FLIGHT_MAX && due
     }
 
     async fn next_event(&mut self, open: bool) -> Event {
         let room = RECORDS_MAX - self.gathered.len().min(RECORDS_MAX);
-        let may_leave = self.under_way.len() < DEPTH && !self.gathered.is_empty();
+        let may_leave = self.under_way.len() < IN_FLIGHT_MAX && !self.gathered.is_empty();
         let window = self.leave_at.unwrap_or_else(Instant::now);
         let front = self.under_way.front_mut();
         let has_front = front.is_some();
@@ -218,7 +222,7 @@ impl<P: Proposals> Work<P> {
         }
     }
 
-    async fn leave(&mut self) {
+    async fn send_batch(&mut self) {
         self.leave_at = None;
         let (records, done) = std::mem::take(&mut self.gathered)
             .into_iter()
@@ -230,18 +234,18 @@ impl<P: Proposals> Work<P> {
         let begun = boottime();
         let after = self.under_way.back().map(|before| before.request.id.seq);
         let pending = self.voter.begin(&request, after).await;
-        self.under_way.push_back(UnderWay { request, done, begun, pending });
+        self.under_way.push_back(InFlightBatch { request, done, begun, pending });
     }
 
-    async fn settle_front(&mut self, result: Result<Answer, Failure>) {
+    async fn complete_oldest(&mut self, result: Result<Answer, ProposalFailure>) {
         let Some(front) = self.under_way.pop_front() else { return };
         match result {
             Ok(answer) => {
                 self.window = next_window(self.window, boottime().saturating_sub(front.begun));
-                self.settle(front, &answer);
+                self.complete(front, &answer);
             }
-            Err(Failure::Stopped) => self.give_up(front),
-            Err(Failure::Again(error)) => {
+            Err(ProposalFailure::Stopped) => self.give_up(front),
+            Err(ProposalFailure::Again(error)) => {
                 tracing::warn!(%error, "no reply to a witness batch; retrying");
                 self.recover(front).await;
             }
@@ -249,7 +253,7 @@ impl<P: Proposals> Work<P> {
     }
 
     /// Completes all batches in flight, in order and with retries, before any newer batch starts.
-    async fn recover(&mut self, front: UnderWay) {
+    async fn recover(&mut self, front: InFlightBatch) {
         let mut ended = vec![(front, None)];
         for mut request in std::mem::take(&mut self.under_way) {
             let answer = (&mut request.pending).await.ok();
@@ -258,17 +262,17 @@ impl<P: Proposals> Work<P> {
         for (request, answer) in ended {
             let answer = match answer {
                 Some(answer) => Some(answer),
-                None => insist(&*self.voter, &self.hope, &request.request).await,
+                None => retry_until_known(&*self.voter, &self.hope, &request.request).await,
             };
             match answer {
-                Some(answer) => self.settle(request, &answer),
+                Some(answer) => self.complete(request, &answer),
                 None => self.give_up(request),
             }
         }
     }
 
-    fn settle(&self, under_way: UnderWay, answer: &Answer) {
-        let UnderWay { done, begun, .. } = under_way;
+    fn complete(&self, under_way: InFlightBatch, answer: &Answer) {
+        let InFlightBatch { done, begun, .. } = under_way;
         self.counters.batch(done.len(), boottime().saturating_sub(begun));
         let Answer::Witnessed { refused } = answer else {
             tracing::error!(?answer, "unexpected answer to a witness batch");
@@ -279,11 +283,11 @@ impl<P: Proposals> Work<P> {
         for (place, done) in (0u32..).zip(done) {
             let refusal = refused.next_if(|(refused, _)| *refused == place).map(|(_, refusal)| *refusal);
             // The caller may have dropped its ticket. That does not affect the outcome.
-            let _ = done.send(refusal.map_or(Ok(()), |refusal| Err(self.refused(refusal))));
+            let _ = done.send(refusal.map_or(Ok(()), |refusal| Err(self.record_refusal(refusal))));
         }
     }
 
-    fn refused(&self, refusal: Refusal) -> WitnessError {
+    fn record_refusal(&self, refusal: Refusal) -> WitnessError {
         match refusal {
             Refusal::StaleEpoch
             | Refusal::NoSession
@@ -304,7 +308,7 @@ impl<P: Proposals> Work<P> {
         }
     }
 
-    fn give_up(&self, under_way: UnderWay) {
+    fn give_up(&self, under_way: InFlightBatch) {
         self.counters.unknown(under_way.done.len());
         for done in under_way.done {
             let _ = done.send(Err(WitnessError::Unknown));
@@ -319,11 +323,15 @@ fn next_window(window: Duration, answered_after: Duration) -> Duration {
 
 /// Retries until the result is known (L-CM3). Gives up if the voter stops, or if the lease expires and the
 /// change may no longer be acknowledged.
-async fn insist(voter: &impl Proposals, hope: &Hope, request: &Arc<Request>) -> Option<Answer> {
+async fn retry_until_known(
+    voter: &impl Proposer,
+    hope: &LeaseCheck,
+    request: &Arc<Request>,
+) -> Option<Answer> {
     loop {
         match voter.propose(request).await {
             Ok(answer) => return Some(answer),
-            Err(error) if hope() && voter.goes_on() => {
+            Err(error) if hope() && voter.is_running() => {
                 tracing::warn!(%error, "still no reply to a witness batch; retrying");
             }
             Err(_) => return None,
@@ -332,9 +340,9 @@ async fn insist(voter: &impl Proposals, hope: &Hope, request: &Arc<Request>) -> 
 }
 
 /// Waits for the answer to the oldest request. Cancel-safe: the request stays queued until it is answered.
-async fn answer_of(front: Option<&mut UnderWay>) -> Result<Answer, Failure> {
+async fn answer_of(front: Option<&mut InFlightBatch>) -> Result<Answer, ProposalFailure> {
     match front {
-        Some(UnderWay { pending, .. }) => pending.await,
+        Some(InFlightBatch { pending, .. }) => pending.await,
         None => std::future::pending().await,
     }
 }
@@ -344,12 +352,12 @@ mod tests {
     use model::Epoch;
 
     use super::*;
-    use crate::command::{NodeId, SessionId, Value, Wanted};
-    use crate::state::{State, Touched};
+    use crate::command::{GrantScope, NodeId, SessionId, Value};
+    use crate::state::{DirtyState, State};
 
     /// The scripted outcome of a request.
     #[derive(Clone, Copy, Debug)]
-    enum Fate {
+    enum ScriptedOutcome {
         Carried,
         /// Not applied, as if the leader had changed.
         NotTaken,
@@ -358,20 +366,20 @@ mod tests {
     }
 
     /// The state machine behind an unreliable leader.
-    struct Moody {
+    struct FlakyLeader {
         service: Mutex<(u64, State)>,
-        fates: Mutex<VecDeque<Fate>>,
+        fates: Mutex<VecDeque<ScriptedOutcome>>,
     }
 
-    impl Moody {
+    impl FlakyLeader {
         /// A service whose session 2 holds every bucket under the first epoch.
-        fn new(fates: &[Fate]) -> Self {
+        fn new(fates: &[ScriptedOutcome]) -> Self {
             let fates = Mutex::new(fates.iter().copied().collect());
             let moody = Self { service: Mutex::new((0, State::default())), fates };
             let commands = [
                 Command::Found { site: 1, incarnation: 1 },
                 Command::SessionOpen { node: NodeId(1), replaces_older: true },
-                Command::Grant { session: SessionId(2), wanted: Wanted::AllFree },
+                Command::Grant { session: SessionId(2), wanted: GrantScope::AllFree },
             ];
             for (seq, command) in (1..).zip(commands) {
                 moody.apply(&Request { id: RequestId { client: 0, seq }, command });
@@ -382,18 +390,18 @@ mod tests {
         fn apply(&self, request: &Request) -> Answer {
             let (index, state) = &mut *lock(&self.service);
             *index += 1;
-            state.apply(*index, request, &mut Touched::default())
+            state.apply(*index, request, &mut DirtyState::default())
         }
     }
 
-    impl Proposals for Moody {
-        async fn begin(&self, request: &Arc<Request>, _after: Option<u64>) -> Pending {
-            let fate = lock(&self.fates).pop_front().unwrap_or(Fate::Carried);
-            let lost = || Err(Failure::Again("lost".to_owned()));
+    impl Proposer for FlakyLeader {
+        async fn begin(&self, request: &Arc<Request>, _after: Option<u64>) -> PendingProposal {
+            let fate = lock(&self.fates).pop_front().unwrap_or(ScriptedOutcome::Carried);
+            let lost = || Err(ProposalFailure::Again("lost".to_owned()));
             let result = match fate {
-                Fate::Carried => Ok(self.apply(request)),
-                Fate::NotTaken => lost(),
-                Fate::AnswerLost => {
+                ScriptedOutcome::Carried => Ok(self.apply(request)),
+                ScriptedOutcome::NotTaken => lost(),
+                ScriptedOutcome::AnswerLost => {
                     self.apply(request);
                     lost()
                 }
@@ -401,7 +409,7 @@ mod tests {
             Box::pin(std::future::ready(result))
         }
 
-        fn goes_on(&self) -> bool {
+        fn is_running(&self) -> bool {
             true
         }
 
@@ -416,7 +424,7 @@ mod tests {
     }
 
     #[test]
-    fn a_busy_service_is_asked_less_often() {
+    fn the_batching_window_grows_with_the_response_time() {
         let after = |answer_ms: u64| {
             let answer = Duration::from_millis(answer_ms);
             (0..20).fold(WINDOW_MIN, |window, _| next_window(window, answer))
@@ -427,13 +435,19 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_witness_whose_answer_is_lost_is_asked_for_again_and_counts_once() {
+    async fn a_witness_whose_reply_is_lost_is_retried_and_applied_once() {
         // (L-CM3)
-        let fates = [Fate::AnswerLost, Fate::NotTaken, Fate::Carried, Fate::AnswerLost, Fate::AnswerLost];
-        let (moody, counters) = (Arc::new(Moody::new(&fates)), Arc::new(Counters::default()));
+        let fates = [
+            ScriptedOutcome::AnswerLost,
+            ScriptedOutcome::NotTaken,
+            ScriptedOutcome::Carried,
+            ScriptedOutcome::AnswerLost,
+            ScriptedOutcome::AnswerLost,
+        ];
+        let (moody, counters) = (Arc::new(FlakyLeader::new(&fates)), Arc::new(Counters::default()));
         let batcher = Batcher::start(Arc::clone(&moody), Arc::clone(&counters), Box::new(|| true));
         for counter in 1..=20 {
-            let tickets: Vec<Ticket> =
+            let tickets: Vec<WitnessTicket> =
                 (0..50).map(|account| batcher.submit(record(account, counter))).collect();
             for ticket in tickets {
                 assert_eq!(ticket.answer().await, Ok(()), "round {counter}");
@@ -451,8 +465,8 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn refusals_reach_those_whose_records_they_are() {
-        let (moody, counters) = (Arc::new(Moody::new(&[])), Arc::new(Counters::default()));
+    async fn each_refusal_reaches_the_ticket_of_its_record() {
+        let (moody, counters) = (Arc::new(FlakyLeader::new(&[])), Arc::new(Counters::default()));
         let batcher = Batcher::start(moody, Arc::clone(&counters), Box::new(|| true));
         let stale = Record { epoch: Epoch::new(1, 2), ..record(3, 1) };
         let tickets = [record(1, 5), stale, record(2, 5), record(1, 4), record(1, 5)]

@@ -10,47 +10,47 @@ use super::batch::Batcher;
 use super::counters::Counters;
 use super::holdings::Holdings;
 use super::map::BucketStatus;
-use super::{GrantError, Locking, Requests, Tenure, lock, unexpected};
+use super::{GrantError, Locking, RequestSequence, SessionLease, lock, unexpected};
 use crate::clock::boottime;
-use crate::command::{Answer, Bucket, Command, NodeId, Run, SessionId, Wanted};
+use crate::command::{Answer, Bucket, Command, GrantScope, GrantedRange, NodeId, SessionId};
 use crate::peer::message::LEVEL_GIVE_AWAY;
-use crate::raft::machine::Moved;
+use crate::raft::machine::AffectedBuckets;
 use crate::server::{NoAnswer, PROPOSE_MAX, Voter};
 
 /// This node's client for one Raft group that stores buckets.
-pub(super) struct Shard {
+pub(super) struct GroupClient {
     pub(super) voter: Arc<Voter>,
     place: usize,
     pub(super) batcher: Batcher,
     /// Allows one request at a time, so that the group's answer cache always covers the request in flight.
-    pub(super) requests: tokio::sync::Mutex<Requests>,
+    pub(super) requests: tokio::sync::Mutex<RequestSequence>,
     wanted: Mutex<BTreeSet<Bucket>>,
 }
 
-impl Shard {
+impl GroupClient {
     pub(super) fn start(
         place: usize,
         voter: Arc<Voter>,
         holdings: &Arc<Holdings>,
-        tenure: &Arc<Mutex<Tenure>>,
+        tenure: &Arc<Mutex<SessionLease>>,
         counters: &Arc<Counters>,
     ) -> Self {
         let follows = Arc::clone(holdings);
-        voter.reader().follow(Box::new(move |state, moved| follows.moved(place, state, moved)));
+        voter.reader().set_observer(Box::new(move |state, moved| follows.apply_map(place, state, moved)));
         let hoped = Arc::clone(tenure);
         let hope = Box::new(move || lock(&hoped).lease.may_read(boottime()));
         let batcher = Batcher::start(Arc::clone(&voter), Arc::clone(counters), hope);
-        let requests = tokio::sync::Mutex::new(Requests::new());
+        let requests = tokio::sync::Mutex::new(RequestSequence::new());
         Self { voter, place, batcher, requests, wanted: Mutex::default() }
     }
 
     /// Updates `holdings` from the locally applied state of all buckets in this group.
-    pub(super) fn look_through(&self, holdings: &Holdings) {
-        self.voter.reader().read(|state| holdings.moved(self.place, state, Moved::Any));
+    pub(super) fn refresh_holdings(&self, holdings: &Holdings) {
+        self.voter.reader().read(|state| holdings.apply_map(self.place, state, AffectedBuckets::Any));
     }
 
     /// Waits until the session has been mirrored to this group, which happens soon after it is opened.
-    async fn knows(&self, session: SessionId) -> Result<(), NoAnswer> {
+    async fn wait_for_session(&self, session: SessionId) -> Result<(), NoAnswer> {
         let reader = self.voter.reader();
         let mut map = reader.map();
         let told = async {
@@ -71,10 +71,10 @@ impl Shard {
     }
 }
 
-async fn assign_in(shard: &Shard, buckets: Vec<Bucket>, to: NodeId) -> Result<usize, GrantError> {
+async fn assign_in(shard: &GroupClient, buckets: Vec<Bucket>, to: NodeId) -> Result<usize, GrantError> {
     let mut requests = shard.requests.lock().await;
-    match requests.ask(&shard.voter, Command::Assign { buckets, to }).await? {
-        Answer::Granted(runs) => Ok(count(&runs)),
+    match requests.propose(&shard.voter, Command::Assign { buckets, to }).await? {
+        Answer::Granted(runs) => Ok(bucket_count(&runs)),
         Answer::Refused(refusal) => Err(GrantError::Refused(refusal)),
         other @ (Answer::Done | Answer::Nothing | Answer::Opened(_) | Answer::Witnessed { .. }) => {
             Err(unexpected(&other).into())
@@ -82,7 +82,7 @@ async fn assign_in(shard: &Shard, buckets: Vec<Bucket>, to: NodeId) -> Result<us
     }
 }
 
-fn count(runs: &[Run]) -> usize {
+fn bucket_count(runs: &[GrantedRange]) -> usize {
     runs.iter().map(|run| usize::from(run.last.saturating_sub(run.first)) + 1).sum()
 }
 
@@ -108,14 +108,14 @@ impl Locking {
         if wanted.binary_search(&bucket).is_err() {
             wanted.push(bucket);
         }
-        self.ask_for(shard, &mut requests, Wanted::These(wanted)).await?;
-        self.held(bucket).ok_or_else(|| self.why_not(bucket))
+        self.request_grant(shard, &mut requests, GrantScope::These(wanted)).await?;
+        self.held(bucket).ok_or_else(|| self.grant_error(bucket))
     }
 
-    fn why_not(&self, bucket: Bucket) -> GrantError {
+    fn grant_error(&self, bucket: Bucket) -> GrantError {
         let held_by_other = self.0.shard(bucket).voter.reader().read(|state| {
             let owner = state.bucket(bucket).session();
-            owner.is_some_and(|owner| state.is_live(owner)) || state.may_be_given(self.0.node)
+            owner.is_some_and(|owner| state.is_live(owner)) || state.accepts_buckets(self.0.node)
         });
         if held_by_other { GrantError::HeldElsewhere(bucket) } else { GrantError::Draining(bucket) }
     }
@@ -124,23 +124,23 @@ impl Locking {
     pub async fn grant_all(&self) -> Result<usize, GrantError> {
         let all = self.0.shards.iter().map(|shard| async {
             let mut requests = shard.requests.lock().await;
-            self.ask_for(shard, &mut requests, Wanted::AllFree).await
+            self.request_grant(shard, &mut requests, GrantScope::AllFree).await
         });
         Ok(try_join_all(all).await?.into_iter().sum())
     }
 
-    async fn ask_for(
+    async fn request_grant(
         &self,
-        shard: &Shard,
-        requests: &mut Requests,
-        wanted: Wanted,
+        shard: &GroupClient,
+        requests: &mut RequestSequence,
+        wanted: GrantScope,
     ) -> Result<usize, GrantError> {
         let session = self.session();
-        shard.knows(session).await?;
-        match requests.ask(&shard.voter, Command::Grant { session, wanted }).await? {
+        shard.wait_for_session(session).await?;
+        match requests.propose(&shard.voter, Command::Grant { session, wanted }).await? {
             Answer::Granted(runs) => {
-                self.0.holdings.granted(session, &runs);
-                Ok(count(&runs))
+                self.0.holdings.record_grant(session, &runs);
+                Ok(bucket_count(&runs))
             }
             Answer::Refused(refusal) => Err(GrantError::Refused(refusal)),
             other @ (Answer::Done | Answer::Nothing | Answer::Opened(_) | Answer::Witnessed { .. }) => {
@@ -151,7 +151,7 @@ impl Locking {
 
     /// Releases a bucket. The caller must have finished all work under the bucket's epoch.
     pub async fn release(&self, bucket: Bucket) -> Result<(), GrantError> {
-        self.leave(bucket, |epoch| Command::Release { bucket, epoch }).await
+        self.relinquish(bucket, |epoch| Command::Release { bucket, epoch }).await
     }
 
     /// Transfers a draining bucket to its target node in one step. The caller must have finished all work
@@ -160,19 +160,19 @@ impl Locking {
     /// If the target has died, the bucket becomes free. If the drain was cancelled, the bucket stays here and
     /// the call fails with `Refusal::NotDraining`.
     pub async fn hand_over(&self, bucket: Bucket) -> Result<(), GrantError> {
-        self.leave(bucket, |epoch| Command::HandOver { bucket, epoch }).await
+        self.relinquish(bucket, |epoch| Command::HandOver { bucket, epoch }).await
     }
 
     /// Marks the bucket as not held, then sends the command that ends its epoch. The order matters: once the
     /// command is sent, the epoch can end at any moment, so no new work may start under it.
-    async fn leave(&self, bucket: Bucket, how: impl FnOnce(Epoch) -> Command) -> Result<(), GrantError> {
+    async fn relinquish(&self, bucket: Bucket, how: impl FnOnce(Epoch) -> Command) -> Result<(), GrantError> {
         let shard = self.0.shard(bucket);
         let mut requests = shard.requests.lock().await;
-        let Some(epoch) = self.0.holdings.leave(bucket) else { return Ok(()) };
-        match requests.ask(&shard.voter, how(epoch)).await? {
+        let Some(epoch) = self.0.holdings.begin_release(bucket) else { return Ok(()) };
+        match requests.propose(&shard.voter, how(epoch)).await? {
             Answer::Done => Ok(()),
             Answer::Refused(refusal) => {
-                shard.voter.reader().read(|state| self.0.holdings.stay(bucket, state));
+                shard.voter.reader().read(|state| self.0.holdings.cancel_release(bucket, state));
                 Err(GrantError::Refused(refusal))
             }
             other @ (Answer::Nothing | Answer::Opened(_) | Answer::Granted(_) | Answer::Witnessed { .. }) => {
@@ -183,7 +183,7 @@ impl Locking {
 
     /// Whether [`Self::give_away`] may be called: all nodes of the site are up and support the command.
     pub async fn may_give_away(&self) -> bool {
-        self.0.voter.all_understand(LEVEL_GIVE_AWAY).await
+        self.0.voter.all_support(LEVEL_GIVE_AWAY).await
     }
 
     /// Transfers the listed buckets to another node in bulk, skipping any that this session does not hold.
@@ -198,26 +198,28 @@ impl Locking {
 
     async fn give_away_in(
         &self,
-        shard: &Shard,
+        shard: &GroupClient,
         buckets: Vec<Bucket>,
         to: NodeId,
     ) -> Result<BTreeSet<Bucket>, GrantError> {
         let (holdings, reader) = (&self.0.holdings, shard.voter.reader());
         let mut requests = shard.requests.lock().await;
-        let given: Vec<(Bucket, Epoch)> =
-            buckets.into_iter().filter_map(|bucket| Some((bucket, holdings.leave(bucket)?))).collect();
+        let given: Vec<(Bucket, Epoch)> = buckets
+            .into_iter()
+            .filter_map(|bucket| Some((bucket, holdings.begin_release(bucket)?)))
+            .collect();
         let asked = Command::GiveAway { buckets: given.clone(), to };
         let stay = |left: &BTreeSet<Bucket>| {
             let stayed = given.iter().map(|(bucket, _)| *bucket).filter(|bucket| !left.contains(bucket));
-            reader.read(|state| stayed.for_each(|bucket| holdings.stay(bucket, state)));
+            reader.read(|state| stayed.for_each(|bucket| holdings.cancel_release(bucket, state)));
         };
-        match requests.ask(&shard.voter, asked).await? {
+        match requests.propose(&shard.voter, asked).await? {
             Answer::Granted(runs) => {
                 let left: BTreeSet<Bucket> = runs.iter().flat_map(|run| run.first..=run.last).collect();
                 if left.len() < given.len() {
                     // Wait until the local map includes this request, then restore the remaining buckets from
                     // it.
-                    shard.voter.confirm().await?;
+                    shard.voter.read_barrier().await?;
                     stay(&left);
                 }
                 Ok(left)
@@ -233,7 +235,7 @@ impl Locking {
     }
 
     /// Partitions the buckets by Raft group, omitting groups that have none of them.
-    fn by_shard(&self, buckets: Vec<Bucket>) -> impl Iterator<Item = (&Shard, Vec<Bucket>)> {
+    fn by_shard(&self, buckets: Vec<Bucket>) -> impl Iterator<Item = (&GroupClient, Vec<Bucket>)> {
         let mut of_shards = vec![Vec::new(); self.0.shards.len()];
         for bucket in buckets {
             of_shards[usize::from(bucket) % self.0.shards.len()].push(bucket);
@@ -248,7 +250,7 @@ impl Locking {
         let session = self.0.voter.reader().read(|state| state.live_session_of(to));
         let each = self.by_shard(buckets).map(async |(shard, buckets)| {
             if let Some(session) = session {
-                shard.knows(session).await?;
+                shard.wait_for_session(session).await?;
             }
             assign_in(shard, buckets, to).await
         });
@@ -257,12 +259,12 @@ impl Locking {
 
     /// Asks the owner of a bucket to hand it over to node `to`. `None` cancels the drain.
     ///
-    /// The owner sees the request in [`Self::to_hand_over`], finishes its work and calls [`Self::hand_over`].
+    /// The owner sees the request in [`Self::pending_handovers`], finishes its work and calls [`Self::hand_over`].
     pub async fn drain(&self, bucket: Bucket, to: Option<NodeId>) -> Result<(), GrantError> {
         let shard = self.0.shard(bucket);
-        if !shard.voter.leads() {
+        if !shard.voter.is_leader() {
             // A lagging local map would supply a stale epoch.
-            shard.voter.confirm().await?;
+            shard.voter.read_barrier().await?;
         }
         let mut requests = shard.requests.lock().await;
         let BucketStatus { epoch, owner, .. } = self.bucket(bucket);
@@ -272,7 +274,7 @@ impl Locking {
             return Ok(());
         }
         let epoch = epoch.unwrap_or(Epoch::from_u64(0));
-        match requests.ask(&shard.voter, Command::Drain { bucket, epoch, to }).await? {
+        match requests.propose(&shard.voter, Command::Drain { bucket, epoch, to }).await? {
             Answer::Done => Ok(()),
             Answer::Refused(refusal) => Err(GrantError::Refused(refusal)),
             other @ (Answer::Nothing | Answer::Opened(_) | Answer::Granted(_) | Answer::Witnessed { .. }) => {
@@ -289,12 +291,12 @@ mod tests {
 
     /// Regression test: without a majority, shutdown took five seconds for each requested account.
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn a_voter_that_has_stopped_is_not_waited_for_to_hear_of_a_session() {
+    async fn waiting_for_a_session_fails_at_once_if_the_voter_has_stopped() {
         let mut options = Options::new("/state".into(), Arc::new(nfs_compat::SimFs::new(1)), 1, 1, 0);
         options.local_copy = false;
         let locking = Locking::start(options).await.unwrap_or_else(|error| panic!("{error}"));
         locking.voter().shutdown().await;
-        let why = locking.0.shard(0).knows(SessionId(u64::MAX)).await.unwrap_err().to_string();
+        let why = locking.0.shard(0).wait_for_session(SessionId(u64::MAX)).await.unwrap_err().to_string();
         assert!(why.contains("has stopped"), "{why}");
     }
 }

@@ -16,19 +16,19 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use model::Epoch;
 
 use super::lock;
-use crate::command::{BUCKETS, Bucket, Run, SessionId};
-use crate::raft::machine::Moved;
+use crate::command::{BUCKETS, Bucket, GrantedRange, SessionId};
+use crate::raft::machine::AffectedBuckets;
 use crate::state::State;
 
 pub(super) struct Holdings {
     /// Epoch of each bucket, or 0 if it is not held. Written only while `whose` is locked.
     epochs: Box<[AtomicU64]>,
-    whose: Mutex<Whose>,
+    whose: Mutex<HoldingSession>,
     /// Number of groups that store buckets. A bucket belongs to the one at index `bucket % shards`.
     shards: usize,
 }
 
-struct Whose {
+struct HoldingSession {
     session: SessionId,
     /// Buckets that are being released, each with the epoch that is ending.
     leaving: BTreeMap<Bucket, Epoch>,
@@ -37,7 +37,7 @@ struct Whose {
 impl Holdings {
     pub(super) fn new(session: SessionId, shards: usize) -> Self {
         let epochs = (0..BUCKETS).map(|_| AtomicU64::new(0)).collect();
-        Self { epochs, whose: Mutex::new(Whose { session, leaving: BTreeMap::new() }), shards }
+        Self { epochs, whose: Mutex::new(HoldingSession { session, leaving: BTreeMap::new() }), shards }
     }
 
     fn load(&self, bucket: Bucket) -> u64 {
@@ -57,7 +57,7 @@ impl Holdings {
     }
 
     /// Records a grant to `session`. Ignored if that session has since been replaced.
-    pub(super) fn granted(&self, session: SessionId, runs: &[Run]) {
+    pub(super) fn record_grant(&self, session: SessionId, runs: &[GrantedRange]) {
         let mut whose = lock(&self.whose);
         if whose.session != session {
             return;
@@ -71,22 +71,22 @@ impl Holdings {
     }
 
     /// Applies ownership changes from one group's map. Buckets of other groups are ignored.
-    pub(super) fn moved(&self, shard: usize, state: &State, moved: Moved<'_>) {
+    pub(super) fn apply_map(&self, shard: usize, state: &State, moved: AffectedBuckets<'_>) {
         let mut whose = lock(&self.whose);
         let is_kept = |bucket: &Bucket| usize::from(*bucket) % self.shards == shard;
         match moved {
-            Moved::These(buckets) => {
+            AffectedBuckets::These(buckets) => {
                 let kept = buckets.iter().copied().filter(is_kept);
-                kept.for_each(|bucket| self.follow(&mut whose, bucket, state));
+                kept.for_each(|bucket| self.sync_bucket(&mut whose, bucket, state));
             }
-            Moved::Any => {
+            AffectedBuckets::Any => {
                 let kept = (0..=Bucket::MAX).filter(is_kept);
-                kept.for_each(|bucket| self.follow(&mut whose, bucket, state));
+                kept.for_each(|bucket| self.sync_bucket(&mut whose, bucket, state));
             }
         }
     }
 
-    fn follow(&self, whose: &mut Whose, bucket: Bucket, state: &State) {
+    fn sync_bucket(&self, whose: &mut HoldingSession, bucket: Bucket, state: &State) {
         let (found, known) = (state.bucket(bucket), self.load(bucket));
         let ours = found.session() == Some(whose.session) && state.is_live(whose.session);
         if ours && whose.leaving.get(&bucket) == Some(&found.epoch) {
@@ -100,7 +100,7 @@ impl Holdings {
     }
 
     /// Starts to release a bucket. Returns its epoch, or `None` if it is not held.
-    pub(super) fn leave(&self, bucket: Bucket) -> Option<Epoch> {
+    pub(super) fn begin_release(&self, bucket: Bucket) -> Option<Epoch> {
         let mut whose = lock(&self.whose);
         let epoch = self.held(bucket)?;
         whose.leaving.insert(bucket, epoch);
@@ -109,17 +109,17 @@ impl Holdings {
     }
 
     /// Cancels a release and restores the bucket's entry from the map.
-    pub(super) fn stay(&self, bucket: Bucket, state: &State) {
+    pub(super) fn cancel_release(&self, bucket: Bucket, state: &State) {
         let mut whose = lock(&self.whose);
         whose.leaving.remove(&bucket);
-        self.follow(&mut whose, bucket, state);
+        self.sync_bucket(&mut whose, bucket, state);
     }
 
     /// Switches to a new session and clears all holdings. The caller must then rescan the maps to find
     /// buckets that are already assigned to the new session.
-    pub(super) fn adopt(&self, session: SessionId) {
+    pub(super) fn reset(&self, session: SessionId) {
         let mut whose = lock(&self.whose);
-        *whose = Whose { session, leaving: BTreeMap::new() };
+        *whose = HoldingSession { session, leaving: BTreeMap::new() };
         (0..=Bucket::MAX).for_each(|bucket| self.store(bucket, 0));
     }
 }
@@ -127,8 +127,8 @@ impl Holdings {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::{Answer, Command, NodeId, Request, RequestId, Wanted};
-    use crate::state::Touched;
+    use crate::command::{Answer, Command, GrantScope, NodeId, Request, RequestId};
+    use crate::state::DirtyState;
 
     /// One node's applied state and holdings.
     struct Node {
@@ -148,14 +148,14 @@ mod tests {
         fn apply(&mut self, command: Command) -> Answer {
             self.index += 1;
             let id = RequestId { client: 1, seq: self.index };
-            let answer = self.state.apply(self.index, &Request { id, command }, &mut Touched::default());
-            self.holdings.moved(0, &self.state, Moved::Any);
+            let answer = self.state.apply(self.index, &Request { id, command }, &mut DirtyState::default());
+            self.holdings.apply_map(0, &self.state, AffectedBuckets::Any);
             answer
         }
 
-        fn adopt(&self, session: SessionId) {
-            self.holdings.adopt(session);
-            self.holdings.moved(0, &self.state, Moved::Any);
+        fn switch_session(&self, session: SessionId) {
+            self.holdings.reset(session);
+            self.holdings.apply_map(0, &self.state, AffectedBuckets::Any);
         }
 
         fn open(&mut self, node: u8) -> SessionId {
@@ -171,11 +171,11 @@ mod tests {
     }
 
     #[test]
-    fn what_others_give_us_is_held_and_what_we_lose_is_not() {
+    fn an_assigned_bucket_is_held_until_the_session_expires() {
         let mut node = Node::new();
         let session = node.open(1);
         node.open(2);
-        node.adopt(session);
+        node.switch_session(session);
         let epoch = node.assign(9, 1);
         assert_eq!(node.holdings.held(9), Some(epoch));
         node.assign(10, 2);
@@ -185,22 +185,22 @@ mod tests {
     }
 
     #[test]
-    fn what_is_being_given_up_is_not_held_whatever_the_map_says_meanwhile() {
+    fn a_map_update_does_not_restore_a_bucket_that_is_being_released() {
         let mut node = Node::new();
         let session = node.open(1);
-        node.adopt(session);
+        node.switch_session(session);
         let epoch = node.assign(9, 1);
-        assert_eq!(node.holdings.leave(9), Some(epoch));
+        assert_eq!(node.holdings.begin_release(9), Some(epoch));
         node.open(2);
         assert_eq!(node.holdings.held(9), None, "the map changed elsewhere");
-        let again = node.apply(Command::Grant { session, wanted: Wanted::These(vec![9]) });
+        let again = node.apply(Command::Grant { session, wanted: GrantScope::These(vec![9]) });
         let Answer::Granted(runs) = again else { panic!("{again:?}") };
-        node.holdings.granted(session, &runs);
+        node.holdings.record_grant(session, &runs);
         assert_eq!(node.holdings.held(9), Some(epoch), "asked for again, it has stayed");
-        node.holdings.leave(9);
-        node.holdings.stay(9, &node.state);
+        node.holdings.begin_release(9);
+        node.holdings.cancel_release(9, &node.state);
         assert_eq!(node.holdings.held(9), Some(epoch), "and so it has when the service would not take it");
-        node.holdings.leave(9);
+        node.holdings.begin_release(9);
         node.apply(Command::Release { bucket: 9, epoch });
         let higher = node.assign(9, 1);
         assert_eq!(node.holdings.held(9), Some(higher), "given anew");
@@ -211,27 +211,27 @@ mod tests {
         // (L-LE3)
         let mut node = Node::new();
         let old = node.open(1);
-        node.adopt(old);
+        node.switch_session(old);
         let epoch = node.assign(9, 1);
-        let runs = [Run { first: 9, last: 9, epoch }];
+        let runs = [GrantedRange { first: 9, last: 9, epoch }];
         // The service assigns a bucket to the new session before this node has switched to it.
         let new = node.open(1);
         let given = node.assign(10, 1);
-        node.adopt(new);
+        node.switch_session(new);
         assert_eq!((node.holdings.held(9), node.holdings.held(10)), (None, Some(given)));
-        node.holdings.granted(old, &runs);
+        node.holdings.record_grant(old, &runs);
         assert_eq!(node.holdings.held(9), None, "a late answer to the old session");
     }
 
     #[test]
-    fn an_older_map_forgets_nothing_that_was_answered_since() {
+    fn a_lagging_map_does_not_undo_a_newer_grant() {
         let mut node = Node::new();
         let session = node.open(1);
-        node.adopt(session);
+        node.switch_session(session);
         let first = node.assign(9, 1);
         node.apply(Command::Release { bucket: 9, epoch: first });
         let newer = first.next().expect("low");
-        node.holdings.granted(session, &[Run { first: 9, last: 9, epoch: newer }]);
+        node.holdings.record_grant(session, &[GrantedRange { first: 9, last: 9, epoch: newer }]);
         node.open(2);
         assert_eq!(node.holdings.held(9), Some(newer), "the map here ends before that grant");
     }

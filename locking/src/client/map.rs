@@ -9,7 +9,7 @@ use model::Epoch;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-use super::buckets::Shard;
+use super::buckets::GroupClient;
 use super::{Inner, Locking};
 use crate::command::{BUCKETS, Bucket, NodeId, SessionId};
 use crate::server::Voter;
@@ -17,7 +17,7 @@ use crate::state::{Holder, SessionState, State};
 
 /// The owner of a bucket, as seen by this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Owner {
+pub enum BucketOwner {
     /// This node's current session.
     Here(Epoch),
     Node(NodeId),
@@ -27,7 +27,7 @@ pub enum Owner {
 
 /// The placement of a bucket, for the balancer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Placed {
+pub enum BucketPlacement {
     /// No live session holds it.
     Free,
     Owned(NodeId),
@@ -66,7 +66,7 @@ pub struct NodeStatus {
 
 /// A node's bucket count and weight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Load {
+pub struct BucketLoad {
     pub buckets: usize,
     pub weight: u16,
 }
@@ -77,16 +77,16 @@ pub struct Surplus {
     /// Buckets of this node's session that are not draining.
     pub owned: Vec<Bucket>,
     /// Nodes that should receive buckets, with their current load.
-    pub takes: BTreeMap<NodeId, Load>,
+    pub takes: BTreeMap<NodeId, BucketLoad>,
     /// Maximum number of buckets to transfer.
     pub most: usize,
 }
 
 /// A smaller surplus is handed over one bucket at a time, which takes only seconds.
-const TOGETHER_MIN: usize = 1024;
+const BULK_TRANSFER_MIN: usize = 1024;
 
 /// The number of buckets out of `total` that a node with this weight should own, rounded up.
-pub fn share(weight: u16, all: impl Iterator<Item = u16>, total: usize) -> usize {
+pub fn fair_share(weight: u16, all: impl Iterator<Item = u16>, total: usize) -> usize {
     (total * usize::from(weight)).div_ceil(all.map(usize::from).sum::<usize>().max(1))
 }
 
@@ -123,10 +123,10 @@ impl Locking {
         })
     }
 
-    pub fn owner(&self, bucket: Bucket) -> Owner {
+    pub fn owner(&self, bucket: Bucket) -> BucketOwner {
         // A grant to this node takes effect before it is applied locally.
         if let Some(epoch) = self.held(bucket) {
-            return Owner::Here(epoch);
+            return BucketOwner::Here(epoch);
         }
         let found = self.0.shard(bucket).voter.reader().read(|state| {
             let owner = state.bucket(bucket).session().and_then(|id| state.sessions.get(&id));
@@ -134,11 +134,11 @@ impl Locking {
         });
         // The map may name this node because of an unnoticed grant or a lost session. In both cases the node
         // must request the bucket.
-        found.filter(|node| *node != self.0.node).map_or(Owner::Nobody, Owner::Node)
+        found.filter(|node| *node != self.0.node).map_or(BucketOwner::Nobody, BucketOwner::Node)
     }
 
     /// The draining buckets of this node's session, each with its target node.
-    pub fn to_hand_over(&self) -> Vec<(Bucket, NodeId)> {
+    pub fn pending_handovers(&self) -> Vec<(Bucket, NodeId)> {
         let session = self.session();
         let mut wanted = Vec::new();
         self.0.each_bucket(|state, bucket| match state.bucket(bucket).holder {
@@ -151,24 +151,24 @@ impl Locking {
 
     /// The buckets that this node can transfer in bulk. Returns `None` unless the node is draining or far
     /// above its share, and another node can take them.
-    pub fn to_give_away(&self) -> Option<Surplus> {
+    pub fn surplus(&self) -> Option<Surplus> {
         let nodes = self.nodes();
         let own = nodes.iter().find(|node| node.id == self.0.node)?;
         let able = nodes.iter().filter(|node| node.session.is_some() && !node.draining && node.weight > 0);
-        let load = |node: &NodeStatus| Load { buckets: node.buckets as usize, weight: node.weight };
-        let able: BTreeMap<NodeId, Load> = able.map(|node| (node.id, load(node))).collect();
+        let load = |node: &NodeStatus| BucketLoad { buckets: node.buckets as usize, weight: node.weight };
+        let able: BTreeMap<NodeId, BucketLoad> = able.map(|node| (node.id, load(node))).collect();
         // The total includes free buckets, because a starting site assigns them to one node after another.
         let (total, weights) = (BUCKETS, able.values().map(|load| load.weight));
-        let most_of = |buckets: usize| match buckets.saturating_sub(share(own.weight, weights.clone(), total))
-        {
-            _ if own.draining => usize::MAX,
-            surplus if own.weight > 0 && surplus >= TOGETHER_MIN => surplus,
-            _ => 0,
+        let most_of =
+            |buckets: usize| match buckets.saturating_sub(fair_share(own.weight, weights.clone(), total)) {
+                _ if own.draining => usize::MAX,
+                surplus if own.weight > 0 && surplus >= BULK_TRANSFER_MIN => surplus,
+                _ => 0,
+            };
+        let lacks = |id: &NodeId, load: &BucketLoad| {
+            *id != own.id && (own.draining || load.buckets < fair_share(load.weight, weights.clone(), total))
         };
-        let lacks = |id: &NodeId, load: &Load| {
-            *id != own.id && (own.draining || load.buckets < share(load.weight, weights.clone(), total))
-        };
-        let takes: BTreeMap<NodeId, Load> =
+        let takes: BTreeMap<NodeId, BucketLoad> =
             able.iter().filter(|(id, load)| lacks(id, load)).map(|(id, load)| (*id, *load)).collect();
         if takes.is_empty() || most_of(own.buckets as usize) == 0 {
             return None;
@@ -184,14 +184,14 @@ impl Locking {
         (most > 0).then_some(Surplus { owned, takes, most })
     }
 
-    pub fn placed(&self, bucket: Bucket) -> Placed {
-        self.0.shard(bucket).voter.reader().read(|state| placed(state, bucket))
+    pub fn placement(&self, bucket: Bucket) -> BucketPlacement {
+        self.0.shard(bucket).voter.reader().read(|state| placement_of(state, bucket))
     }
 
     /// The placement of every bucket, indexed by bucket number.
-    pub fn map(&self) -> Vec<Placed> {
-        let mut all = vec![Placed::Free; BUCKETS];
-        self.0.each_bucket(|state, bucket| all[usize::from(bucket)] = placed(state, bucket));
+    pub fn map(&self) -> Vec<BucketPlacement> {
+        let mut all = vec![BucketPlacement::Free; BUCKETS];
+        self.0.each_bucket(|state, bucket| all[usize::from(bucket)] = placement_of(state, bucket));
         all
     }
 
@@ -242,14 +242,15 @@ impl Locking {
     }
 }
 
-fn placed(state: &State, bucket: Bucket) -> Placed {
+fn placement_of(state: &State, bucket: Bucket) -> BucketPlacement {
     let owner = |session| state.sessions.get(&session).filter(|owner| owner.state == SessionState::Live);
     match state.bucket(bucket).holder {
-        Holder::Free => Placed::Free,
-        Holder::Owned(session) => owner(session).map_or(Placed::Free, |owner| Placed::Owned(owner.node)),
-        Holder::Draining(session, to) => {
-            owner(session).map_or(Placed::Free, |owner| Placed::Draining { from: owner.node, to })
+        Holder::Free => BucketPlacement::Free,
+        Holder::Owned(session) => {
+            owner(session).map_or(BucketPlacement::Free, |owner| BucketPlacement::Owned(owner.node))
         }
+        Holder::Draining(session, to) => owner(session)
+            .map_or(BucketPlacement::Free, |owner| BucketPlacement::Draining { from: owner.node, to }),
     }
 }
 
@@ -268,7 +269,10 @@ impl Inner {
 }
 
 /// Combines the map versions of all groups into one watch channel that carries their sum.
-pub(super) fn follow(first: &Voter, shards: &[Shard]) -> (watch::Receiver<u64>, Vec<JoinHandle<()>>) {
+pub(super) fn watch_versions(
+    first: &Voter,
+    shards: &[GroupClient],
+) -> (watch::Receiver<u64>, Vec<JoinHandle<()>>) {
     if shards.len() == 1 {
         return (first.reader().map(), Vec::new());
     }

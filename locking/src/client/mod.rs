@@ -26,32 +26,34 @@ use model::Epoch;
 use nfs_compat::Fs;
 use tokio::sync::watch;
 
-pub use batch::{Ticket, WitnessError};
+pub use batch::{WitnessError, WitnessTicket};
 pub use counters::{LATENCY_BOUNDS_US, WitnessCounters};
-pub use map::{BucketStatus, Load, NodeStatus, Owner, Placed, Role, Surplus, share};
-pub use prospect::Prospect;
+pub use map::{
+    BucketLoad, BucketOwner, BucketPlacement, BucketStatus, NodeStatus, Role, Surplus, fair_share,
+};
+pub use prospect::QuorumStatus;
 
-use buckets::Shard;
+use buckets::GroupClient;
 use counters::Counters;
 use holdings::Holdings;
-use noted::Noted;
-use prospect::Asked;
+use noted::LocalWitnesses;
+use prospect::PendingSince;
 
 use crate::clock::boottime;
 use crate::command::{
-    Answer, Bucket, Command, NodeId, Record, Refusal, Request, RequestId, SessionId, Subkey, Value, WEIGHT,
-    Witness,
+    Answer, Bucket, Command, DEFAULT_WEIGHT, NodeId, Record, Refusal, Request, RequestId, SessionId, Subkey,
+    Value, Witness,
 };
 use crate::leaders;
-use crate::lease::{Lease, Length};
-use crate::peer::message::Change;
+use crate::lease::{Lease, LeaseLength};
+use crate::peer::message::MemberChange;
 use crate::raft::log::LogOptions;
-use crate::server::{ChangeError, GroupStatus, NoAnswer, Site, StartError, Voter, VoterOptions};
-use crate::standing::{self, Standing};
+use crate::server::{ChangeError, GroupStatus, NoAnswer, SitePeers, StartError, Voter, VoterOptions};
+use crate::standing::{self, LeaseState};
 use crate::state::State;
 
 /// Delay between attempts to open the first session at startup.
-const SESSION_AGAIN: Duration = Duration::from_millis(250);
+const SESSION_RETRY_EVERY: Duration = Duration::from_millis(250);
 
 /// Startup options for a node's coordination service.
 #[derive(Clone)]
@@ -66,7 +68,7 @@ pub struct Options {
     pub site: u8,
     /// Highest incarnation in the volumes' superblocks, or 0 for new volumes.
     pub incarnation_floor: u32,
-    pub lease: Length,
+    pub lease: LeaseLength,
     pub log: LogOptions,
     /// Whether to cache the applied state in sled. The cache is in `state_dir` on the real disk and bypasses
     /// `fs`.
@@ -77,7 +79,7 @@ pub struct Options {
     /// How long leaders and nodes must be stable before group leadership is rebalanced.
     pub leaders_rest: Duration,
     /// The other nodes of the site; `None` for a site of one node.
-    pub peers: Option<Site>,
+    pub peers: Option<SitePeers>,
     /// Whether to reserve disk space in a file that is deleted when the disk is full (L-RS5).
     pub ballast: bool,
     /// Allows a single node that has lost its state to found a new service, which starts without witnesses.
@@ -89,19 +91,19 @@ pub struct Options {
 
 impl Options {
     pub fn new(state_dir: PathBuf, fs: Arc<dyn Fs>, node_id: u8, site: u8, incarnation_floor: u32) -> Self {
-        let (lease, log) = (Length::DEFAULT, LogOptions::default());
+        let (lease, log) = (LeaseLength::DEFAULT, LogOptions::default());
         Self {
             state_dir,
             fs,
             node_id,
-            weight: WEIGHT,
+            weight: DEFAULT_WEIGHT,
             site,
             incarnation_floor,
             lease,
             log,
             local_copy: true,
             groups: 1,
-            leaders_rest: leaders::REST,
+            leaders_rest: leaders::COOLDOWN,
             peers: None,
             ballast: false,
             found_anew: true,
@@ -145,7 +147,7 @@ pub struct Status {
 }
 
 #[derive(Clone, Copy)]
-struct Tenure {
+struct SessionLease {
     session: SessionId,
     lease: Lease,
 }
@@ -153,44 +155,44 @@ struct Tenure {
 struct Inner {
     voter: Arc<Voter>,
     /// The groups that store buckets. In a single-group site, this contains only group 0.
-    shards: Vec<Shard>,
+    shards: Vec<GroupClient>,
     node: NodeId,
     site: u8,
     /// The configured voters with their addresses.
     members: BTreeMap<u8, String>,
     incarnation: u32,
-    length: Length,
-    tenure: Arc<Mutex<Tenure>>,
+    length: LeaseLength,
+    tenure: Arc<Mutex<SessionLease>>,
     sessions: watch::Sender<SessionId>,
     /// Decides what may be served after the lease expires. `None` for a single node.
-    standing: Option<Mutex<standing::Watch>>,
-    standings: watch::Sender<Standing>,
+    standing: Option<Mutex<standing::LeaseTracker>>,
+    standings: watch::Sender<LeaseState>,
     holdings: Arc<Holdings>,
-    noted: Noted,
+    noted: LocalWitnesses,
     /// Sends session commands one at a time, so that the service's answer cache always covers the request in
     /// flight.
-    requests: tokio::sync::Mutex<Requests>,
+    requests: tokio::sync::Mutex<RequestSequence>,
     /// Signals a change of the bucket map in any group.
     map: watch::Receiver<u64>,
     counters: Arc<Counters>,
     /// Send time of the oldest unanswered renewal.
-    asked: Asked,
+    asked: PendingSince,
     /// This node's share of the buckets, relative to the weights of the other nodes.
     weight: watch::Sender<u16>,
     tasks: Mutex<Vec<tokio::task::JoinHandle<()>>>,
 }
 
-struct Requests {
+struct RequestSequence {
     client: u64,
     seq: u64,
 }
 
-impl Requests {
+impl RequestSequence {
     fn new() -> Self {
         Self { client: rand::random(), seq: 0 }
     }
 
-    async fn ask(&mut self, voter: &Voter, command: Command) -> Result<Answer, NoAnswer> {
+    async fn propose(&mut self, voter: &Voter, command: Command) -> Result<Answer, NoAnswer> {
         self.seq += 1;
         let id = RequestId { client: self.client, seq: self.seq };
         voter.propose(&Arc::new(Request { id, command })).await
@@ -211,7 +213,7 @@ impl Locking {
     /// The first start founds the service with an incarnation one above the floor. The caller must write that
     /// incarnation to the superblock before it requests any grant.
     ///
-    /// In a multi-node site, this returns once a majority is up. The `Door` in the options must be served in
+    /// In a multi-node site, this returns once a majority is up. The `PeerHandler` in the options must be served in
     /// the meantime.
     pub async fn start(options: Options) -> Result<Self, StartError> {
         let members = options.peers.as_ref().map(|site| site.members.clone()).unwrap_or_default();
@@ -234,7 +236,7 @@ impl Locking {
         let voter = Arc::new(Voter::start(voters.clone()).await?);
         match Self::start_on(&voter, &voters, members, weight, frozen_read_max).await {
             Ok(locking) => {
-                locking.0.spread(leaders_rest);
+                locking.0.start_leader_balancing(leaders_rest);
                 Ok(locking)
             }
             Err(error) => {
@@ -251,12 +253,12 @@ impl Locking {
         weight: u16,
         frozen_read_max: Duration,
     ) -> Result<Self, StartError> {
-        let noted = Noted::open(&options.fs, &options.state_dir)?;
+        let noted = LocalWitnesses::open(&options.fs, &options.state_dir)?;
         let mut keepers: Vec<Arc<Voter>> =
             voter.start_shards(options).await?.into_iter().map(Arc::new).collect();
         let node = NodeId(options.node_id);
-        let mut requests = Requests::new();
-        weight::tell_at_start(voter, &mut requests, node, weight).await;
+        let mut requests = RequestSequence::new();
+        weight::publish_at_start(voter, &mut requests, node, weight).await;
         let tenure = match first_session(voter, &mut requests, node, options).await {
             Ok(tenure) => tenure,
             Err(error) => {
@@ -273,9 +275,9 @@ impl Locking {
         let sessions = watch::Sender::new(tenure.session);
         let tenure = Arc::new(Mutex::new(tenure));
         let counters = Arc::new(Counters::default());
-        let start = |(place, keeper)| Shard::start(place, keeper, &holdings, &tenure, &counters);
-        let shards: Vec<Shard> = keepers.into_iter().enumerate().map(start).collect();
-        let (map, following) = map::follow(voter, &shards);
+        let start = |(place, keeper)| GroupClient::start(place, keeper, &holdings, &tenure, &counters);
+        let shards: Vec<GroupClient> = keepers.into_iter().enumerate().map(start).collect();
+        let (map, following) = map::watch_versions(voter, &shards);
         let config = voter.reader().read(|state| state.config);
         let inner = Arc::new(Inner {
             voter: Arc::clone(voter),
@@ -286,23 +288,26 @@ impl Locking {
             incarnation: config.map_or(0, |config| config.incarnation),
             length: options.lease,
             sessions,
-            standing: options.peers.as_ref().map(|_| Mutex::new(standing::Watch::new(frozen_read_max))),
-            standings: watch::Sender::new(Standing::Held),
+            standing: options
+                .peers
+                .as_ref()
+                .map(|_| Mutex::new(standing::LeaseTracker::new(frozen_read_max))),
+            standings: watch::Sender::new(LeaseState::Held),
             tenure,
             holdings,
             noted,
             requests: tokio::sync::Mutex::new(requests),
             map,
             counters,
-            asked: Asked::default(),
+            asked: PendingSince::default(),
             weight: watch::Sender::new(weight),
             tasks: Mutex::new(following),
         });
         lock(&inner.tasks).push(tokio::spawn(renew(Arc::downgrade(&inner), options.lease)));
-        lock(&inner.tasks).push(tokio::spawn(weight::follow(Arc::downgrade(&inner))));
-        lock(&inner.tasks).push(tokio::spawn(noted::follow(Arc::downgrade(&inner))));
+        lock(&inner.tasks).push(tokio::spawn(weight::keep_published(Arc::downgrade(&inner))));
+        lock(&inner.tasks).push(tokio::spawn(noted::flush_when_full(Arc::downgrade(&inner))));
         if inner.standing.is_some() {
-            lock(&inner.tasks).push(tokio::spawn(frozen::follow(Arc::downgrade(&inner))));
+            lock(&inner.tasks).push(tokio::spawn(frozen::run(Arc::downgrade(&inner))));
         }
         Ok(Self(inner))
     }
@@ -328,10 +333,10 @@ impl Locking {
     }
 
     /// Estimates whether a change in this bucket would commit if it started now.
-    pub fn prospect(&self, bucket: Bucket) -> Prospect {
+    pub fn quorum_status(&self, bucket: Bucket) -> QuorumStatus {
         let lease = lock(&self.0.tenure).lease;
-        let asked = [self.0.asked.at(), self.0.shard(bucket).batcher.asked()];
-        Prospect::of(&lease, asked.into_iter().flatten().min(), boottime())
+        let asked = [self.0.asked.at(), self.0.shard(bucket).batcher.pending_since()];
+        QuorumStatus::of(&lease, asked.into_iter().flatten().min(), boottime())
     }
 
     /// Whether the lease is valid. Must be checked before answering a read (L-LE1).
@@ -339,27 +344,28 @@ impl Locking {
         lock(&self.0.tenure).lease.may_read(boottime())
     }
 
-    /// Applies a membership [`Change`]. May be called on any node.
-    pub async fn change(&self, change: Change) -> Result<(), ChangeError> {
+    /// Applies a membership [`MemberChange`]. May be called on any node.
+    pub async fn change(&self, change: MemberChange) -> Result<(), ChangeError> {
         let first = &self.0.voter;
         match &change {
-            Change::Dead { .. } | Change::Drain { .. } | Change::Undrain { .. } => {
-                if let Change::Dead { node } = change {
+            MemberChange::Dead { .. } | MemberChange::Drain { .. } | MemberChange::Undrain { .. } => {
+                if let MemberChange::Dead { node } = change {
                     // If the dead node was a leader, start an election now. Otherwise the change would have
                     // to wait for the election timeout.
                     let voters = self.voters();
-                    futures::future::join_all(voters.iter().map(|voter| voter.succeed(node))).await;
+                    futures::future::join_all(voters.iter().map(|voter| voter.replace_dead_leader(node)))
+                        .await;
                 }
                 first.change(change).await?;
-                Ok(self.tell_shards().await?)
+                Ok(self.mirror_to_groups().await?)
             }
-            Change::Add { .. } => {
+            MemberChange::Add { .. } => {
                 first.change(change.clone()).await?;
                 self.change_shards(&change).await
             }
             // Leader balancing adjusts the bucket groups afterwards.
-            Change::TransferLeader { .. } => first.change(change).await,
-            Change::Remove { .. } => {
+            MemberChange::TransferLeader { .. } => first.change(change).await,
+            MemberChange::Remove { .. } => {
                 // Group 0 goes last: once it has removed the node, every group rejects the node's messages.
                 self.change_shards(&change).await?;
                 first.change(change).await
@@ -368,17 +374,17 @@ impl Locking {
     }
 
     /// Mirrors group 0 to all bucket groups now, without waiting for the background task.
-    async fn tell_shards(&self) -> Result<(), NoAnswer> {
-        if self.0.shards_beside().next().is_none() {
+    async fn mirror_to_groups(&self) -> Result<(), NoAnswer> {
+        if self.0.bucket_groups().next().is_none() {
             return Ok(());
         }
-        self.0.voter.confirm().await?;
-        let told = self.0.shards_beside().map(|shard| shard.voter.tell_news());
+        self.0.voter.read_barrier().await?;
+        let told = self.0.bucket_groups().map(|shard| shard.voter.mirror_now());
         futures::future::try_join_all(told).await.map(drop)
     }
 
-    async fn change_shards(&self, change: &Change) -> Result<(), ChangeError> {
-        for shard in self.0.shards_beside() {
+    async fn change_shards(&self, change: &MemberChange) -> Result<(), ChangeError> {
+        for shard in self.0.bucket_groups() {
             shard.voter.change(change.clone()).await?;
         }
         Ok(())
@@ -386,13 +392,13 @@ impl Locking {
 
     /// Reads a witness linearizably (L-SM3). Returns `None` for a new account.
     pub async fn read_witness(&self, bucket: Bucket, subkey: &Subkey) -> Result<Option<Witness>, NoAnswer> {
-        self.0.shard(bucket).voter.confirm().await?;
+        self.0.shard(bucket).voter.read_barrier().await?;
         Ok(self.known_witness(bucket, subkey))
     }
 
     /// Reads a witness from local state. The result may be stale.
     pub fn known_witness(&self, bucket: Bucket, subkey: &Subkey) -> Option<Witness> {
-        self.0.noted.or((bucket, *subkey), || self.applied_witness(bucket, subkey))
+        self.0.noted.latest((bucket, *subkey), || self.applied_witness(bucket, subkey))
     }
 
     fn applied_witness(&self, bucket: Bucket, subkey: &Subkey) -> Option<Witness> {
@@ -401,11 +407,13 @@ impl Locking {
 
     /// Removes the witness of a permanently deleted account.
     pub async fn forget(&self, bucket: Bucket, epoch: Epoch, subkey: Subkey) -> Result<(), WitnessError> {
-        self.erase_notes(self.0.noted.all().into_iter().filter(|noted| noted.subkey == subkey).collect())
-            .await;
+        self.erase_local_witnesses(
+            self.0.noted.all().into_iter().filter(|noted| noted.subkey == subkey).collect(),
+        )
+        .await;
         let shard = self.0.shard(bucket);
         let mut requests = shard.requests.lock().await;
-        match requests.ask(&shard.voter, Command::Forget { bucket, epoch, subkey }).await {
+        match requests.propose(&shard.voter, Command::Forget { bucket, epoch, subkey }).await {
             Ok(Answer::Done) => Ok(()),
             Ok(Answer::Refused(Refusal::StaleEpoch)) => Err(WitnessError::StaleEpoch),
             Ok(other) => {
@@ -418,7 +426,7 @@ impl Locking {
 
     /// Queues a witness without waiting. May be called from any thread, but the witnesses of one account must
     /// be submitted in order.
-    pub fn submit(&self, record: Record) -> Ticket {
+    pub fn submit(&self, record: Record) -> WitnessTicket {
         self.0.shard(record.bucket).batcher.submit(record)
     }
 
@@ -447,15 +455,15 @@ impl Locking {
     }
 
     pub fn status(&self) -> Status {
-        let Tenure { session, lease } = *lock(&self.0.tenure);
-        let count = |shard: &Shard| shard.voter.reader().read(State::witness_count);
+        let SessionLease { session, lease } = *lock(&self.0.tenure);
+        let count = |shard: &GroupClient| shard.voter.reader().read(State::witness_count);
         let is_new = |noted: &&Record| self.applied_witness(noted.bucket, &noted.subkey).is_none();
         Status {
             node_id: self.0.node.0,
             site: self.0.site,
             incarnation: self.0.incarnation,
             group: self.0.voter.status(),
-            shards: self.0.shards_beside().map(|shard| shard.voter.status()).collect(),
+            shards: self.0.bucket_groups().map(|shard| shard.voter.status()).collect(),
             session,
             session_live: self.0.voter.reader().read(|state| state.is_live(session)),
             lease_remaining: lease.remaining(boottime()),
@@ -473,7 +481,7 @@ impl Locking {
 
     /// The voters of all groups, starting with group 0.
     pub fn voters(&self) -> Vec<&Voter> {
-        let beside = self.0.shards_beside().map(|shard| &*shard.voter);
+        let beside = self.0.bucket_groups().map(|shard| &*shard.voter);
         std::iter::once(&*self.0.voter).chain(beside).collect()
     }
 
@@ -485,15 +493,15 @@ impl Locking {
 
     /// Flushes queued and local witnesses, closes the session and stops the voters.
     pub async fn shutdown(&self) {
-        self.begin_to_leave();
+        self.decline_leadership();
         std::mem::take(&mut *lock(&self.0.tasks)).iter().for_each(tokio::task::JoinHandle::abort);
-        if let Err(error) = self.hand_in_notes().await {
+        if let Err(error) = self.flush_local_witnesses().await {
             tracing::warn!(%error, "cannot submit the local witnesses; they are kept for the next start");
         }
         futures::future::join_all(self.0.shards.iter().map(|shard| shard.batcher.finish())).await;
         let session = self.session();
         let mut requests = self.0.requests.lock().await;
-        if let Err(error) = requests.ask(&self.0.voter, Command::SessionClose { session }).await {
+        if let Err(error) = requests.propose(&self.0.voter, Command::SessionClose { session }).await {
             tracing::warn!(%error, %session, "cannot close the session; the next session will replace it");
         }
         let voters = self.voters();
@@ -504,11 +512,11 @@ impl Locking {
 
 impl Inner {
     /// The bucket groups other than group 0.
-    fn shards_beside(&self) -> impl Iterator<Item = &Shard> {
+    fn bucket_groups(&self) -> impl Iterator<Item = &GroupClient> {
         self.shards.iter().filter(|shard| !Arc::ptr_eq(&shard.voter, &self.voter))
     }
 
-    fn shard(&self, bucket: Bucket) -> &Shard {
+    fn shard(&self, bucket: Bucket) -> &GroupClient {
         &self.shards[usize::from(bucket) % self.shards.len()]
     }
 
@@ -546,8 +554,8 @@ impl Inner {
         match open_session(&self.voter, &mut requests, self.node, self.length).await {
             Ok(tenure) => {
                 // Reset the holdings before installing the new lease, so that no old epoch is used under it.
-                self.holdings.adopt(tenure.session);
-                self.shards.iter().for_each(|shard| shard.look_through(&self.holdings));
+                self.holdings.reset(tenure.session);
+                self.shards.iter().for_each(|shard| shard.refresh_holdings(&self.holdings));
                 *lock(&self.tenure) = tenure;
                 self.asked.set(None);
                 self.sessions.send_replace(tenure.session);
@@ -565,15 +573,15 @@ fn unexpected(answer: &Answer) -> NoAnswer {
 /// started.
 async fn first_session(
     voter: &Voter,
-    requests: &mut Requests,
+    requests: &mut RequestSequence,
     node: NodeId,
     options: &VoterOptions,
-) -> Result<Tenure, NoAnswer> {
+) -> Result<SessionLease, NoAnswer> {
     loop {
         match open_session(voter, requests, node, options.lease).await {
             Err(error) if options.peers.is_some() && !voter.is_stopped() => {
                 tracing::warn!(%error, "no session yet: waiting for a majority of the site's voters");
-                tokio::time::sleep(SESSION_AGAIN).await;
+                tokio::time::sleep(SESSION_RETRY_EVERY).await;
             }
             opened => return opened,
         }
@@ -585,13 +593,13 @@ async fn first_session(
 /// process, which abandons it.
 async fn open_session(
     voter: &Voter,
-    requests: &mut Requests,
+    requests: &mut RequestSequence,
     node: NodeId,
-    length: Length,
-) -> Result<Tenure, NoAnswer> {
+    length: LeaseLength,
+) -> Result<SessionLease, NoAnswer> {
     let sent = boottime();
-    match requests.ask(voter, Command::SessionOpen { node, replaces_older: true }).await? {
-        Answer::Opened(session) => Ok(Tenure { session, lease: Lease::new(length, sent) }),
+    match requests.propose(voter, Command::SessionOpen { node, replaces_older: true }).await? {
+        Answer::Opened(session) => Ok(SessionLease { session, lease: Lease::new(length, sent) }),
         other @ (Answer::Done
         | Answer::Nothing
         | Answer::Granted(_)
@@ -600,7 +608,7 @@ async fn open_session(
     }
 }
 
-async fn renew(inner: std::sync::Weak<Inner>, length: Length) {
+async fn renew(inner: std::sync::Weak<Inner>, length: LeaseLength) {
     let mut next = tokio::time::Instant::now() + length.renew_every();
     loop {
         tokio::time::sleep_until(next).await;

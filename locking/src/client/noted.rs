@@ -8,7 +8,7 @@
 //! - A read on this node returns the local witness, unless the service has a later one.
 //! - Local witnesses survive a process crash. A power failure loses those that the kernel has not written
 //!   back: about the last 30 seconds on Linux.
-//! - The file exists from before the first local witness until [`Locking::end_notes`]. While it exists,
+//! - The file exists from before the first local witness until [`Locking::disable_local_witnesses`]. While it exists,
 //!   witnesses may lag behind committed changes.
 //!
 //! Layout: slots of [`SLOT_BYTES`], each with a CRC32 (4 bytes), a length (1 byte) and a [`Record`]. A slot
@@ -32,22 +32,22 @@ const SLOT_BYTES: usize = 256;
 /// Read limit for the file. Far above its normal size, because [`RECORDS_MAX`] witnesses trigger a flush.
 const BYTES_MAX: u64 = 256 << 20;
 
-pub(crate) struct Noted {
+pub(crate) struct LocalWitnesses {
     fs: Arc<dyn Fs>,
     path: PathBuf,
-    kept: Mutex<Kept>,
+    kept: Mutex<WitnessSlots>,
     is_full: Arc<Notify>,
 }
 
 #[derive(Default)]
-struct Kept {
+struct WitnessSlots {
     file: Option<Arc<dyn File>>,
     /// The newest record of each account, with its slot number.
     newest: HashMap<(Bucket, Subkey), (Record, u64)>,
     free: Vec<u64>,
 }
 
-impl Kept {
+impl WitnessSlots {
     /// Stores the record and returns its slot number.
     fn insert(&mut self, record: Record) -> u64 {
         let key = (record.bucket, record.subkey);
@@ -71,10 +71,10 @@ fn decode(slot: &[u8]) -> Option<Record> {
     (crc32fast::hash(octets) == u32::from_le_bytes(*checksum)).then(|| coding::decode(octets).ok())?
 }
 
-impl Noted {
+impl LocalWitnesses {
     /// Loads any witnesses left by an earlier run. Blocking.
     pub(crate) fn open(fs: &Arc<dyn Fs>, state_dir: &Path) -> nfs_compat::Result<Self> {
-        let (path, mut kept) = (state_dir.join("raft").join("noted"), Kept::default());
+        let (path, mut kept) = (state_dir.join("raft").join("noted"), WitnessSlots::default());
         if fs.exists(&path)? {
             for (slot, octets) in (0..).zip(fs.read(&path, BYTES_MAX)?.chunks(SLOT_BYTES)) {
                 // After a power failure, an account can occupy two slots.
@@ -98,7 +98,7 @@ impl Noted {
 
     /// Returns the later of the local and the applied witness. `applied` must be read second, because a
     /// concurrent flush erases the local witness only after it has been applied.
-    pub(super) fn or(
+    pub(super) fn latest(
         &self,
         key: (Bucket, Subkey),
         applied: impl FnOnce() -> Option<Witness>,
@@ -129,13 +129,13 @@ impl Noted {
 }
 
 /// Submits the local witnesses whenever they fill a batch.
-pub(super) async fn follow(inner: Weak<Inner>) {
+pub(super) async fn flush_when_full(inner: Weak<Inner>) {
     let Some(is_full) = inner.upgrade().map(|inner| Arc::clone(&inner.noted.is_full)) else { return };
     loop {
         is_full.notified().await;
         let Some(locking) = inner.upgrade().map(Locking) else { return };
         if lock(&locking.0.noted.kept).newest.len() >= RECORDS_MAX
-            && let Err(error) = locking.hand_in_notes().await
+            && let Err(error) = locking.flush_local_witnesses().await
         {
             tracing::debug!(%error, "cannot submit the local witnesses; keeping them");
         }
@@ -144,10 +144,10 @@ pub(super) async fn follow(inner: Weak<Inner>) {
 
 impl Locking {
     /// Enables local witnesses. The caller guarantees that no other node can own a bucket. Blocking.
-    pub fn begin_notes(&self) -> nfs_compat::Result<()> {
-        let Noted { fs, path, kept, .. } = &self.0.noted;
-        if !self.has_notes() {
-            let file = fs.create_own(path)?;
+    pub fn enable_local_witnesses(&self) -> nfs_compat::Result<()> {
+        let LocalWitnesses { fs, path, kept, .. } = &self.0.noted;
+        if !self.has_local_witnesses() {
+            let file = fs.create_unique(path)?;
             fs.sync_new(&*file)?;
             lock(kept).file = Some(file.into());
         }
@@ -155,12 +155,12 @@ impl Locking {
     }
 
     /// Whether this run or an earlier one has enabled local witnesses.
-    pub fn has_notes(&self) -> bool {
+    pub fn has_local_witnesses(&self) -> bool {
         lock(&self.0.noted.kept).file.is_some()
     }
 
     /// Records a witness locally without syncing. Calls for the same account must not overlap.
-    pub fn note(&self, record: Record) {
+    pub fn witness_locally(&self, record: Record) {
         let (noted, octets) = (&self.0.noted, encode(&record));
         let mut kept = lock(&noted.kept);
         let (slot, file) = (kept.insert(record.clone()), kept.file.clone());
@@ -179,15 +179,15 @@ impl Locking {
 
     /// Discards the local witnesses and removes their file. The caller guarantees that the service has
     /// witnessed every committed change and that no more local witnesses follow. Blocking.
-    pub fn end_notes(&self) -> nfs_compat::Result<()> {
-        let Noted { fs, path, kept, .. } = &self.0.noted;
-        *lock(kept) = Kept::default();
+    pub fn disable_local_witnesses(&self) -> nfs_compat::Result<()> {
+        let LocalWitnesses { fs, path, kept, .. } = &self.0.noted;
+        *lock(kept) = WitnessSlots::default();
         fs.unlink(path).and_then(|()| fs.sync_dir(path.parent().unwrap_or(path)))
     }
 
     /// Submits all local witnesses under the current epochs of their buckets. This is safe because no other
     /// node has owned those buckets in between.
-    pub async fn hand_in_notes(&self) -> Result<(), NoAnswer> {
+    pub async fn flush_local_witnesses(&self) -> Result<(), NoAnswer> {
         let all = self.0.noted.all();
         let hand_in = |record: Record| async move {
             let epoch = self.grant(record.bucket).await.map_err(|error| NoAnswer(error.to_string()))?;
@@ -199,11 +199,11 @@ impl Locking {
             }
         };
         join_all(all.iter().cloned().map(hand_in)).await.into_iter().collect::<Result<(), _>>()?;
-        self.erase_notes(all).await;
+        self.erase_local_witnesses(all).await;
         Ok(())
     }
 
-    pub(super) async fn erase_notes(&self, records: Vec<Record>) {
+    pub(super) async fn erase_local_witnesses(&self, records: Vec<Record>) {
         let inner = Arc::clone(&self.0);
         drop(tokio::task::spawn_blocking(move || inner.noted.erase(&records)).await);
     }

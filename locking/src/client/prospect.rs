@@ -21,7 +21,7 @@ const SILENT_AFTER: Duration = Duration::from_millis(250);
 
 /// Whether a new change should start, wait or be refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Prospect {
+pub enum QuorumStatus {
     /// The change can start.
     Good,
     /// The service is not replying, or the lease is about to expire. The change waits.
@@ -30,7 +30,7 @@ pub enum Prospect {
     None,
 }
 
-impl Prospect {
+impl QuorumStatus {
     /// `asked` is the send time of the oldest unanswered request.
     pub(super) fn of(lease: &Lease, asked: Option<Duration>, now: Duration) -> Self {
         let is_silent = asked.is_some_and(|asked| now >= asked + SILENT_AFTER);
@@ -44,9 +44,9 @@ impl Prospect {
 
 /// Send time of the oldest unanswered request.
 #[derive(Default)]
-pub(super) struct Asked(AtomicU64);
+pub(super) struct PendingSince(AtomicU64);
 
-impl Asked {
+impl PendingSince {
     pub(super) fn set(&self, at: Option<Duration>) {
         let us = at.map_or(0, |at| u64::try_from(at.as_micros()).unwrap_or(u64::MAX).max(1));
         self.0.store(us, Ordering::Relaxed);
@@ -61,7 +61,7 @@ impl Asked {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::lease::Length;
+    use crate::lease::LeaseLength;
 
     fn ms(ms: u64) -> Duration {
         Duration::from_millis(ms)
@@ -69,26 +69,30 @@ mod tests {
 
     #[test]
     fn changes_wait_while_the_service_is_silent_and_are_refused_when_the_lease_is_over() {
-        let lease = Lease::new(Length::DEFAULT, ms(1000));
+        let lease = Lease::new(LeaseLength::DEFAULT, ms(1000));
         for (now, asked, expected) in [
-            (1000, None, Prospect::Good),
-            (1100, Some(1000), Prospect::Good),
-            (1249, Some(1000), Prospect::Good),
-            (1250, Some(1000), Prospect::Doubtful),
-            (7499, None, Prospect::Good),
+            (1000, None, QuorumStatus::Good),
+            (1100, Some(1000), QuorumStatus::Good),
+            (1249, Some(1000), QuorumStatus::Good),
+            (1250, Some(1000), QuorumStatus::Doubtful),
+            (7499, None, QuorumStatus::Good),
             // L-LE1: a change must not start if it could outlast the lease.
-            (7500, None, Prospect::Doubtful),
-            (9499, Some(9400), Prospect::Doubtful),
-            (9500, None, Prospect::None),
-            (9500, Some(1000), Prospect::None),
+            (7500, None, QuorumStatus::Doubtful),
+            (9499, Some(9400), QuorumStatus::Doubtful),
+            (9500, None, QuorumStatus::None),
+            (9500, Some(1000), QuorumStatus::None),
         ] {
-            assert_eq!(Prospect::of(&lease, asked.map(ms), ms(now)), expected, "at {now}, asked {asked:?}");
+            assert_eq!(
+                QuorumStatus::of(&lease, asked.map(ms), ms(now)),
+                expected,
+                "at {now}, asked {asked:?}"
+            );
         }
     }
 
     #[test]
-    fn a_question_without_an_answer_is_remembered_until_there_is_one() {
-        let asked = Asked::default();
+    fn the_send_time_is_kept_until_it_is_cleared() {
+        let asked = PendingSince::default();
         assert_eq!(asked.at(), None);
         for at in [Duration::ZERO, ms(5)] {
             asked.set(Some(at));

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::{Inner, Locking, Requests, unexpected};
+use super::{Inner, Locking, RequestSequence, unexpected};
 use crate::command::{Answer, Command, NodeId};
 use crate::peer::message::LEVEL_WEIGH;
 use crate::server::{NoAnswer, Voter};
@@ -18,19 +18,24 @@ use crate::server::{NoAnswer, Voter};
 /// How long a starting node tries to publish its weight. This precedes the session, because a node with a
 /// session is assigned buckets.
 const START_MAX: Duration = Duration::from_secs(2);
-const START_AGAIN: Duration = Duration::from_millis(100);
+const START_RETRY_EVERY: Duration = Duration::from_millis(100);
 /// Interval between checks that the published weight is current.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const CHECK_EVERY: Duration = Duration::from_secs(1);
 
-fn is_known(voter: &Voter, node: NodeId, weight: u16) -> bool {
+fn is_published(voter: &Voter, node: NodeId, weight: u16) -> bool {
     voter.reader().read(|state| state.weight(node)) == weight
 }
 
-async fn tell(voter: &Voter, requests: &mut Requests, node: NodeId, weight: u16) -> Result<(), NoAnswer> {
-    if !voter.all_understand(LEVEL_WEIGH).await {
+async fn publish(
+    voter: &Voter,
+    requests: &mut RequestSequence,
+    node: NodeId,
+    weight: u16,
+) -> Result<(), NoAnswer> {
+    if !voter.all_support(LEVEL_WEIGH).await {
         return Err(NoAnswer("a node of the site is down or does not support weights".to_owned()));
     }
-    match requests.ask(voter, Command::Weigh { node, weight }).await? {
+    match requests.propose(voter, Command::Weigh { node, weight }).await? {
         Answer::Done => Ok(()),
         other @ (Answer::Nothing
         | Answer::Opened(_)
@@ -41,53 +46,58 @@ async fn tell(voter: &Voter, requests: &mut Requests, node: NodeId, weight: u16)
 }
 
 /// Tries for up to `START_MAX` to publish the weight before the node opens its session.
-pub(super) async fn tell_at_start(voter: &Voter, requests: &mut Requests, node: NodeId, weight: u16) {
+pub(super) async fn publish_at_start(
+    voter: &Voter,
+    requests: &mut RequestSequence,
+    node: NodeId,
+    weight: u16,
+) {
     let until = Instant::now() + START_MAX;
-    while !is_known(voter, node, weight) && Instant::now() < until {
-        match tell(voter, requests, node, weight).await {
+    while !is_published(voter, node, weight) && Instant::now() < until {
+        match publish(voter, requests, node, weight).await {
             Ok(()) => return,
             Err(error) => tracing::debug!(%error, weight, "cannot publish this node's weight yet; retrying"),
         }
-        tokio::time::sleep(START_AGAIN).await;
+        tokio::time::sleep(START_RETRY_EVERY).await;
     }
 }
 
 impl Locking {
     /// Sets this node's weight. It is published as soon as all members are up and support weights.
-    pub fn weigh(&self, weight: u16) {
+    pub fn set_weight(&self, weight: u16) {
         self.0.weight.send_replace(weight);
     }
 
     /// Whether this node should currently be assigned no buckets.
-    pub fn takes_nothing(&self) -> bool {
+    pub fn has_zero_weight(&self) -> bool {
         *self.0.weight.borrow() == 0
     }
 
-    /// Whether the replicated state has the weight last passed to [`Self::weigh`].
-    pub fn is_weighed(&self) -> bool {
-        is_known(&self.0.voter, self.0.node, *self.0.weight.borrow())
+    /// Whether the replicated state has the weight last passed to [`Self::set_weight`].
+    pub fn is_weight_published(&self) -> bool {
+        is_published(&self.0.voter, self.0.node, *self.0.weight.borrow())
     }
 
     /// Abandons all buckets and the work in progress in them. Late writes carry a stale epoch and are fenced
     /// (L-FN1).
-    pub async fn give_up(&self) {
+    pub async fn abandon_buckets(&self) {
         self.0.replace_session().await;
     }
 }
 
 /// Keeps the published weight current until the service is dropped.
-pub(super) async fn follow(inner: Weak<Inner>) {
-    let mut requests = Requests::new();
+pub(super) async fn keep_published(inner: Weak<Inner>) {
+    let mut requests = RequestSequence::new();
     let Some(mut weights) = inner.upgrade().map(|inner| inner.weight.subscribe()) else { return };
     loop {
         // Check even without a change, because other nodes may have been down at the last attempt.
-        let changed = tokio::time::timeout(LOOK_EVERY, weights.changed()).await;
+        let changed = tokio::time::timeout(CHECK_EVERY, weights.changed()).await;
         let Some(inner) = inner.upgrade().filter(|_| !matches!(changed, Ok(Err(_)))) else { return };
         let weight = *weights.borrow_and_update();
-        if is_known(&inner.voter, inner.node, weight) {
+        if is_published(&inner.voter, inner.node, weight) {
             continue;
         }
-        if let Err(error) = tell(&inner.voter, &mut requests, inner.node, weight).await {
+        if let Err(error) = publish(&inner.voter, &mut requests, inner.node, weight).await {
             tracing::debug!(%error, weight, "cannot publish this node's weight yet; retrying");
         }
     }

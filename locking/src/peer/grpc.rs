@@ -10,16 +10,16 @@ use rpc::coordination::{CallError, Client, Envelope};
 use tonic::transport::Channel;
 
 use super::message::Kind;
-use super::{Door, Peers};
+use super::{PeerHandler, Peers};
 
 /// Creates a lazily connected channel to a node. Called once per node and address, because the channel
 /// reconnects by itself.
 pub type Dial = dyn Fn(u8, &str) -> Result<Channel, String> + Send + Sync;
 
 /// The receiving side, to be added to the server that listens for peers.
-pub type Service = rpc::coordination::Service<Door>;
+pub type Service = rpc::coordination::Service<PeerHandler>;
 
-pub fn service(site: &str, node: u8, door: Arc<Door>) -> Service {
+pub fn service(site: &str, node: u8, door: Arc<PeerHandler>) -> Service {
     rpc::coordination::service(site, node, door)
 }
 
@@ -28,11 +28,11 @@ pub struct GrpcPeers {
     site: String,
     node: u8,
     dial: Box<Dial>,
-    ways: Mutex<Ways>,
+    ways: Mutex<PeerChannels>,
 }
 
 #[derive(Default)]
-struct Ways {
+struct PeerChannels {
     addresses: BTreeMap<u8, String>,
     clients: BTreeMap<u8, Client>,
 }
@@ -40,7 +40,7 @@ struct Ways {
 impl GrpcPeers {
     /// `addresses` lists the configured members.
     pub fn new(site: &str, node: u8, addresses: BTreeMap<u8, String>, dial: Box<Dial>) -> Arc<Self> {
-        let ways = Mutex::new(Ways { addresses, clients: BTreeMap::new() });
+        let ways = Mutex::new(PeerChannels { addresses, clients: BTreeMap::new() });
         Arc::new(Self { site: site.to_owned(), node, dial, ways })
     }
 
@@ -76,7 +76,7 @@ impl Peers for GrpcPeers {
         )
     }
 
-    fn learn(&self, node: u8, address: &str) {
+    fn set_address(&self, node: u8, address: &str) {
         let mut ways = self.ways.lock().unwrap_or_else(PoisonError::into_inner);
         if !address.is_empty() && ways.addresses.get(&node).is_none_or(|known| known != address) {
             ways.addresses.insert(node, address.to_owned());

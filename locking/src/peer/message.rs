@@ -42,7 +42,7 @@ pub enum Kind {
     PreVote,
     Snapshot,
     TransferLeader,
-    /// An `Ask`, usually addressed to the leader.
+    /// An `VoterRequest`, usually addressed to the leader.
     Ask,
     /// Requests a node's protocol level.
     Level,
@@ -52,7 +52,7 @@ pub enum Kind {
 ///
 /// A new command is proposed only while all members report that they support it, because an older member
 /// could not get past that log entry.
-pub(crate) const LEVEL: u32 = LEVEL_WEIGH;
+pub(crate) const PROTOCOL_LEVEL: u32 = LEVEL_WEIGH;
 /// First level that supports `GiveAway`.
 pub(crate) const LEVEL_GIVE_AWAY: u32 = 1;
 /// First level that supports `Weigh` and snapshots with weights.
@@ -110,7 +110,7 @@ pub(crate) struct Hello {
 
 /// A node's progress in joining a site.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Phase {
+pub(crate) enum JoinPhase {
     /// The node has never been a member.
     Blank,
     /// The node's log contains at most the founding membership.
@@ -121,15 +121,15 @@ pub(crate) enum Phase {
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Here {
+pub(crate) struct HelloReply {
     pub store: u64,
-    pub phase: Phase,
+    pub phase: JoinPhase,
     /// The voters in the responder's configuration.
     pub voters: Vec<u8>,
     pub site: u8,
     /// The responder's latest mark.
     pub mark: Option<Mark>,
-    pub remembers: Vec<Remembered>,
+    pub remembers: Vec<KnownStore>,
     /// Store id and mark of the process that answered at the requester's address, if that check was
     /// requested.
     pub there: Option<(u64, Option<Mark>)>,
@@ -137,7 +137,7 @@ pub(crate) struct Here {
 
 /// One node's record of a member's store, used to detect a rollback (L-RS2).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Remembered {
+pub(crate) struct KnownStore {
     pub node: NodeId,
     pub store: u64,
     pub mark: Option<Mark>,
@@ -158,14 +158,14 @@ pub(crate) struct Chunk {
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) enum ChunkTaken {
+pub(crate) enum SnapshotChunkReply {
     More,
     Done(Vote),
 }
 
 /// A membership change or another operator action on a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Change {
+pub enum MemberChange {
     /// Adds a node as a learner, and promotes it to a voter once it has caught up.
     Add {
         node: u8,
@@ -198,7 +198,7 @@ pub enum Change {
     },
 }
 
-impl Change {
+impl MemberChange {
     /// Whether the change only writes a few log entries. Such a change is retried after a short timeout.
     pub(crate) fn is_brief(&self) -> bool {
         match self {
@@ -209,7 +209,7 @@ impl Change {
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) enum Ask {
+pub(crate) enum VoterRequest {
     Propose {
         request: Arc<Request>,
         /// Sequence number of the same client's request that the leader must already have started in this
@@ -227,7 +227,7 @@ pub(crate) enum Ask {
         /// Empty if the store has never been a member.
         marks: Marks,
     },
-    Change(Change),
+    Change(MemberChange),
     /// Asks which leader the node has heard from recently. Followers also answer it.
     Leader,
     /// Asks whether the node would accept leadership of the group. Followers also answer it.
@@ -235,7 +235,7 @@ pub(crate) enum Ask {
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) enum Reply {
+pub(crate) enum VoterReply {
     Answer(Answer),
     /// Log index up to which a reader must have applied.
     Index(u64),
@@ -243,7 +243,7 @@ pub(crate) enum Reply {
         index: u64,
         live: bool,
     },
-    Join(Join),
+    Join(JoinVerdict),
     Changed,
     /// The responder is not the leader. Contains the leader's node id, if known.
     NotLeader(Option<u8>),
@@ -252,12 +252,12 @@ pub(crate) enum Reply {
     /// A permanent failure, with the reason.
     Failed(String),
     Leader(Option<u8>),
-    /// Positive reply to [`Ask::WouldLead`]. A node declines with `Failed`.
+    /// Positive reply to [`VoterRequest::WouldLead`]. A node declines with `Failed`.
     Willing,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Join {
+pub(crate) enum JoinVerdict {
     As(RaftId),
     /// The node has not been added to the site.
     NotMember,
@@ -272,8 +272,10 @@ pub(crate) enum Join {
 /// Decodes a peer's message. The error text is meant for an operator.
 pub(crate) fn decode<T: DeserializeOwned>(what: Kind, bytes: &[u8]) -> Result<T, String> {
     coding::decode(bytes).map_err(|error| {
-        format!("cannot decode a message of kind {what:?} ({error}): run one version of roost on all \
-         nodes of a site")
+        format!(
+            "cannot decode a message of kind {what:?} ({error}): run one version of roost on all \
+         nodes of a site"
+        )
     })
 }
 
@@ -282,14 +284,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_instance_names_its_node() {
+    fn a_raft_id_encodes_the_node_and_the_instance() {
         assert_eq!(raft_id(3, 0), 3, "a founding voter has the number of its node");
         let id = raft_id(255, 1 << 40);
         assert_eq!((node_of(id), instance_of(id)), (255, 1 << 40));
     }
 
     #[test]
-    fn kinds_have_numbers_of_their_own() {
+    fn each_kind_has_a_unique_wire_number() {
         for kind in Kind::ALL {
             assert_eq!(Kind::from_number(kind.number()), Some(kind));
         }
@@ -298,10 +300,10 @@ mod tests {
     }
 
     #[test]
-    fn garbage_is_refused_with_a_word() {
+    fn garbage_is_refused_with_advice_for_the_operator() {
         let garbage: [&[u8]; 4] = [&[], &[2], &[1, 255, 255, 255], &[1, 7, 0, 0, 0, 0]];
         for bytes in garbage {
-            let error = decode::<Frame<Ask>>(Kind::Ask, bytes).expect_err("garbage");
+            let error = decode::<Frame<VoterRequest>>(Kind::Ask, bytes).expect_err("garbage");
             assert!(error.contains("one version"), "{error}");
         }
     }

@@ -1,4 +1,4 @@
-//! Transport between the nodes of a site. `Peers` sends messages and `Door` receives them.
+//! Transport between the nodes of a site. `Peers` sends messages and `PeerHandler` receives them.
 //!
 //! Invariants:
 //! - A call ends with a reply, a refusal or a timeout. After a timeout, the outcome is unknown.
@@ -19,8 +19,8 @@ use futures::future::BoxFuture;
 use rpc::coordination::{CallError, Refused};
 
 use crate::raft::coding;
-use crate::server::Core;
-use message::{Hello, Here, Kind, Phase};
+use crate::server::VoterCore;
+use message::{Hello, HelloReply, JoinPhase, Kind};
 
 /// Maximum size of one message.
 pub const MESSAGE_BYTES_MAX: usize = rpc::coordination::MESSAGE_BYTES_MAX;
@@ -38,13 +38,13 @@ pub trait Peers: Send + Sync + 'static {
     ) -> BoxFuture<'static, Result<Bytes, CallError>>;
 
     /// Sets the address of a member that is not in the configuration.
-    fn learn(&self, node: u8, address: &str);
+    fn set_address(&self, node: u8, address: &str);
 }
 
 /// The transport of a single-node site. Every call fails.
-pub(crate) struct Alone;
+pub(crate) struct NoPeers;
 
-impl Peers for Alone {
+impl Peers for NoPeers {
     fn call(
         &self,
         to: u8,
@@ -53,47 +53,48 @@ impl Peers for Alone {
         _: Bytes,
         _: Duration,
     ) -> BoxFuture<'static, Result<Bytes, CallError>> {
-        Box::pin(async move { Err(CallError::NoAnswer(format!("cannot reach node {to}: no peers are configured"))) })
+        Box::pin(async move {
+            Err(CallError::NoAnswer(format!("cannot reach node {to}: no peers are configured")))
+        })
     }
 
-    fn learn(&self, _: u8, _: &str) {}
+    fn set_address(&self, _: u8, _: &str) {}
 }
 
 /// Dispatches incoming messages to this node's voters. It is created first, so that it can reply while they
 /// start.
 #[derive(Default)]
-pub struct Door(Mutex<BTreeMap<u16, Behind>>);
+pub struct PeerHandler(Mutex<BTreeMap<u16, GroupEndpoint>>);
 
 /// The recipient of one group's messages.
 #[derive(Clone, Default)]
-pub(crate) enum Behind {
+pub(crate) enum GroupEndpoint {
     #[default]
     Nobody,
     /// The node is new or is still verifying its identity. It answers only `Hello`.
-    Waiting(Here),
-    Voter(Weak<Core>),
+    Waiting(HelloReply),
+    Voter(Weak<VoterCore>),
 }
 
-impl Door {
+impl PeerHandler {
     pub fn new() -> Arc<Self> {
         Arc::new(Self::default())
     }
 
-    pub(crate) fn put(&self, group: u16, behind: Behind) {
+    pub(crate) fn register(&self, group: u16, behind: GroupEndpoint) {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(group, behind);
     }
 
     /// Unregisters a voter, unless a newer voter has already replaced it.
-    pub(crate) fn leave(&self, voter: &Arc<Core>) {
+    pub(crate) fn unregister(&self, voter: &Arc<VoterCore>) {
         let mut behind = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_it =
-            |behind: &Behind| matches!(behind, Behind::Voter(weak) if weak.ptr_eq(&Arc::downgrade(voter)));
+        let is_it = |behind: &GroupEndpoint| matches!(behind, GroupEndpoint::Voter(weak) if weak.ptr_eq(&Arc::downgrade(voter)));
         if behind.get(&voter.group).is_some_and(is_it) {
             behind.remove(&voter.group);
         }
     }
 
-    fn behind(&self, group: u16) -> Behind {
+    fn endpoint(&self, group: u16) -> GroupEndpoint {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).get(&group).cloned().unwrap_or_default()
     }
 
@@ -105,14 +106,16 @@ impl Door {
         if payload.len() > MESSAGE_BYTES_MAX {
             return Err(Refused(format!("a message of {} bytes is too long", payload.len())));
         }
-        match self.behind(group) {
-            Behind::Nobody if group > 0 => Err(Refused(format!(
+        match self.endpoint(group) {
+            GroupEndpoint::Nobody if group > 0 => Err(Refused(format!(
                 "group {group} of the coordination service is not running at this node: it is starting, or \
                  cluster.groups differs between the nodes of this site"
             ))),
-            Behind::Nobody => Err(Refused("the coordination service of this node is not running".to_owned())),
-            Behind::Waiting(here) => match kind {
-                Kind::Hello => greet(&payload, &here),
+            GroupEndpoint::Nobody => {
+                Err(Refused("the coordination service of this node is not running".to_owned()))
+            }
+            GroupEndpoint::Waiting(here) => match kind {
+                Kind::Hello => handle_hello(&payload, &here),
                 Kind::Append
                 | Kind::Vote
                 | Kind::PreVote
@@ -123,7 +126,7 @@ impl Door {
                     Err(Refused("this node is still starting and has not joined the site yet".to_owned()))
                 }
             },
-            Behind::Voter(core) => match core.upgrade() {
+            GroupEndpoint::Voter(core) => match core.upgrade() {
                 Some(core) => core.handle(from, kind, payload).await.map_err(Refused),
                 None => Err(Refused("the coordination service of this node has stopped".to_owned())),
             },
@@ -131,20 +134,23 @@ impl Door {
     }
 }
 
-impl rpc::coordination::Handler for Door {
+impl rpc::coordination::Handler for PeerHandler {
     async fn call(&self, envelope: rpc::coordination::Envelope) -> Result<Bytes, Refused> {
         self.handle(envelope.from, envelope.group, envelope.kind, envelope.payload).await
     }
 }
 
-fn greet(payload: &[u8], here: &Here) -> Result<Bytes, Refused> {
+fn handle_hello(payload: &[u8], here: &HelloReply) -> Result<Bytes, Refused> {
     answer_hello(payload, here).map_err(Refused)
 }
 
-pub(crate) fn answer_hello(payload: &[u8], here: &Here) -> Result<Bytes, String> {
+pub(crate) fn answer_hello(payload: &[u8], here: &HelloReply) -> Result<Bytes, String> {
     let hello: Hello = message::decode(Kind::Hello, payload)?;
     if hello.site != here.site {
-        return Err(format!("the calling node has site slot {}, but this node has slot {}", hello.site, here.site));
+        return Err(format!(
+            "the calling node has site slot {}, but this node has slot {}",
+            hello.site, here.site
+        ));
     }
     reply(here)
 }
@@ -153,11 +159,11 @@ pub(crate) fn reply<T: serde::Serialize>(value: &T) -> Result<Bytes, String> {
     coding::encode(value).map(Bytes::from).map_err(|error| error.to_string())
 }
 
-impl Here {
+impl HelloReply {
     pub(crate) fn is_new(&self) -> bool {
         match self.phase {
-            Phase::Blank | Phase::Forming | Phase::Rebuilt => true,
-            Phase::Member => false,
+            JoinPhase::Blank | JoinPhase::Forming | JoinPhase::Rebuilt => true,
+            JoinPhase::Member => false,
         }
     }
 }

@@ -14,11 +14,11 @@ use rand::{RngExt, SeedableRng};
 use rpc::coordination::CallError;
 
 use super::message::Kind;
-use super::{Door, Peers};
+use super::{PeerHandler, Peers};
 
-struct Inside {
+struct SimPeerState {
     rng: StdRng,
-    doors: BTreeMap<u8, Arc<Door>>,
+    doors: BTreeMap<u8, Arc<PeerHandler>>,
     /// The cut links, as `(from, to)`.
     cut: BTreeSet<(u8, u8)>,
     lost_replies_percent: u32,
@@ -27,28 +27,28 @@ struct Inside {
 
 /// The simulated network. Cheap to clone.
 #[derive(Clone)]
-pub struct Wires(Arc<Mutex<Inside>>);
+pub struct SimPeerNetwork(Arc<Mutex<SimPeerState>>);
 
 /// One node's connection to the network.
-struct End {
-    wires: Wires,
+struct SimPeerEndpoint {
+    wires: SimPeerNetwork,
     from: u8,
     /// Identifies the process. Once another process replaces it, it can neither send nor receive. `None` for
     /// a process at an address that no peer calls.
-    process: Option<Arc<Door>>,
+    process: Option<Arc<PeerHandler>>,
 }
 
 /// The faults chosen for one message.
-struct Fate {
-    door: Option<Arc<Door>>,
+struct MessageFaults {
+    door: Option<Arc<PeerHandler>>,
     delays: [Duration; 2],
     arrives: bool,
     reply_lost: bool,
 }
 
-impl Wires {
+impl SimPeerNetwork {
     pub fn new(seed: u64) -> Self {
-        Self(Arc::new(Mutex::new(Inside {
+        Self(Arc::new(Mutex::new(SimPeerState {
             rng: StdRng::seed_from_u64(seed),
             doors: BTreeMap::new(),
             cut: BTreeSet::new(),
@@ -57,34 +57,34 @@ impl Wires {
         })))
     }
 
-    fn inside(&self) -> MutexGuard<'_, Inside> {
+    fn lock(&self) -> MutexGuard<'_, SimPeerState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Connects a node and returns its transport. Replaces any earlier process of that node.
-    pub fn connect(&self, node: u8, door: Arc<Door>) -> Arc<dyn Peers> {
-        self.inside().doors.insert(node, Arc::clone(&door));
-        Arc::new(End { wires: self.clone(), from: node, process: Some(door) })
+    pub fn connect(&self, node: u8, door: Arc<PeerHandler>) -> Arc<dyn Peers> {
+        self.lock().doors.insert(node, Arc::clone(&door));
+        Arc::new(SimPeerEndpoint { wires: self.clone(), from: node, process: Some(door) })
     }
 
     /// Connects a second process of a node at a different address. It can make calls but receives none.
-    pub fn beside(&self, node: u8) -> Arc<dyn Peers> {
-        Arc::new(End { wires: self.clone(), from: node, process: None })
+    pub fn connect_duplicate(&self, node: u8) -> Arc<dyn Peers> {
+        Arc::new(SimPeerEndpoint { wires: self.clone(), from: node, process: None })
     }
 
     /// Simulates the exit of a node's process. It no longer sends or receives.
     pub fn disconnect(&self, node: u8) {
-        self.inside().doors.remove(&node);
+        self.lock().doors.remove(&node);
     }
 
     /// Cuts one direction.
     pub fn cut(&self, from: u8, to: u8) {
-        self.inside().cut.insert((from, to));
+        self.lock().cut.insert((from, to));
     }
 
     /// Cuts a node off from all others, both ways.
     pub fn isolate(&self, node: u8) {
-        let mut inside = self.inside();
+        let mut inside = self.lock();
         for other in (0..=u8::MAX).filter(|other| *other != node) {
             inside.cut.insert((node, other));
             inside.cut.insert((other, node));
@@ -92,35 +92,35 @@ impl Wires {
     }
 
     pub fn heal(&self) {
-        let mut inside = self.inside();
+        let mut inside = self.lock();
         inside.cut.clear();
         inside.lost_replies_percent = 0;
         inside.delay_max = Duration::ZERO;
     }
 
     pub fn lose_replies(&self, percent: u32) {
-        self.inside().lost_replies_percent = percent.min(100);
+        self.lock().lost_replies_percent = percent.min(100);
     }
 
     pub fn delay(&self, at_most: Duration) {
-        self.inside().delay_max = at_most;
+        self.lock().delay_max = at_most;
     }
 
     fn is_cut(&self, from: u8, to: u8) -> bool {
-        self.inside().cut.contains(&(from, to))
+        self.lock().cut.contains(&(from, to))
     }
 
-    fn is_running(&self, node: u8, process: Option<&Arc<Door>>) -> bool {
+    fn is_running(&self, node: u8, process: Option<&Arc<PeerHandler>>) -> bool {
         let Some(process) = process else { return true };
-        self.inside().doors.get(&node).is_some_and(|door| Arc::ptr_eq(door, process))
+        self.lock().doors.get(&node).is_some_and(|door| Arc::ptr_eq(door, process))
     }
 
-    fn draw(&self, from: u8, to: u8) -> Fate {
-        let mut inside = self.inside();
+    fn choose_faults(&self, from: u8, to: u8) -> MessageFaults {
+        let mut inside = self.lock();
         let longest = u64::try_from(inside.delay_max.as_micros()).unwrap_or(u64::MAX);
         let delays = [0, 1].map(|_| Duration::from_micros(inside.rng.random_range(0..=longest)));
         let percent = inside.lost_replies_percent;
-        Fate {
+        MessageFaults {
             door: inside.doors.get(&to).cloned(),
             delays,
             arrives: !inside.cut.contains(&(from, to)),
@@ -129,7 +129,7 @@ impl Wires {
     }
 }
 
-impl Peers for End {
+impl Peers for SimPeerEndpoint {
     fn call(
         &self,
         to: u8,
@@ -139,7 +139,7 @@ impl Peers for End {
         deadline: Duration,
     ) -> BoxFuture<'static, Result<Bytes, CallError>> {
         let (wires, from, process) = (self.wires.clone(), self.from, self.process.clone());
-        let fate = wires.draw(from, to);
+        let fate = wires.choose_faults(from, to);
         let way = async move {
             if !fate.arrives || !wires.is_running(from, process.as_ref()) {
                 return std::future::pending().await;
@@ -163,5 +163,5 @@ impl Peers for End {
         })
     }
 
-    fn learn(&self, _: u8, _: &str) {}
+    fn set_address(&self, _: u8, _: &str) {}
 }

@@ -51,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_value_comes_back_and_nothing_else_is_one() {
+    fn a_value_round_trips_and_malformed_input_is_rejected() {
         let bytes = encode(&(7u64, "seven".to_owned())).expect("encodes");
         assert_eq!(decode::<(u64, String)>(&bytes).expect("decodes"), (7, "seven".to_owned()));
         assert!(decode::<(u64, String)>(&[]).is_err());

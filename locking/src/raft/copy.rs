@@ -30,13 +30,14 @@ use nfs_compat::{DiskFs, EntryKind, Fs};
 use serde::{Deserialize, Serialize};
 
 use super::coding::{self, invalid};
-use super::machine::{Applied, Reader};
+use super::machine::{Applied, StateReader};
 use super::{LogId, StoredMembership};
 use crate::clock::boottime;
 use crate::command::{BUCKETS, Bucket, NodeId, SessionId};
 use crate::marks::Mark;
 use crate::state::{
-    BucketState, Config, Holder, Member, Memory, SHARD_BUCKETS, SHARDS, Session, Shard, Share, State, Touched,
+    AnswerCache, BucketState, Config, DirtyState, GroupScope, Holder, Member, SHARD_BUCKETS, SHARDS, Session,
+    Shard, State,
 };
 use crate::witnesses::Builder;
 
@@ -47,9 +48,9 @@ const BATCH_WITNESSES: usize = 1024;
 /// Maximum number of witnesses for which a cache is kept.
 const WITNESSES_MAX: usize = 1_000_000;
 /// Interval between updates, and so the lag of the cache when the service is not busy.
-const ROUND_EVERY: Duration = Duration::from_secs(1);
+const UPDATE_EVERY: Duration = Duration::from_secs(1);
 /// After each batch, the thread sleeps for this multiple of the time that the batch took.
-const REST: u32 = 15;
+const SLEEP_FACTOR: u32 = 15;
 const CACHE_BYTES: u64 = 8 << 20;
 /// Maximum depth of the subdirectories that sled creates.
 const DEPTH_MAX: u32 = 3;
@@ -62,12 +63,12 @@ struct Head {
     membership: StoredMembership,
     config: Option<Config>,
     sessions: BTreeMap<SessionId, Session>,
-    clients: BTreeMap<u64, Memory>,
+    clients: BTreeMap<u64, AnswerCache>,
     members: BTreeMap<NodeId, Member>,
     totals: Totals,
     /// The oldest format, `HeadWithoutDraining`, ends before this field.
     draining: BTreeSet<NodeId>,
-    share: Share,
+    share: GroupScope,
     marks: BTreeMap<NodeId, Mark>,
     /// Absent in heads written before nodes had weights.
     weights: BTreeMap<NodeId, u16>,
@@ -81,7 +82,7 @@ struct HeadWithoutDraining {
     membership: StoredMembership,
     config: Option<Config>,
     sessions: BTreeMap<SessionId, Session>,
-    clients: BTreeMap<u64, Memory>,
+    clients: BTreeMap<u64, AnswerCache>,
     members: BTreeMap<NodeId, Member>,
     totals: Totals,
 }
@@ -109,7 +110,7 @@ impl From<HeadWithoutDraining> for Head {
             members,
             totals,
             draining: BTreeSet::new(),
-            share: Share::WHOLE,
+            share: GroupScope::WHOLE,
             marks: BTreeMap::new(),
             weights: BTreeMap::new(),
         }
@@ -174,7 +175,7 @@ fn witness_key(bucket: Bucket, subkey: &[u8; 16]) -> Vec<u8> {
 }
 
 /// An open cache.
-pub struct Copy {
+pub struct SledCache {
     db: sled::Db,
     directory: PathBuf,
     store: u64,
@@ -185,30 +186,30 @@ pub struct Copy {
 }
 
 /// Sleeps between batches, unless the node is stopping.
-struct Pace<'a>(&'a Receiver<()>);
+struct CacheThrottle<'a>(&'a Receiver<()>);
 
-impl Pace<'_> {
-    fn rest(&self, after: Duration) {
+impl CacheThrottle<'_> {
+    fn pause(&self, after: Duration) {
         // No message is ever sent. The wait ends early only if the sender is dropped.
-        let _ = self.0.recv_timeout(after * REST);
+        let _ = self.0.recv_timeout(after * SLEEP_FACTOR);
     }
 }
 
-fn everything(state: &State) -> Touched {
+fn all_touched(state: &State) -> DirtyState {
     let witnesses = state.shards.iter().flat_map(|shard| shard.witnesses.keys()).collect();
-    Touched { buckets: (0..=Bucket::MAX).collect(), witnesses, heads: true }
+    DirtyState { buckets: (0..=Bucket::MAX).collect(), witnesses, heads: true }
 }
 
-impl Copy {
+impl SledCache {
     /// Opens the cache of this store and loads its state. A cache that is damaged or belongs to another store
     /// is moved aside. Blocking.
     pub fn open(directory: &Path, store: u64) -> io::Result<(Self, Option<Applied>)> {
-        match guarded(|| Self::try_open(directory, store)) {
+        match catch_sled_panic(|| Self::try_open(directory, store)) {
             Ok(opened) => Ok(opened),
             Err(error) => {
                 tracing::warn!(%error, path = %directory.display(), "the coordination state cache is unusable; rebuilding it");
                 set_aside(directory).map_err(io::Error::other)?;
-                guarded(|| Self::try_open(directory, store))
+                catch_sled_panic(|| Self::try_open(directory, store))
             }
         }
     }
@@ -251,13 +252,19 @@ impl Copy {
     }
 
     /// Updates the cache to `applied`. Writes only the `touched` parts, or everything if `replaced` is set.
-    fn write(&mut self, applied: &Applied, touched: &Touched, replaced: bool, pace: &Pace) -> io::Result<()> {
+    fn write(
+        &mut self,
+        applied: &Applied,
+        touched: &DirtyState,
+        replaced: bool,
+        pace: &CacheThrottle,
+    ) -> io::Result<()> {
         if applied.state.witness_count() > self.witnesses_max {
-            return self.give_up();
+            return self.disable();
         }
-        let all = (replaced || self.given_up).then(|| everything(&applied.state));
+        let all = (replaced || self.given_up).then(|| all_touched(&applied.state));
         if all.is_some() || touched.witnesses.len() > BATCH_WITNESSES {
-            self.begin_long()?;
+            self.invalidate()?;
         }
         if all.is_some() {
             self.db.clear().map_err(io::Error::other)?;
@@ -270,7 +277,7 @@ impl Copy {
             self.put_witness(&mut batch, &applied.state, *bucket, subkey)?;
             if place % BATCH_WITNESSES == 0 && place < touched.witnesses.len() {
                 self.db.apply_batch(std::mem::take(&mut batch)).map_err(io::Error::other)?;
-                pace.rest(boottime().saturating_sub(begun));
+                pace.pause(boottime().saturating_sub(begun));
                 begun = boottime();
             }
         }
@@ -279,12 +286,12 @@ impl Copy {
         batch.insert(HEAD_KEY, seal(HEAD_KEY, &coding::encode(&head)?));
         self.db.apply_batch(batch).map_err(io::Error::other)?;
         self.sync()?;
-        pace.rest(boottime().saturating_sub(begun));
+        pace.pause(boottime().saturating_sub(begun));
         Ok(())
     }
 
     /// Removes the head, which makes the cache invalid until the update completes.
-    fn begin_long(&mut self) -> io::Result<()> {
+    fn invalidate(&mut self) -> io::Result<()> {
         self.db.remove(HEAD_KEY).map_err(io::Error::other)?;
         self.sync()
     }
@@ -324,7 +331,7 @@ impl Copy {
     }
 
     /// Empties the cache because the state has grown too large.
-    fn give_up(&mut self) -> io::Result<()> {
+    fn disable(&mut self) -> io::Result<()> {
         if !self.given_up {
             tracing::info!(
                 accounts_max = self.witnesses_max,
@@ -346,17 +353,18 @@ impl Copy {
 
     /// Starts the thread that keeps the cache up to date. When the sender is dropped, the thread writes one
     /// last update and exits.
-    pub fn follow(self, reader: Reader) -> io::Result<(Sender<()>, JoinHandle<()>)> {
+    pub fn spawn_updater(self, reader: StateReader) -> io::Result<(Sender<()>, JoinHandle<()>)> {
         let (stop, stopped) = channel();
         let thread = std::thread::Builder::new().name("raft-copy".to_owned());
         Ok((stop, thread.spawn(move || self.serve(&reader, &stopped))?))
     }
 
-    fn serve(mut self, reader: &Reader, stopped: &Receiver<()>) {
+    fn serve(mut self, reader: &StateReader, stopped: &Receiver<()>) {
         loop {
-            let waited = stopped.recv_timeout(ROUND_EVERY);
+            let waited = stopped.recv_timeout(UPDATE_EVERY);
             if let Some((applied, touched, replaced)) = reader.take_changes() {
-                let round = guarded(|| self.write(&applied, &touched, replaced, &Pace(stopped)));
+                let round =
+                    catch_sled_panic(|| self.write(&applied, &touched, replaced, &CacheThrottle(stopped)));
                 if let Err(error) = round {
                     // An outdated cache is still valid. The next start replays the rest from the log.
                     tracing::warn!(%error, "cannot update the coordination state cache; the next start may be slower");
@@ -391,7 +399,9 @@ fn load(db: &sled::Db, store: u64) -> io::Result<Option<(Applied, Totals)>> {
                 let start = usize::from(u16::from_be_bytes(*page)) * PAGE_BUCKETS;
                 let places = buckets.get_mut(start..start + PAGE_BUCKETS);
                 let places = places.filter(|places| places.len() == states.len());
-                places.ok_or_else(|| invalid("bucket page has the wrong size".to_owned()))?.copy_from_slice(&states);
+                places
+                    .ok_or_else(|| invalid("bucket page has the wrong size".to_owned()))?
+                    .copy_from_slice(&states);
             }
             (Some(b'w'), Some(bucket)) => {
                 let subkey: [u8; 16] = key
@@ -424,7 +434,7 @@ fn load(db: &sled::Db, store: u64) -> io::Result<Option<(Applied, Totals)>> {
     let applied = Applied { last: head.last, membership: head.membership, state };
     applied
         .state
-        .is_sound()
+        .is_consistent()
         .then_some(Some((applied, totals)))
         .ok_or_else(|| invalid("the cached state is inconsistent".to_owned()))
 }
@@ -449,13 +459,13 @@ fn assemble(head: &Head, buckets: &[BucketState], witnesses: Vec<Builder>) -> St
 }
 
 /// Fuzzing entry point: decodes `data` as each type of value, bypassing the checksum.
-pub(crate) fn exercise(data: &[u8]) {
+pub(crate) fn fuzz_values(data: &[u8]) {
     drop((unseal(HEAD_KEY, data), Head::decode(data)));
     drop((coding::decode::<Vec<BucketState>>(data), coding::decode::<crate::Witness>(data)));
 }
 
 /// Converts panics to errors, because sled often panics on damaged files.
-fn guarded<T>(work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+fn catch_sled_panic<T>(work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
     catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|_| Err(invalid("sled panicked".to_owned())))
 }
 
@@ -485,7 +495,7 @@ pub(crate) fn remove_tree(fs: &dyn Fs, directory: &Path, depth: u32) -> nfs_comp
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::{Command, Record, Request, RequestId, Value, Wanted};
+    use crate::command::{Command, GrantScope, Record, Request, RequestId, Value};
 
     const STORE: u64 = 7;
 
@@ -502,14 +512,14 @@ mod tests {
         let mut commands = vec![
             Command::Found { site: 1, incarnation: 1 },
             Command::SessionOpen { node: NodeId(1), replaces_older: true },
-            Command::Grant { session: SessionId(2), wanted: Wanted::AllFree },
+            Command::Grant { session: SessionId(2), wanted: GrantScope::AllFree },
         ];
         for counter in 1..=times {
             let records: Vec<Record> = (0..accounts).map(|account| record(account, counter)).collect();
             commands
                 .extend(records.chunks(500).map(|records| Command::Witness { records: records.to_vec() }));
         }
-        let mut touched = Touched::default();
+        let mut touched = DirtyState::default();
         for (index, command) in (1..).zip(commands) {
             state.apply(index, &Request { id: RequestId { client: 1, seq: index }, command }, &mut touched);
         }
@@ -517,25 +527,25 @@ mod tests {
         Applied { state, ..Applied::default() }
     }
 
-    fn open(directory: &Path) -> (Copy, Option<Applied>) {
-        Copy::open(directory, STORE).expect("opens")
+    fn open(directory: &Path) -> (SledCache, Option<Applied>) {
+        SledCache::open(directory, STORE).expect("opens")
     }
 
     #[test]
-    fn a_long_round_that_is_cut_short_leaves_nothing_that_counts() {
+    fn an_interrupted_multi_batch_update_invalidates_the_cache() {
         let temporary = tempfile::tempdir().expect("a directory");
         let (mut copy, _) = open(temporary.path());
         let (before, after) = (with_accounts(3000, 1), with_accounts(3000, 2));
         let (_going_on, stopped) = channel();
-        let pace = Pace(&stopped);
-        copy.write(&before, &Touched::default(), true, &pace).expect("writes");
+        let pace = CacheThrottle(&stopped);
+        copy.write(&before, &DirtyState::default(), true, &pace).expect("writes");
         drop(copy);
         let (mut copy, found) = open(temporary.path());
         assert_eq!(found.expect("a state").state, before.state);
 
         // Write only the first batch of the update.
-        let touched = everything(&after.state);
-        copy.begin_long().expect("begins");
+        let touched = all_touched(&after.state);
+        copy.invalidate().expect("begins");
         let mut batch = sled::Batch::default();
         for (bucket, subkey) in touched.witnesses.iter().take(BATCH_WITNESSES) {
             copy.put_witness(&mut batch, &after.state, *bucket, subkey).expect("puts");
@@ -545,20 +555,20 @@ mod tests {
         drop(copy);
         let (mut copy, found) = open(temporary.path());
         assert!(found.is_none(), "values of two states are not a state");
-        copy.write(&after, &Touched::default(), true, &pace).expect("writes");
+        copy.write(&after, &DirtyState::default(), true, &pace).expect("writes");
         drop(copy);
         assert_eq!(open(temporary.path()).1.expect("a state").state, after.state);
     }
 
     #[test]
-    fn a_state_too_large_has_no_copy_until_it_is_smaller() {
+    fn the_cache_is_disabled_while_the_state_is_too_large() {
         let temporary = tempfile::tempdir().expect("a directory");
         let (mut copy, _) = open(temporary.path());
         copy.witnesses_max = 100;
         let (small, large) = (with_accounts(100, 1), with_accounts(101, 1));
         let (_going_on, stopped) = channel();
-        let (pace, changed) = (Pace(&stopped), everything(&large.state));
-        copy.write(&small, &Touched::default(), true, &pace).expect("writes");
+        let (pace, changed) = (CacheThrottle(&stopped), all_touched(&large.state));
+        copy.write(&small, &DirtyState::default(), true, &pace).expect("writes");
         for _ in 0..2 {
             copy.write(&large, &changed, false, &pace).expect("gives up");
         }
@@ -566,8 +576,8 @@ mod tests {
         let (mut copy, found) = open(temporary.path());
         assert!(found.is_none());
         copy.witnesses_max = 100;
-        copy.write(&large, &Touched::default(), true, &pace).expect("gives up");
-        copy.write(&small, &Touched::default(), false, &pace)
+        copy.write(&large, &DirtyState::default(), true, &pace).expect("gives up");
+        copy.write(&small, &DirtyState::default(), false, &pace)
             .expect("writes all of it, whatever was touched");
         drop(copy);
         assert_eq!(open(temporary.path()).1.expect("a state").state, small.state);
@@ -587,7 +597,7 @@ mod tests {
             members,
             totals,
             draining: BTreeSet::from([NodeId(3)]),
-            share: Share { groups: 4, group: 2, mirrored: 9 },
+            share: GroupScope { groups: 4, group: 2, mirrored: 9 },
             marks: BTreeMap::from([(NodeId(1), Mark { number: 4, nonce: 5 })]),
             weights: BTreeMap::from([(NodeId(1), 300)]),
         };

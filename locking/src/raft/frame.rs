@@ -64,7 +64,7 @@ pub fn is_newer(bytes: &[u8]) -> bool {
 
 /// The result of reading a frame at an offset.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Found {
+pub enum FrameLookup {
     /// The byte range of the body. The next frame starts at its end.
     Frame(Range<usize>),
     NoFrame,
@@ -91,10 +91,10 @@ fn frame_crc(segment: u64, length: u32, number: u64, body: &[u8]) -> u32 {
 }
 
 /// Reads the frame at `offset`, which must have the given segment and frame numbers.
-pub fn frame_at(bytes: &[u8], offset: usize, segment: u64, number: u64) -> Found {
+pub fn frame_at(bytes: &[u8], offset: usize, segment: u64, number: u64) -> FrameLookup {
     match valid_frame(bytes, offset, segment) {
-        Some((found, body)) if found == number => Found::Frame(body),
-        Some(_) | None => Found::NoFrame,
+        Some((found, body)) if found == number => FrameLookup::Frame(body),
+        Some(_) | None => FrameLookup::NoFrame,
     }
 }
 
@@ -199,7 +199,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_header_comes_back_and_a_changed_one_does_not() {
+    fn a_header_round_trips_and_a_corrupted_one_is_rejected() {
         let header = Header { segment: 3, first_frame: 99, store: 0xfeed };
         let bytes = header.encode();
         assert_eq!(Header::decode(&bytes), Some(header));
@@ -212,28 +212,28 @@ mod tests {
     }
 
     #[test]
-    fn a_frame_is_valid_only_whole_in_its_segment_and_turn() {
+    fn a_frame_must_be_intact_and_match_its_segment_and_number() {
         let mut body = Vec::new();
         LogRecord { kind: Kind::Append, index: 5, payload: b"entry" }.encode(&mut body).expect("short");
         let bytes = encode_frame(2, 7, &body).expect("short");
-        let Found::Frame(place) = frame_at(&bytes, 0, 2, 7) else { panic!("no frame") };
+        let FrameLookup::Frame(place) = frame_at(&bytes, 0, 2, 7) else { panic!("no frame") };
         assert_eq!(
             records(&bytes[place]).expect("records"),
             [LogRecord { kind: Kind::Append, index: 5, payload: b"entry" }]
         );
-        assert_eq!(frame_at(&bytes, 0, 2, 8), Found::NoFrame);
-        assert_eq!(frame_at(&bytes, 0, 3, 7), Found::NoFrame);
-        assert_eq!(frame_at(&bytes, usize::MAX, 2, 7), Found::NoFrame);
+        assert_eq!(frame_at(&bytes, 0, 2, 8), FrameLookup::NoFrame);
+        assert_eq!(frame_at(&bytes, 0, 3, 7), FrameLookup::NoFrame);
+        assert_eq!(frame_at(&bytes, usize::MAX, 2, 7), FrameLookup::NoFrame);
         for at in 0..bytes.len() {
             let mut changed = bytes.clone();
             changed[at] ^= 1;
-            assert_eq!(frame_at(&changed, 0, 2, 7), Found::NoFrame, "byte {at}");
-            assert_eq!(frame_at(&bytes[..at], 0, 2, 7), Found::NoFrame, "{at} bytes");
+            assert_eq!(frame_at(&changed, 0, 2, 7), FrameLookup::NoFrame, "byte {at}");
+            assert_eq!(frame_at(&bytes[..at], 0, 2, 7), FrameLookup::NoFrame, "{at} bytes");
         }
     }
 
     #[test]
-    fn a_frame_is_found_behind_garbage_that_looks_like_one() {
+    fn a_frame_is_found_after_garbage_that_contains_the_magic() {
         let mut bytes = b"xxRFR1RFRFR1".to_vec();
         let begin = bytes.len();
         bytes.extend(encode_frame(1, 4, b"").expect("short"));
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_that_are_no_records_are_refused() {
+    fn malformed_records_are_rejected() {
         assert_eq!(records(b""), Some(vec![]));
         assert_eq!(records(&[9; 13]), None, "unknown kind, long payload");
         assert_eq!(records(&[1, 0, 0]), None, "cut");

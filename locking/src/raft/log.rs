@@ -21,7 +21,7 @@ use std::thread::JoinHandle;
 
 use nfs_compat::{File, Fs};
 
-use super::frame::{self, Found, HEADER_BYTES, Header, Kind, LogRecord};
+use super::frame::{self, FrameLookup, HEADER_BYTES, Header, Kind, LogRecord};
 
 #[derive(Clone, Copy, Debug)]
 pub struct LogOptions {
@@ -62,7 +62,7 @@ pub enum OpenError {
 }
 
 /// Called once with the result of an operation.
-pub type Done = Box<dyn FnOnce(io::Result<()>) + Send>;
+pub type LogCallback = Box<dyn FnOnce(io::Result<()>) + Send>;
 
 /// A write request for the log thread.
 pub struct Operation {
@@ -70,12 +70,12 @@ pub struct Operation {
     /// The index and payload of each record. All have the same kind.
     pub records: Vec<(u64, Vec<u8>)>,
     /// `None` if the operation can wait for the next fsync.
-    pub done: Option<Done>,
+    pub done: Option<LogCallback>,
 }
 
 /// A record read from disk when the log is opened.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Replayed {
+pub struct ReplayedRecord {
     pub kind: Kind,
     pub index: u64,
     pub payload: Vec<u8>,
@@ -118,7 +118,7 @@ fn number_in(name: &std::ffi::OsStr, suffix: &str) -> Option<u64> {
 /// The parsed contents of one segment.
 struct ReadSegment {
     header: Header,
-    records: Vec<Replayed>,
+    records: Vec<ReplayedRecord>,
     end: usize,
     next_frame: u64,
     /// True if non-zero bytes follow `end`: an unacknowledged frame, or old data in a reused file.
@@ -134,7 +134,7 @@ impl Log {
         directory: &Path,
         options: LogOptions,
         new_store: u64,
-    ) -> Result<(Self, Vec<Replayed>), OpenError> {
+    ) -> Result<(Self, Vec<ReplayedRecord>), OpenError> {
         fs.create_dir_all(directory)?;
         let entries = fs.read_dir(directory)?;
         let mut numbers: Vec<u64> =
@@ -142,7 +142,7 @@ impl Log {
         numbers.sort_unstable();
         drop_unfinished(&*fs, directory, &mut numbers)?;
         let (mut log, records) = if numbers.is_empty() {
-            (Self::make(fs, directory, options, new_store)?, Vec::new())
+            (Self::create(fs, directory, options, new_store)?, Vec::new())
         } else {
             Self::reopen(fs, directory, options, &numbers)?
         };
@@ -151,7 +151,7 @@ impl Log {
         Ok((log, records))
     }
 
-    fn make(fs: Arc<dyn Fs>, directory: &Path, options: LogOptions, store: u64) -> Result<Self, OpenError> {
+    fn create(fs: Arc<dyn Fs>, directory: &Path, options: LogOptions, store: u64) -> Result<Self, OpenError> {
         let header = Header { segment: 1, first_frame: 1, store };
         let (file, zeroed) = create_segment(&*fs, directory, &header, options)?;
         let segment = Segment { number: 1, path: segment_path(directory, 1), last_index: 0 };
@@ -177,7 +177,7 @@ impl Log {
         directory: &Path,
         options: LogOptions,
         numbers: &[u64],
-    ) -> Result<(Self, Vec<Replayed>), OpenError> {
+    ) -> Result<(Self, Vec<ReplayedRecord>), OpenError> {
         let mut records = Vec::new();
         let mut segments = VecDeque::new();
         let mut before: Option<(u64, ReadSegment)> = None;
@@ -185,7 +185,7 @@ impl Log {
             let path = segment_path(directory, *number);
             let mut read = read_segment(&*fs, &path, *number)?;
             if let Some((previous, last)) = &before {
-                follows(&path, *previous, last, *number, &read.header)?;
+                check_continuity(&path, *previous, last, *number, &read.header)?;
             }
             let entries = read.records.iter().filter(|record| record.kind == Kind::Append);
             let last_index = entries.map(|record| record.index).max().unwrap_or(0);
@@ -217,10 +217,10 @@ impl Log {
             purged: None,
         };
         for record in &records {
-            log.note(record.kind, record.index, &record.payload);
+            log.track_record(record.kind, record.index, &record.payload);
         }
         if last.end == HEADER_BYTES && log.segments.len() > 1 {
-            log.restate().map_err(|error| nfs_compat::Error::new("write", &path, error))?;
+            log.write_preamble().map_err(|error| nfs_compat::Error::new("write", &path, error))?;
         }
         Ok((log, records))
     }
@@ -230,7 +230,7 @@ impl Log {
         self.store
     }
 
-    fn note(&mut self, kind: Kind, index: u64, payload: &[u8]) {
+    fn track_record(&mut self, kind: Kind, index: u64, payload: &[u8]) {
         match kind {
             Kind::Append => {
                 if let Some(segment) = self.segments.back_mut() {
@@ -251,7 +251,7 @@ impl Log {
             for (index, payload) in &operation.records {
                 let record = LogRecord { kind: operation.kind, index: *index, payload };
                 record.encode(&mut body).ok_or_else(|| io::Error::other("log record too long"))?;
-                self.note(operation.kind, *index, payload);
+                self.track_record(operation.kind, *index, payload);
             }
         }
         self.write_frame(&body)?;
@@ -294,11 +294,11 @@ impl Log {
             path: segment_path(&self.directory, number),
             last_index: 0,
         });
-        self.restate()
+        self.write_preamble()
     }
 
     /// Writes the first frame of a segment: the current vote, commit index and purge point.
-    fn restate(&mut self) -> io::Result<()> {
+    fn write_preamble(&mut self) -> io::Result<()> {
         let mut body = Vec::new();
         let purged = self.purged.iter().map(|(index, payload)| (Kind::PurgeTo, *index, payload));
         let vote = self.vote.iter().map(|payload| (Kind::Vote, 0, payload));
@@ -453,11 +453,11 @@ fn read_segment(fs: &dyn Fs, path: &Path, number: u64) -> Result<ReadSegment, Op
     let mut records = Vec::new();
     let mut end = HEADER_BYTES;
     let mut next_frame = header.first_frame;
-    while let Found::Frame(body) = frame::frame_at(&bytes, end, number, next_frame) {
+    while let FrameLookup::Frame(body) = frame::frame_at(&bytes, end, number, next_frame) {
         let next = body.end;
         let read =
             frame::records(&bytes[body]).ok_or_else(|| damaged(end, "a frame holds unknown records"))?;
-        records.extend(read.into_iter().map(|record| Replayed {
+        records.extend(read.into_iter().map(|record| ReplayedRecord {
             kind: record.kind,
             index: record.index,
             payload: record.payload.to_owned(),
@@ -472,7 +472,7 @@ fn read_segment(fs: &dyn Fs, path: &Path, number: u64) -> Result<ReadSegment, Op
     Ok(ReadSegment { header, records, end, next_frame, torn, length: bytes.len() as u64 })
 }
 
-fn follows(
+fn check_continuity(
     path: &Path,
     previous: u64,
     last: &ReadSegment,

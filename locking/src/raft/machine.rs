@@ -16,8 +16,8 @@ use tokio::sync::watch;
 
 use super::snapshot::{SnapshotFile, Snapshots};
 use super::{Entry, LogId, Snapshot, SnapshotMeta, StoredMembership, TypeConfig};
-use crate::command::{Answer, Bucket, Command, Wanted};
-use crate::state::{State, Touched};
+use crate::command::{Answer, Bucket, Command, GrantScope};
+use crate::state::{DirtyState, State};
 
 /// The state after the last applied entry. Cloning is cheap.
 #[derive(Clone, Debug, Default)]
@@ -28,45 +28,45 @@ pub struct Applied {
 }
 
 #[derive(Default)]
-struct Current {
+struct TrackedState {
     applied: Applied,
     /// Changes not yet written to the sled cache.
-    touched: Touched,
+    touched: DirtyState,
     /// True if a snapshot replaced the state, so the sled cache must be rewritten.
     replaced: bool,
 }
 
 /// The buckets whose owner an entry may have changed.
 #[derive(Clone, Copy, Debug)]
-pub enum Moved<'a> {
+pub enum AffectedBuckets<'a> {
     These(&'a [Bucket]),
     /// Any bucket may be affected, for example because the sessions changed.
     Any,
 }
 
 /// Called for every ownership change in log order, before the next entry is applied.
-pub type Follower = dyn Fn(&State, Moved<'_>) + Send + Sync;
+pub type OwnershipObserver = dyn Fn(&State, AffectedBuckets<'_>) + Send + Sync;
 
 /// Read access to the applied state.
 #[derive(Clone)]
-pub struct Reader {
-    current: Arc<Mutex<Current>>,
-    follower: Arc<OnceLock<Box<Follower>>>,
+pub struct StateReader {
+    current: Arc<Mutex<TrackedState>>,
+    follower: Arc<OnceLock<Box<OwnershipObserver>>>,
     /// Index of the last applied entry.
     applied: watch::Sender<Option<u64>>,
     /// Index of the last entry that may have changed ownership, sessions or membership.
     map: watch::Sender<u64>,
 }
 
-impl Default for Reader {
+impl Default for StateReader {
     fn default() -> Self {
         let (applied, map) = (watch::Sender::new(None), watch::Sender::new(0));
         Self { current: Arc::default(), follower: Arc::default(), applied, map }
     }
 }
 
-impl Reader {
-    fn lock(&self) -> MutexGuard<'_, Current> {
+impl StateReader {
+    fn lock(&self) -> MutexGuard<'_, TrackedState> {
         self.current.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -76,21 +76,21 @@ impl Reader {
     }
 
     /// Like `read`, but the closure also sees the log position and the membership.
-    pub(crate) fn look<T>(&self, look: impl FnOnce(&Applied) -> T) -> T {
+    pub(crate) fn read_applied<T>(&self, look: impl FnOnce(&Applied) -> T) -> T {
         look(&self.lock().applied)
     }
 
     /// Registers the only observer of ownership changes. It runs under the state lock, so it must be quick
     /// and must not call back into this reader.
-    pub(crate) fn follow(&self, follower: Box<Follower>) {
+    pub(crate) fn set_observer(&self, follower: Box<OwnershipObserver>) {
         let current = self.lock();
         if self.follower.set(follower).is_err() {
             tracing::error!("the state machine already has an ownership observer; ignoring the new one");
         }
-        self.told(&current.applied.state, Moved::Any);
+        self.notify_observer(&current.applied.state, AffectedBuckets::Any);
     }
 
-    fn told(&self, state: &State, moved: Moved<'_>) {
+    fn notify_observer(&self, state: &State, moved: AffectedBuckets<'_>) {
         if let Some(follower) = self.follower.get() {
             follower(state, moved);
         }
@@ -107,7 +107,7 @@ impl Reader {
         self.map.subscribe()
     }
 
-    fn tell(&self, last: Option<LogId>, map_changed: bool) {
+    fn publish_index(&self, last: Option<LogId>, map_changed: bool) {
         self.applied.send_replace(last.map(|last| last.index));
         if map_changed {
             self.map.send_replace(last.map_or(0, |last| last.index));
@@ -126,33 +126,33 @@ impl Reader {
 
     /// Returns the current state and the changes since the last call, if any. The flag is true if the whole
     /// state was replaced.
-    pub fn take_changes(&self) -> Option<(Applied, Touched, bool)> {
+    pub fn take_changes(&self) -> Option<(Applied, DirtyState, bool)> {
         let mut current = self.lock();
         let touched = std::mem::take(&mut current.touched);
         let replaced = std::mem::take(&mut current.replaced);
-        (replaced || touched != Touched::default()).then(|| (current.applied.clone(), touched, replaced))
+        (replaced || touched != DirtyState::default()).then(|| (current.applied.clone(), touched, replaced))
     }
 }
 
 /// The state machine that OpenRaft owns.
 pub struct Machine {
-    reader: Reader,
+    reader: StateReader,
     snapshots: Arc<Snapshots>,
 }
 
 impl Machine {
     /// Starts from the cached state, or from an empty state if there is none.
     pub fn new(copied: Option<Applied>, snapshots: Snapshots) -> Self {
-        let reader = Reader::default();
+        let reader = StateReader::default();
         if let Some(applied) = copied {
             let last = applied.last;
             reader.lock().applied = applied;
-            reader.tell(last, true);
+            reader.publish_index(last, true);
         }
         Self { reader, snapshots: Arc::new(snapshots) }
     }
 
-    pub fn reader(&self) -> Reader {
+    pub fn reader(&self) -> StateReader {
         self.reader.clone()
     }
 
@@ -162,7 +162,7 @@ impl Machine {
 
     fn apply_one(&self, entry: &Entry) -> Answer {
         let mut current = self.reader.lock();
-        let Current { applied, touched, .. } = &mut *current;
+        let TrackedState { applied, touched, .. } = &mut *current;
         applied.last = Some(entry.log_id());
         match &entry.payload {
             EntryPayload::Blank => {
@@ -171,8 +171,8 @@ impl Machine {
             }
             EntryPayload::Normal(proposal) => {
                 let answer = applied.state.apply(entry.index(), &proposal.0, touched);
-                if let Some(moved) = moved_by(&proposal.0.command) {
-                    self.reader.told(&applied.state, moved);
+                if let Some(moved) = affected_buckets(&proposal.0.command) {
+                    self.reader.notify_observer(&applied.state, moved);
                 }
                 answer
             }
@@ -200,7 +200,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
     {
         while let Some((entry, responder)) = entries.try_next().await? {
             let answer = self.apply_one(&entry);
-            self.reader.tell(Some(entry.log_id()), moves_the_map(&entry));
+            self.reader.publish_index(Some(entry.log_id()), changes_map(&entry));
             if let Some(responder) = responder {
                 responder.send(answer);
             }
@@ -217,7 +217,9 @@ impl RaftStateMachine<TypeConfig> for Machine {
         let (inside, state) = blocking(move || {
             let (inside, state) = snapshot.state()?;
             if inside != meta {
-                return Err(io::Error::other(format!("snapshot {inside} does not match its announced metadata {meta}")));
+                return Err(io::Error::other(format!(
+                    "snapshot {inside} does not match its announced metadata {meta}"
+                )));
             }
             snapshots.publish(&inside, &snapshot)?;
             Ok((inside, state))
@@ -226,12 +228,12 @@ impl RaftStateMachine<TypeConfig> for Machine {
         let mut current = self.reader.lock();
         // The snapshot's membership replaces the previous membership (L-RS4).
         current.applied = Applied { last: inside.last_log_id, membership: inside.last_membership, state };
-        current.touched = Touched::default();
+        current.touched = DirtyState::default();
         current.replaced = true;
-        self.reader.told(&current.applied.state, Moved::Any);
+        self.reader.notify_observer(&current.applied.state, AffectedBuckets::Any);
         let last = current.applied.last;
         drop(current);
-        self.reader.tell(last, true);
+        self.reader.publish_index(last, true);
         Ok(())
     }
 
@@ -243,16 +245,16 @@ impl RaftStateMachine<TypeConfig> for Machine {
 }
 
 /// Whether the entry may change owners, sessions or members.
-fn moves_the_map(entry: &Entry) -> bool {
+fn changes_map(entry: &Entry) -> bool {
     match &entry.payload {
         EntryPayload::Blank => false,
         EntryPayload::Membership(_) => true,
-        EntryPayload::Normal(proposal) => moved_by(&proposal.0.command).is_some(),
+        EntryPayload::Normal(proposal) => affected_buckets(&proposal.0.command).is_some(),
     }
 }
 
 /// The buckets whose owner the command may change, or `None` if it does not affect the map at all.
-fn moved_by(command: &Command) -> Option<Moved<'_>> {
+fn affected_buckets(command: &Command) -> Option<AffectedBuckets<'_>> {
     match command {
         Command::Witness { .. } | Command::Forget { .. } => None,
         Command::SessionOpen { .. }
@@ -260,13 +262,13 @@ fn moved_by(command: &Command) -> Option<Moved<'_>> {
         | Command::SessionClose { .. }
         | Command::Mirror(_)
         | Command::GiveAway { .. }
-        | Command::Grant { wanted: Wanted::AllFree, .. } => Some(Moved::Any),
-        Command::Grant { wanted: Wanted::These(buckets), .. } | Command::Assign { buckets, .. } => {
-            Some(Moved::These(buckets))
+        | Command::Grant { wanted: GrantScope::AllFree, .. } => Some(AffectedBuckets::Any),
+        Command::Grant { wanted: GrantScope::These(buckets), .. } | Command::Assign { buckets, .. } => {
+            Some(AffectedBuckets::These(buckets))
         }
         Command::Drain { bucket, .. }
         | Command::Release { bucket, .. }
-        | Command::HandOver { bucket, .. } => Some(Moved::These(std::slice::from_ref(bucket))),
+        | Command::HandOver { bucket, .. } => Some(AffectedBuckets::These(std::slice::from_ref(bucket))),
         Command::Found { .. }
         | Command::Bind { .. }
         | Command::Enlist { .. }
@@ -274,7 +276,7 @@ fn moved_by(command: &Command) -> Option<Moved<'_>> {
         | Command::SetDraining { .. }
         | Command::FoundGroups { .. }
         | Command::Mark { .. }
-        | Command::Weigh { .. } => Some(Moved::These(&[])),
+        | Command::Weigh { .. } => Some(AffectedBuckets::These(&[])),
     }
 }
 

@@ -1,7 +1,7 @@
 //! Adapts OpenRaft to our storage and transport. Only this module and `server` use OpenRaft directly.
 //!
-//! The log ([`log`], [`store`]) and the snapshot ([`snapshot`]) are authoritative, and are written through
-//! `Fs`. The applied state ([`machine`]) is in memory. Its cache in sled ([`copy`]) only speeds up a restart.
+//! The log ([`check_log`], [`store`]) and the snapshot ([`snapshot`]) are authoritative, and are written through
+//! `Fs`. The applied state ([`machine`]) is in memory. Its cache in sled ([`measure_cache`]) only speeds up a restart.
 
 pub mod coding;
 pub mod copy;
@@ -39,7 +39,7 @@ pub type Raft = openraft::Raft<TypeConfig, machine::Machine>;
 /// point, every later call panics (0.10.0-alpha.37, `RaftInner::join_core_task`).
 ///
 /// Returns `None` if the call panicked or the runtime shut down.
-pub fn to_the_end<T: Send + 'static>(
+pub fn run_to_completion<T: Send + 'static>(
     call: impl Future<Output = T> + Send + 'static,
 ) -> BoxFuture<'static, Option<T>> {
     let running = tokio::spawn(call);

@@ -20,11 +20,11 @@ use openraft::{BasicNode, OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::machine::Reader;
+use super::machine::StateReader;
 use super::snapshot::SnapshotFile;
 use super::{Snapshot, TypeConfig, Vote, coding};
 use crate::peer::Peers;
-use crate::peer::message::{Chunk, ChunkTaken, Frame, Kind, RaftId, node_of};
+use crate::peer::message::{Chunk, Frame, Kind, RaftId, SnapshotChunkReply, node_of};
 
 /// Maximum size of the entries in one append. At least one entry is always sent, and an entry is far below
 /// the message limit.
@@ -45,21 +45,21 @@ pub struct Network {
     pub(crate) store: u64,
     pub(crate) group: u16,
     /// The state of group 0, which records the identity of each member.
-    pub(crate) nodes: Reader,
+    pub(crate) nodes: StateReader,
 }
 
 /// The Raft client for one peer.
-pub struct Way {
+pub struct RaftPeerClient {
     network: Network,
     to: RaftId,
 }
 
 impl RaftNetworkFactory<TypeConfig> for Network {
-    type Network = Way;
+    type Network = RaftPeerClient;
 
-    async fn new_client(&mut self, target: u64, node: &BasicNode) -> Way {
-        self.peers.learn(node_of(target), &node.addr);
-        Way { network: self.clone(), to: target }
+    async fn new_client(&mut self, target: u64, node: &BasicNode) -> RaftPeerClient {
+        self.peers.set_address(node_of(target), &node.addr);
+        RaftPeerClient { network: self.clone(), to: target }
     }
 }
 
@@ -86,7 +86,7 @@ impl Network {
     }
 }
 
-impl Way {
+impl RaftPeerClient {
     async fn call<T: DeserializeOwned>(
         &self,
         kind: Kind,
@@ -98,7 +98,7 @@ impl Way {
 }
 
 /// Truncates an append to `APPEND_BYTES`. If entries were dropped, returns the id of the last remaining one.
-fn cut_short(request: &mut AppendEntriesRequest<TypeConfig>) -> io::Result<Option<super::LogId>> {
+fn truncate_append(request: &mut AppendEntriesRequest<TypeConfig>) -> io::Result<Option<super::LogId>> {
     let mut bytes = 0;
     let mut keep = 0;
     for entry in &request.entries {
@@ -115,7 +115,7 @@ fn cut_short(request: &mut AppendEntriesRequest<TypeConfig>) -> io::Result<Optio
     Ok(request.entries.last().map(RaftEntry::log_id))
 }
 
-impl RaftNetworkV2<TypeConfig> for Way {
+impl RaftNetworkV2<TypeConfig> for RaftPeerClient {
     type SnapshotData = SnapshotFile;
 
     async fn append_entries(
@@ -124,7 +124,7 @@ impl RaftNetworkV2<TypeConfig> for Way {
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
         let deadline = if request.entries.is_empty() { option.soft_ttl() } else { APPEND_MAX };
-        let last_sent = cut_short(&mut request).map_err(unreachable)?;
+        let last_sent = truncate_append(&mut request).map_err(unreachable)?;
         let response = self.call(Kind::Append, &request, deadline).await?;
         Ok(match (response, last_sent) {
             (AppendEntriesResponse::Success, Some(last)) => AppendEntriesResponse::PartialSuccess(Some(last)),
@@ -177,7 +177,7 @@ impl RaftNetworkV2<TypeConfig> for Way {
     }
 }
 
-impl Way {
+impl RaftPeerClient {
     async fn send_snapshot(
         &self,
         vote: Vote,
@@ -187,16 +187,18 @@ impl Way {
         let (total, mut at) = (snapshot.snapshot.length(), 0);
         loop {
             let file = snapshot.snapshot.clone();
-            let part = tokio::task::spawn_blocking(move || file.part(at, CHUNK_BYTES)).await;
+            let part = tokio::task::spawn_blocking(move || file.read_chunk(at, CHUNK_BYTES)).await;
             let bytes = part.map_err(unreachable)?.map_err(unreachable)?;
             let end = at + bytes.len() as u64;
             let last = end == total;
             let chunk = Chunk { transfer, vote, meta: snapshot.meta.clone(), offset: at, total, bytes };
             let deadline = if last { INSTALL_MAX } else { CHUNK_MAX };
             match self.call(Kind::Snapshot, &chunk, deadline).await? {
-                ChunkTaken::Done(vote) => return Ok(SnapshotResponse::new(vote)),
-                ChunkTaken::More if last => return Err(unreachable("the peer expected more data after the last snapshot chunk")),
-                ChunkTaken::More => at = end,
+                SnapshotChunkReply::Done(vote) => return Ok(SnapshotResponse::new(vote)),
+                SnapshotChunkReply::More if last => {
+                    return Err(unreachable("the peer expected more data after the last snapshot chunk"));
+                }
+                SnapshotChunkReply::More => at = end,
             }
         }
     }

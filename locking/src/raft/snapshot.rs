@@ -34,19 +34,20 @@ use serde::{Deserialize, Serialize};
 
 use super::{SnapshotMeta, coding};
 use crate::command::{NodeId, SessionId};
-use crate::state::{Config, Member, Memory, SHARDS, Session, Shard, State};
+use crate::state::{AnswerCache, Config, Member, SHARDS, Session, Shard, State};
 
 const MAGIC: &[u8; 8] = b"ROOSTSN5";
 const MAGIC_WITHOUT_WEIGHTS: &[u8; 8] = b"ROOSTSN4";
-const MAGIC_AS_ONE: &[u8; 8] = b"ROOSTSN3";
+const MAGIC_SINGLE_VALUE: &[u8; 8] = b"ROOSTSN3";
 const MAGIC_WITHOUT_DRAINING: &[u8; 8] = b"ROOSTSN2";
 const MAGIC_WITHOUT_MEMBERS: &[u8; 8] = b"ROOSTSN1";
-const ALL_AS_ONE: [&[u8; 8]; 3] = [MAGIC_AS_ONE, MAGIC_WITHOUT_DRAINING, MAGIC_WITHOUT_MEMBERS];
+const SINGLE_VALUE_MAGICS: [&[u8; 8]; 3] =
+    [MAGIC_SINGLE_VALUE, MAGIC_WITHOUT_DRAINING, MAGIC_WITHOUT_MEMBERS];
 const SECTION_HEADER_BYTES: usize = 8;
 /// Maximum size of a section. Enough for a shard of several million accounts.
 const SECTION_BYTES_MAX: usize = 512 << 20;
 /// Maximum size of a snapshot in the single-value formats.
-const AS_ONE_BYTES_MAX: u64 = 1 << 30;
+const SINGLE_VALUE_BYTES_MAX: u64 = 1 << 30;
 /// Sections are buffered into writes of about this size.
 const WRITE_BYTES: usize = 1 << 20;
 
@@ -55,13 +56,13 @@ fn io_error(error: nfs_compat::Error) -> io::Error {
 }
 
 /// A temporary snapshot file. It is deleted on drop unless it was published.
-struct Unfinished {
+struct TempSnapshot {
     fs: Arc<dyn Fs>,
     path: PathBuf,
     named: AtomicBool,
 }
 
-impl Drop for Unfinished {
+impl Drop for TempSnapshot {
     fn drop(&mut self) {
         if !self.named.load(Ordering::Acquire)
             && let Err(error) = self.fs.unlink(&self.path)
@@ -77,7 +78,7 @@ impl Drop for Unfinished {
 pub struct SnapshotFile {
     file: Arc<dyn File>,
     length: u64,
-    unfinished: Option<Arc<Unfinished>>,
+    unfinished: Option<Arc<TempSnapshot>>,
 }
 
 impl fmt::Debug for SnapshotFile {
@@ -92,13 +93,13 @@ impl SnapshotFile {
     }
 
     /// Reads `bytes` bytes at `offset`, or fewer at the end of the file. Blocking.
-    pub fn part(&self, offset: u64, bytes: usize) -> io::Result<Vec<u8>> {
+    pub fn read_chunk(&self, offset: u64, bytes: usize) -> io::Result<Vec<u8>> {
         let left = usize::try_from(self.length.saturating_sub(offset)).unwrap_or(usize::MAX);
         read_exactly(&*self.file, offset, bytes.min(left))
     }
 
     /// Appends received bytes. Blocking.
-    pub fn add(&mut self, bytes: &[u8]) -> io::Result<()> {
+    pub fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.file.write_at(bytes, self.length).map_err(io_error)?;
         self.length += bytes.len() as u64;
         Ok(())
@@ -110,7 +111,7 @@ impl SnapshotFile {
             Format::Sections(sections) => sections,
             Format::AsOne(meta, _) => return Ok(meta),
         };
-        let (meta, _) = sections.heads()?;
+        let (meta, _) = sections.read_head()?;
         for _ in 0..SHARDS {
             sections.expect_next()?;
         }
@@ -124,19 +125,22 @@ impl SnapshotFile {
             Format::Sections(sections) => sections,
             Format::AsOne(meta, state) => return Ok((meta, *state)),
         };
-        let (meta, mut state) = sections.heads()?;
+        let (meta, mut state) = sections.read_head()?;
         state.shards.clear();
         for _ in 0..SHARDS {
             let shard: Shard = coding::decode(&sections.expect_next()?)?;
             state.shards.push(Arc::new(shard));
         }
         sections.end()?;
-        sound(meta, state)
+        check_consistent(meta, state)
     }
 }
 
-fn sound(meta: SnapshotMeta, state: State) -> io::Result<(SnapshotMeta, State)> {
-    state.is_sound().then_some((meta, state)).ok_or_else(|| coding::invalid("snapshot state is inconsistent".to_owned()))
+fn check_consistent(meta: SnapshotMeta, state: State) -> io::Result<(SnapshotMeta, State)> {
+    state
+        .is_consistent()
+        .then_some((meta, state))
+        .ok_or_else(|| coding::invalid("snapshot state is inconsistent".to_owned()))
 }
 
 fn read_exactly(file: &dyn File, offset: u64, bytes: usize) -> io::Result<Vec<u8>> {
@@ -173,22 +177,23 @@ struct Sections<'a> {
 
 impl<'a> Sections<'a> {
     fn of(snapshot: &'a SnapshotFile) -> io::Result<Format<'a>> {
-        let magic = snapshot.part(0, MAGIC.len())?;
+        let magic = snapshot.read_chunk(0, MAGIC.len())?;
         let has_weights = magic == MAGIC;
         if has_weights || magic == MAGIC_WITHOUT_WEIGHTS {
             return Ok(Format::Sections(Self { snapshot, at: MAGIC.len() as u64, number: 0, has_weights }));
         }
-        if !ALL_AS_ONE.iter().any(|known| magic == *known) {
+        if !SINGLE_VALUE_MAGICS.iter().any(|known| magic == *known) {
             return Err(coding::invalid(
                 "the file is not a snapshot, or a newer version of roost wrote it: in that case \
-                 run that version, or a later one".to_owned(),
+                 run that version, or a later one"
+                    .to_owned(),
             ));
         }
-        if snapshot.length > AS_ONE_BYTES_MAX {
+        if snapshot.length > SINGLE_VALUE_BYTES_MAX {
             return Err(coding::invalid("snapshot too long for its format".to_owned()));
         }
-        let rest = snapshot.part(MAGIC.len() as u64, AS_ONE_BYTES_MAX as usize)?;
-        let (meta, state) = decode_as_one(&magic, &rest)?;
+        let rest = snapshot.read_chunk(MAGIC.len() as u64, SINGLE_VALUE_BYTES_MAX as usize)?;
+        let (meta, state) = decode_single_value(&magic, &rest)?;
         Ok(Format::AsOne(meta, Box::new(state)))
     }
 
@@ -216,7 +221,7 @@ impl<'a> Sections<'a> {
     }
 
     /// Reads the first section: the metadata and the state without its shards.
-    fn heads(&mut self) -> io::Result<(SnapshotMeta, State)> {
+    fn read_head(&mut self) -> io::Result<(SnapshotMeta, State)> {
         let first = self.expect_next()?;
         if !self.has_weights {
             return coding::decode(&first);
@@ -235,14 +240,14 @@ impl<'a> Sections<'a> {
     }
 }
 
-fn decode_as_one(magic: &[u8], rest: &[u8]) -> io::Result<(SnapshotMeta, State)> {
+fn decode_single_value(magic: &[u8], rest: &[u8]) -> io::Result<(SnapshotMeta, State)> {
     type Members = BTreeMap<NodeId, Member>;
     let content = rest.split_first_chunk::<4>();
     let (crc, content) = content.ok_or_else(|| coding::invalid("snapshot is truncated".to_owned()))?;
     if u32::from_le_bytes(*crc) != crc32fast::hash(content) {
         return Err(coding::invalid("snapshot checksum does not match".to_owned()));
     }
-    let (meta, before, members, draining): (SnapshotMeta, Before, Members, BTreeSet<NodeId>) =
+    let (meta, before, members, draining): (SnapshotMeta, SnapshotBaseFields, Members, BTreeSet<NodeId>) =
         if magic == MAGIC_WITHOUT_MEMBERS {
             let (meta, before) = coding::decode(content)?;
             (meta, before, Members::new(), BTreeSet::new())
@@ -252,16 +257,16 @@ fn decode_as_one(magic: &[u8], rest: &[u8]) -> io::Result<(SnapshotMeta, State)>
         } else {
             coding::decode(content)?
         };
-    let Before { config, sessions, clients, shards } = before;
-    sound(meta, State { config, sessions, clients, shards, members, draining, ..State::default() })
+    let SnapshotBaseFields { config, sessions, clients, shards } = before;
+    check_consistent(meta, State { config, sessions, clients, shards, members, draining, ..State::default() })
 }
 
 /// The state fields that all snapshot formats share.
 #[derive(Deserialize)]
-struct Before {
+struct SnapshotBaseFields {
     config: Option<Config>,
     sessions: BTreeMap<SessionId, Session>,
-    clients: BTreeMap<u64, Memory>,
+    clients: BTreeMap<u64, AnswerCache>,
     shards: Vec<Arc<Shard>>,
 }
 
@@ -329,11 +334,11 @@ fn write(file: &dyn File, meta: &SnapshotMeta, state: &State) -> io::Result<u64>
 
 /// For fuzzing: wraps `content` with a valid checksum in each file format, as the whole state or as the first
 /// section.
-pub(crate) fn around(content: &[u8]) -> impl Iterator<Item = Vec<u8>> {
+pub(crate) fn wrap_in_all_formats(content: &[u8]) -> impl Iterator<Item = Vec<u8>> {
     let head = [content.len() as u32, section_crc(0, content)].map(u32::to_le_bytes).concat();
     let in_sections = [MAGIC, MAGIC_WITHOUT_WEIGHTS].map(|magic| [magic, &head[..], content].concat());
-    let as_one =
-        ALL_AS_ONE.map(|magic| [magic, &crc32fast::hash(content).to_le_bytes()[..], content].concat());
+    let as_one = SINGLE_VALUE_MAGICS
+        .map(|magic| [magic, &crc32fast::hash(content).to_le_bytes()[..], content].concat());
     in_sections.into_iter().chain(as_one)
 }
 
@@ -415,7 +420,7 @@ impl Snapshots {
         let number = self.made.fetch_add(1, Ordering::Relaxed);
         let path = self.directory.join(format!("{number}.new"));
         let file: Arc<dyn File> = self.fs.create(&path)?.into();
-        let unfinished = Unfinished { fs: Arc::clone(&self.fs), path, named: AtomicBool::new(false) };
+        let unfinished = TempSnapshot { fs: Arc::clone(&self.fs), path, named: AtomicBool::new(false) };
         Ok(SnapshotFile { file, length: 0, unfinished: Some(Arc::new(unfinished)) })
     }
 
@@ -454,15 +459,20 @@ impl Snapshots {
             // The file belongs to another directory, so copy it first.
             let mut copy = self.begin_for(snapshot.length)?;
             while copy.length < snapshot.length {
-                let part = snapshot.part(copy.length, WRITE_BYTES)?;
-                copy.add(&part)?;
+                let part = snapshot.read_chunk(copy.length, WRITE_BYTES)?;
+                copy.append(&part)?;
             }
             return self.publish(meta, &copy);
         };
-        self.name(index, snapshot, unfinished).map_err(io_error)
+        self.rename_into_place(index, snapshot, unfinished).map_err(io_error)
     }
 
-    fn name(&self, index: u64, snapshot: &SnapshotFile, unfinished: &Unfinished) -> nfs_compat::Result<()> {
+    fn rename_into_place(
+        &self,
+        index: u64,
+        snapshot: &SnapshotFile,
+        unfinished: &TempSnapshot,
+    ) -> nfs_compat::Result<()> {
         let _one_at_a_time = self.naming.lock().unwrap_or_else(PoisonError::into_inner);
         if self.indexes()?.last().is_some_and(|newest| *newest >= index) {
             return Ok(());

@@ -23,7 +23,7 @@ use tokio::sync::oneshot;
 
 use super::coding;
 use super::frame::Kind;
-use super::log::{Done, Log, LogOptions, OpenError, Operation, Replayed};
+use super::log::{Log, LogCallback, LogOptions, OpenError, Operation, ReplayedRecord};
 use super::{Entry, LogId, TypeConfig, Vote};
 use crate::command::{Command, NodeId};
 use crate::marks::Mark;
@@ -77,7 +77,7 @@ impl Contents {
 
     fn purge_to(&mut self, last: LogId) {
         let purged = self.purged.max(Some(last));
-        let newly = self.held().take_while(|(entry, _)| is_purged(purged, entry));
+        let newly = self.unpurged().take_while(|(entry, _)| is_purged(purged, entry));
         self.bytes -= newly.map(|(_, bytes)| bytes).sum::<usize>();
         self.purged = purged;
         if self.entries.back().is_some_and(|(entry, _)| is_purged(purged, entry)) {
@@ -86,12 +86,12 @@ impl Contents {
         }
     }
 
-    fn held(&self) -> impl Iterator<Item = &(Entry, usize)> {
-        self.from(0)
+    fn unpurged(&self) -> impl Iterator<Item = &(Entry, usize)> {
+        self.unpurged_from(0)
     }
 
     /// The unpurged entries at or after `index`.
-    fn from(&self, index: u64) -> impl Iterator<Item = &(Entry, usize)> {
+    fn unpurged_from(&self, index: u64) -> impl Iterator<Item = &(Entry, usize)> {
         let from = self.purged.map_or(0, |purged| purged.index.saturating_add(1)).max(index);
         let first = self.entries.front().map_or(0, |(first, _)| first.index());
         let skip = usize::try_from(from.saturating_sub(first)).unwrap_or(usize::MAX);
@@ -104,7 +104,7 @@ impl Contents {
             Bound::Excluded(before) => before.saturating_add(1),
             Bound::Unbounded => 0,
         };
-        let entries = self.from(from).map(|(entry, _)| entry);
+        let entries = self.unpurged_from(from).map(|(entry, _)| entry);
         entries.take_while(|entry| range.contains(&entry.index())).cloned().collect()
     }
 }
@@ -114,7 +114,7 @@ fn is_purged(purged: Option<LogId>, entry: &Entry) -> bool {
 }
 
 /// Rebuilds the contents by replaying the records in order.
-fn replay(records: &[Replayed]) -> io::Result<Contents> {
+fn replay(records: &[ReplayedRecord]) -> io::Result<Contents> {
     let mut contents = Contents::default();
     // Apply the last purge first, because the segments that it covers may have been removed.
     let purge = records.iter().rev().find(|record| record.kind == Kind::PurgeTo);
@@ -175,7 +175,7 @@ impl LogReader {
     /// The newest mark in each `Mark` command in the log, whether or not it is applied (L-RS2).
     pub fn marks(&self) -> Vec<(NodeId, u64, Mark)> {
         let contents = lock(&self.contents);
-        let commands = contents.held().filter_map(|(entry, _)| match &entry.payload {
+        let commands = contents.unpurged().filter_map(|(entry, _)| match &entry.payload {
             EntryPayload::Normal(proposal) => Some(&proposal.0.command),
             EntryPayload::Blank | EntryPayload::Membership(_) => None,
         });
@@ -225,14 +225,14 @@ impl LogStore {
         self.store
     }
 
-    fn send(&self, kind: Kind, records: Vec<(u64, Vec<u8>)>, done: Option<Done>) -> io::Result<()> {
+    fn send(&self, kind: Kind, records: Vec<(u64, Vec<u8>)>, done: Option<LogCallback>) -> io::Result<()> {
         let sent = self.writer.send(Operation { kind, records, done });
         sent.map_err(|_| io::Error::other("the log writer thread has exited"))
     }
 
     async fn write(&self, kind: Kind, index: u64, payload: Vec<u8>) -> io::Result<()> {
         let (sender, receiver) = oneshot::channel();
-        let done: Done = Box::new(move |result| {
+        let done: LogCallback = Box::new(move |result| {
             // The caller may have been cancelled. The record is written regardless.
             let _ = sender.send(result);
         });

@@ -12,30 +12,30 @@ use openraft::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::time::Instant;
 
-use super::core::Core;
+use super::core::VoterCore;
 use crate::clock::boottime;
-use crate::peer::message::{Ask, Reply, node_of};
+use crate::peer::message::{VoterReply, VoterRequest, node_of};
 use crate::standing::leader_is_known;
 
 /// Maximum age of the last contact with a leader. Heartbeats arrive ten times a second.
-const HEARD_MAX: Duration = Duration::from_millis(500);
+const CONTACT_AGE_MAX: Duration = Duration::from_millis(500);
 /// Delay before retrying a node that did not reply. The retry reopens a dead connection.
-const AGAIN: Duration = Duration::from_millis(100);
+const PROBE_RETRY_EVERY: Duration = Duration::from_millis(100);
 
 /// The leader that this node follows, and the time of its last append.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Followed {
+pub(super) struct LeaderContact {
     pub leader: u8,
     pub heard: Duration,
 }
 
-impl Core {
+impl VoterCore {
     /// Records that an append from `leader` was accepted.
-    pub(super) fn follows(&self, leader: u8) {
-        *self.followed() = Some(Followed { leader, heard: boottime() });
+    pub(super) fn record_leader_contact(&self, leader: u8) {
+        *self.leader_contact() = Some(LeaderContact { leader, heard: boottime() });
     }
 
-    fn followed(&self) -> std::sync::MutexGuard<'_, Option<Followed>> {
+    fn leader_contact(&self) -> std::sync::MutexGuard<'_, Option<LeaderContact>> {
         self.followed.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 
@@ -46,17 +46,17 @@ impl Core {
             let metrics = metrics.borrow_watched();
             metrics.last_quorum_acked.as_ref().map(|at| at.elapsed())
         };
-        if self.term().is_some() {
-            return acknowledged.filter(|ago| *ago < HEARD_MAX).map(|_| self.node);
+        if self.leader_term().is_some() {
+            return acknowledged.filter(|ago| *ago < CONTACT_AGE_MAX).map(|_| self.node);
         }
-        let followed = *self.followed();
-        let fresh = followed.filter(|followed| boottime().saturating_sub(followed.heard) < HEARD_MAX);
+        let followed = *self.leader_contact();
+        let fresh = followed.filter(|followed| boottime().saturating_sub(followed.heard) < CONTACT_AGE_MAX);
         fresh.map(|followed| followed.leader)
     }
 
     /// Queries all other nodes until each has replied or the time is up. Returns whether any node knows a
     /// leader.
-    pub(super) async fn look_around(self: &Arc<Self>, within: Duration) -> bool {
+    pub(super) async fn probe_for_leader(self: &Arc<Self>, within: Duration) -> bool {
         let until = Instant::now() + within;
         let asked = self.others().into_iter().map(|other| async move {
             let told = tokio::time::timeout_at(until, self.ask_who_leads(other, until)).await;
@@ -71,10 +71,10 @@ impl Core {
     async fn ask_who_leads(&self, other: u8, until: Instant) -> Option<u8> {
         loop {
             let left = until.saturating_duration_since(Instant::now());
-            if let Reply::Leader(leader) = self.send(other, &Ask::Leader, left).await {
+            if let VoterReply::Leader(leader) = self.send(other, &VoterRequest::Leader, left).await {
                 return leader;
             }
-            tokio::time::sleep(AGAIN).await;
+            tokio::time::sleep(PROBE_RETRY_EVERY).await;
         }
     }
 

@@ -11,104 +11,104 @@ use futures::FutureExt;
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::time::Instant;
 
-use super::core::Core;
-use super::leader::Not;
-use super::{Failure, NoAnswer, PROPOSE_MAX, Pending, RETRY_EVERY, STOPPED};
+use super::core::VoterCore;
+use super::leader::LeaderUnavailable;
+use super::{NoAnswer, PROPOSE_MAX, PendingProposal, ProposalFailure, RETRY_EVERY, STOPPED};
 use crate::command::{Answer, NodeId, Refusal, Request, SessionId};
-use crate::peer::message::{Ask, Frame, Join, Kind, Reply, node_of, raft_id};
+use crate::peer::message::{Frame, JoinVerdict, Kind, VoterReply, VoterRequest, node_of, raft_id};
 use crate::raft::coding;
 
 /// Timeout for one attempt, after which the request is retried.
 pub(super) const ATTEMPT_MAX: Duration = Duration::from_secs(2);
 
-impl Core {
+impl VoterCore {
     pub(super) fn is_stopped(&self) -> bool {
         self.ended.borrow().is_some() || self.raft.metrics().borrow_watched().running_state.is_err()
     }
 
-    pub(super) async fn send(&self, to: u8, ask: &Ask, deadline: Duration) -> Reply {
+    pub(super) async fn send(&self, to: u8, ask: &VoterRequest, deadline: Duration) -> VoterReply {
         if !self.voters.contains(&to) {
             let membership = self.reader.membership();
             let known = membership.nodes().find(|(id, _)| node_of(**id) == to);
-            known.into_iter().for_each(|(_, node)| self.peers.learn(to, &node.addr));
+            known.into_iter().for_each(|(_, node)| self.peers.set_address(to, &node.addr));
         }
         let member = self.nodes.read(|state| state.members.get(&NodeId(to)).copied());
         let to_store = member.filter(|member| !member.removed).map(|member| member.store);
         let frame = Frame { from: self.id, store: self.store, to: raft_id(to, 0), to_store, body: ask };
         let payload = match coding::encode(&frame) {
             Ok(payload) => payload,
-            Err(error) => return Reply::Failed(error.to_string()),
+            Err(error) => return VoterReply::Failed(error.to_string()),
         };
         let answer = match self.peers.call(to, self.group, Kind::Ask, payload.into(), deadline).await {
             Ok(answer) => answer,
-            Err(error) => return Reply::Again(format!("node {to}: {error}")),
+            Err(error) => return VoterReply::Again(format!("node {to}: {error}")),
         };
-        coding::decode(&answer).unwrap_or_else(|error| Reply::Again(format!("node {to}: {error}")))
+        coding::decode(&answer).unwrap_or_else(|error| VoterReply::Again(format!("node {to}: {error}")))
     }
 
-    fn somebody(&self) -> Option<u8> {
+    fn random_peer(&self) -> Option<u8> {
         let others = self.others();
         let turn: usize = rand::random_range(0..others.len().max(1));
         others.get(turn).copied()
     }
 
     /// Sends the request to the presumed leader, and follows a redirect.
-    async fn ask_once(self: &Arc<Self>, ask: &Ask, deadline: Duration) -> Reply {
+    async fn try_leader(self: &Arc<Self>, ask: &VoterRequest, deadline: Duration) -> VoterReply {
         let mut asked = match self.leader() {
-            Some(leader) if leader == self.id => return self.answer(ask.clone()).await,
+            Some(leader) if leader == self.id => return self.handle_request(ask.clone()).await,
             Some(leader) => node_of(leader),
-            None => match self.somebody() {
+            None => match self.random_peer() {
                 Some(other) => other,
-                None => return Reply::Again("no leader is known".to_owned()),
+                None => return VoterReply::Again("no leader is known".to_owned()),
             },
         };
         for _ in 0..2 {
             match self.send(asked, ask, deadline).await {
-                Reply::NotLeader(Some(other)) if other == self.node => {
-                    return self.answer(ask.clone()).await;
+                VoterReply::NotLeader(Some(other)) if other == self.node => {
+                    return self.handle_request(ask.clone()).await;
                 }
-                Reply::NotLeader(Some(other)) if other != asked => asked = other,
-                reply @ (Reply::NotLeader(_)
-                | Reply::Answer(_)
-                | Reply::Index(_)
-                | Reply::Renewed { .. }
-                | Reply::Join(_)
-                | Reply::Changed
-                | Reply::Leader(_)
-                | Reply::Willing
-                | Reply::Again(_)
-                | Reply::Failed(_)) => return reply,
+                VoterReply::NotLeader(Some(other)) if other != asked => asked = other,
+                reply @ (VoterReply::NotLeader(_)
+                | VoterReply::Answer(_)
+                | VoterReply::Index(_)
+                | VoterReply::Renewed { .. }
+                | VoterReply::Join(_)
+                | VoterReply::Changed
+                | VoterReply::Leader(_)
+                | VoterReply::Willing
+                | VoterReply::Again(_)
+                | VoterReply::Failed(_)) => return reply,
             }
         }
-        Reply::Again("the leader is changing".to_owned())
+        VoterReply::Again("the leader is changing".to_owned())
     }
 
     /// Retries the request until it gets a final reply or `until` passes.
-    pub(super) async fn ask(
+    pub(super) async fn call_leader(
         self: &Arc<Self>,
-        ask: Ask,
+        ask: VoterRequest,
         attempt: Duration,
         until: Instant,
-    ) -> Result<Reply, NoAnswer> {
+    ) -> Result<VoterReply, NoAnswer> {
         loop {
             // A stopped voter sends no requests, because it could not track the buckets that it was granted.
             if self.is_stopped() {
                 return Err(NoAnswer(STOPPED.to_owned()));
             }
             let attempt = attempt.min(until.saturating_duration_since(Instant::now()));
-            let why = match tokio::time::timeout(attempt, self.ask_once(&ask, attempt)).await {
+            let why = match tokio::time::timeout(attempt, self.try_leader(&ask, attempt)).await {
                 Ok(
-                    reply @ (Reply::Answer(_)
-                    | Reply::Index(_)
-                    | Reply::Renewed { .. }
-                    | Reply::Join(_)
-                    | Reply::Changed
-                    | Reply::Leader(_)
-                    | Reply::Willing
-                    | Reply::Failed(_)),
+                    reply @ (VoterReply::Answer(_)
+                    | VoterReply::Index(_)
+                    | VoterReply::Renewed { .. }
+                    | VoterReply::Join(_)
+                    | VoterReply::Changed
+                    | VoterReply::Leader(_)
+                    | VoterReply::Willing
+                    | VoterReply::Failed(_)),
                 ) => return Ok(reply),
-                Ok(Reply::NotLeader(_)) => "there is no leader".to_owned(),
-                Ok(Reply::Again(why)) => why,
+                Ok(VoterReply::NotLeader(_)) => "there is no leader".to_owned(),
+                Ok(VoterReply::Again(why)) => why,
                 Err(_) => format!("no reply within {attempt:?}"),
             };
             if Instant::now() + RETRY_EVERY >= until {
@@ -120,48 +120,54 @@ impl Core {
     }
 
     /// Starts a request, preserving call order, and returns a future for its answer.
-    pub(super) async fn begin(self: &Arc<Self>, request: &Arc<Request>, after: Option<u64>) -> Pending {
+    pub(super) async fn begin(
+        self: &Arc<Self>,
+        request: &Arc<Request>,
+        after: Option<u64>,
+    ) -> PendingProposal {
         let failed = |failure| futures::future::ready(Err(failure)).boxed();
         let leader = match self.leader() {
             Some(leader) if leader == self.id => {
-                return match self.begin_here(request, after).await {
+                return match self.begin_as_leader(request, after).await {
                     Ok(pending) => pending,
-                    Err(Not::Running) => failed(Failure::Stopped),
-                    Err(not @ (Not::Leader | Not::Now(_))) => failed(Failure::Again(NoAnswer::from(not).0)),
+                    Err(LeaderUnavailable::Running) => failed(ProposalFailure::Stopped),
+                    Err(not @ (LeaderUnavailable::Leader | LeaderUnavailable::Now(_))) => {
+                        failed(ProposalFailure::Again(NoAnswer::from(not).0))
+                    }
                 };
             }
             Some(leader) => node_of(leader),
-            None if self.is_stopped() => return failed(Failure::Stopped),
-            None => return failed(Failure::Again("no leader is known".to_owned())),
+            None if self.is_stopped() => return failed(ProposalFailure::Stopped),
+            None => return failed(ProposalFailure::Again("no leader is known".to_owned())),
         };
-        let (core, ask) = (Arc::clone(self), Ask::Propose { request: Arc::clone(request), after });
+        let (core, ask) = (Arc::clone(self), VoterRequest::Propose { request: Arc::clone(request), after });
         let sent = tokio::spawn(async move { core.send(leader, &ask, ATTEMPT_MAX).await });
         async move {
             match sent.await {
-                Ok(reply) => answer_in(reply),
-                Err(_) => Err(Failure::Stopped),
+                Ok(reply) => reply_to_answer(reply),
+                Err(_) => Err(ProposalFailure::Stopped),
             }
         }
         .boxed()
     }
 
     pub(super) async fn propose(self: &Arc<Self>, request: &Arc<Request>) -> Result<Answer, NoAnswer> {
-        let ask = Ask::Propose { request: Arc::clone(request), after: None };
-        let reply = self.ask(ask, ATTEMPT_MAX, Instant::now() + PROPOSE_MAX).await?;
-        match answer_in(reply) {
+        let ask = VoterRequest::Propose { request: Arc::clone(request), after: None };
+        let reply = self.call_leader(ask, ATTEMPT_MAX, Instant::now() + PROPOSE_MAX).await?;
+        match reply_to_answer(reply) {
             Ok(answer) => Ok(answer),
-            Err(Failure::Again(why)) => Err(NoAnswer(why)),
-            Err(Failure::Stopped) => Err(NoAnswer(STOPPED.to_owned())),
+            Err(ProposalFailure::Again(why)) => Err(NoAnswer(why)),
+            Err(ProposalFailure::Stopped) => Err(NoAnswer(STOPPED.to_owned())),
         }
     }
 
     /// Read barrier: waits until the local state includes everything acknowledged to any node before this
     /// call (L-RS7).
-    pub(super) async fn confirm(self: &Arc<Self>, within: Duration) -> Result<(), NoAnswer> {
+    pub(super) async fn read_barrier(self: &Arc<Self>, within: Duration) -> Result<(), NoAnswer> {
         let until = Instant::now() + within;
-        let reply = self.ask(Ask::ReadIndex, ATTEMPT_MAX, until).await?;
-        let Reply::Index(index) = reply else { return Err(unexpected(reply)) };
-        let applied = self.applied_to(index, until.saturating_duration_since(Instant::now())).await;
+        let reply = self.call_leader(VoterRequest::ReadIndex, ATTEMPT_MAX, until).await?;
+        let VoterReply::Index(index) = reply else { return Err(unexpected(reply)) };
+        let applied = self.wait_for_applied(index, until.saturating_duration_since(Instant::now())).await;
         applied.then_some(()).ok_or_else(|| NoAnswer("this node lags behind the leader".to_owned()))
     }
 
@@ -172,39 +178,40 @@ impl Core {
         within: Duration,
     ) -> Result<bool, NoAnswer> {
         let attempt = ATTEMPT_MAX.min(within);
-        let reply = self.ask(Ask::Renew { session }, attempt, Instant::now() + within).await?;
-        let Reply::Renewed { live, .. } = reply else { return Err(unexpected(reply)) };
+        let reply =
+            self.call_leader(VoterRequest::Renew { session }, attempt, Instant::now() + within).await?;
+        let VoterReply::Renewed { live, .. } = reply else { return Err(unexpected(reply)) };
         Ok(live)
     }
 
-    pub(super) async fn ask_to_join(self: &Arc<Self>, within: Duration) -> Result<Join, NoAnswer> {
-        let ask = Ask::Join { node: self.node, store: self.store, marks: self.life.marks() };
-        let reply = self.ask(ask, ATTEMPT_MAX, Instant::now() + within).await?;
-        let Reply::Join(join) = reply else { return Err(unexpected(reply)) };
+    pub(super) async fn ask_to_join(self: &Arc<Self>, within: Duration) -> Result<JoinVerdict, NoAnswer> {
+        let ask = VoterRequest::Join { node: self.node, store: self.store, marks: self.life.marks() };
+        let reply = self.call_leader(ask, ATTEMPT_MAX, Instant::now() + within).await?;
+        let VoterReply::Join(join) = reply else { return Err(unexpected(reply)) };
         Ok(join)
     }
 }
 
-pub(super) fn unexpected(reply: Reply) -> NoAnswer {
-    if let Reply::Failed(why) = reply {
+pub(super) fn unexpected(reply: VoterReply) -> NoAnswer {
+    if let VoterReply::Failed(why) = reply {
         return NoAnswer(why);
     }
     NoAnswer(format!("unexpected reply {reply:?}"))
 }
 
-fn answer_in(reply: Reply) -> Result<Answer, Failure> {
+fn reply_to_answer(reply: VoterReply) -> Result<Answer, ProposalFailure> {
     match reply {
-        Reply::Answer(Answer::Refused(Refusal::TooOld)) => {
-            Err(Failure::Again("the answer to the request is no longer cached".to_owned()))
+        VoterReply::Answer(Answer::Refused(Refusal::TooOld)) => {
+            Err(ProposalFailure::Again("the answer to the request is no longer cached".to_owned()))
         }
-        Reply::Answer(answer) => Ok(answer),
-        Reply::Again(why) | Reply::Failed(why) => Err(Failure::Again(why)),
-        Reply::NotLeader(_) => Err(Failure::Again("the leader has changed".to_owned())),
-        other @ (Reply::Index(_)
-        | Reply::Renewed { .. }
-        | Reply::Join(_)
-        | Reply::Changed
-        | Reply::Leader(_)
-        | Reply::Willing) => Err(Failure::Again(format!("unexpected reply {other:?}"))),
+        VoterReply::Answer(answer) => Ok(answer),
+        VoterReply::Again(why) | VoterReply::Failed(why) => Err(ProposalFailure::Again(why)),
+        VoterReply::NotLeader(_) => Err(ProposalFailure::Again("the leader has changed".to_owned())),
+        other @ (VoterReply::Index(_)
+        | VoterReply::Renewed { .. }
+        | VoterReply::Join(_)
+        | VoterReply::Changed
+        | VoterReply::Leader(_)
+        | VoterReply::Willing) => Err(ProposalFailure::Again(format!("unexpected reply {other:?}"))),
     }
 }

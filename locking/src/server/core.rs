@@ -15,40 +15,40 @@ use openraft::raft::{AppendEntriesResponse, SnapshotResponse};
 use serde::de::DeserializeOwned;
 
 use super::STOPPED;
-use super::around::Followed;
-use super::leader::{Order, Watch};
-use super::life::Life;
+use super::around::LeaderContact;
+use super::leader::{ProposalOrder, RenewalTracker};
+use super::life::MarkFile;
 use crate::command::NodeId;
-use crate::lease::Length;
+use crate::lease::LeaseLength;
 use crate::peer::message::{
-    Ask, Chunk, ChunkTaken, Frame, Hello, Here, Kind, LEVEL, Phase, RaftId, Remembered, decode, instance_of,
-    node_of, raft_id,
+    Chunk, Frame, Hello, HelloReply, JoinPhase, Kind, KnownStore, PROTOCOL_LEVEL, RaftId, SnapshotChunkReply,
+    VoterRequest, decode, instance_of, node_of, raft_id,
 };
 use crate::peer::{Peers, answer_hello, reply};
-use crate::raft::machine::Reader;
+use crate::raft::machine::StateReader;
 use crate::raft::network::Network;
 use crate::raft::snapshot::{SnapshotFile, Snapshots};
 use crate::raft::store::LogReader;
-use crate::raft::{Raft, Snapshot, to_the_end};
+use crate::raft::{Raft, Snapshot, run_to_completion};
 use crate::state::State;
 
 /// Timeout for a member to report its protocol level.
-const LEVEL_MAX: Duration = Duration::from_millis(500);
+const LEVEL_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A partly received snapshot.
-pub(super) struct Incoming {
+pub(super) struct IncomingSnapshot {
     from: RaftId,
     transfer: u64,
     file: SnapshotFile,
 }
 
 /// The state of a running voter, shared by its tasks and handles.
-pub(crate) struct Core {
+pub(crate) struct VoterCore {
     pub(crate) group: u16,
     pub(super) raft: Raft,
-    pub(super) reader: Reader,
+    pub(super) reader: StateReader,
     /// The state of group 0, which records the identity of each member.
-    pub(super) nodes: Reader,
+    pub(super) nodes: StateReader,
     pub(super) log: LogReader,
     pub(super) snapshots: Arc<Snapshots>,
     pub(super) peers: Arc<dyn Peers>,
@@ -58,17 +58,17 @@ pub(crate) struct Core {
     pub(super) site: u8,
     /// The configured voters.
     pub(super) voters: Vec<u8>,
-    pub(super) lease: Length,
-    pub(super) order: tokio::sync::Mutex<Order>,
+    pub(super) lease: LeaseLength,
+    pub(super) order: tokio::sync::Mutex<ProposalOrder>,
     pub(super) begun: tokio::sync::Notify,
-    pub(super) watch: std::sync::Mutex<Option<Watch>>,
-    pub(super) followed: std::sync::Mutex<Option<Followed>>,
+    pub(super) watch: std::sync::Mutex<Option<RenewalTracker>>,
+    pub(super) followed: std::sync::Mutex<Option<LeaderContact>>,
     pub(super) changing: tokio::sync::Mutex<()>,
-    pub(super) incoming: std::sync::Mutex<Option<Incoming>>,
+    pub(super) incoming: std::sync::Mutex<Option<IncomingSnapshot>>,
     /// Client id for this voter's own proposals.
     pub(super) client: u64,
     pub(super) seq: AtomicU64,
-    pub(super) life: Arc<Life>,
+    pub(super) life: Arc<MarkFile>,
     /// If the state was rebuilt from the volumes, the log index of the rebuilt snapshot.
     pub(super) rebuilt_at: Option<u64>,
     /// True if the node is about to stop and declines leadership.
@@ -79,7 +79,7 @@ pub(crate) struct Core {
 
 /// Why messages from this instance and store are rejected, or `None` if they are accepted. Member records
 /// only move forward, so a rejection based on a lagging state is still correct.
-pub(super) fn unwelcome(state: &State, id: RaftId, store: u64) -> Option<String> {
+pub(super) fn rejection_reason(state: &State, id: RaftId, store: u64) -> Option<String> {
     let node = node_of(id);
     let known = state.members.get(&NodeId(node))?;
     let instance = instance_of(id);
@@ -89,11 +89,11 @@ pub(super) fn unwelcome(state: &State, id: RaftId, store: u64) -> Option<String>
              it, and run `roost cluster add {node}`"
         ));
     }
-    (instance == known.instance && store != known.store).then(|| other_store(node))
+    (instance == known.instance && store != known.store).then(|| wrong_store_message(node))
 }
 
 /// The operator message for a node whose store is not the registered one, usually after a disk loss.
-pub(super) fn other_store(node: u8) -> String {
+pub(super) fn wrong_store_message(node: u8) -> String {
     format!(
         "node {node} is registered with another disk. If that disk was lost, run `roost cluster \
          remove {node}` and then `roost cluster add {node}`; if this is a different node, give it \
@@ -102,44 +102,44 @@ pub(super) fn other_store(node: u8) -> String {
 }
 
 /// The phase of a voter whose last log index is `last`.
-pub(super) fn phase(last: Option<u64>, rebuilt_at: Option<u64>) -> Phase {
+pub(super) fn phase(last: Option<u64>, rebuilt_at: Option<u64>) -> JoinPhase {
     if rebuilt_at.is_some_and(|at| last.unwrap_or(0) <= at) {
-        return Phase::Rebuilt;
+        return JoinPhase::Rebuilt;
     }
-    if last.is_some_and(|last| last > 0) { Phase::Member } else { Phase::Forming }
+    if last.is_some_and(|last| last > 0) { JoinPhase::Member } else { JoinPhase::Forming }
 }
 
 /// Collects this node's records of the members' stores: applied marks, marks in the log and, on a leader,
 /// replication progress.
-pub(super) fn remembered(
+pub(super) fn known_stores(
     state: &State,
     log: &LogReader,
     reached: impl Fn(RaftId) -> Option<u64>,
-) -> Vec<Remembered> {
+) -> Vec<KnownStore> {
     let members = state.members.iter().filter(|(_, member)| !member.removed);
     let applied = members.map(|(node, member)| {
         let reached = reached(raft_id(node.0, member.instance));
-        Remembered { node: *node, store: member.store, mark: state.marks.get(node).copied(), reached }
+        KnownStore { node: *node, store: member.store, mark: state.marks.get(node).copied(), reached }
     });
     let waiting = log.marks().into_iter();
     let waiting =
-        waiting.map(|(node, store, mark)| Remembered { node, store, mark: Some(mark), reached: None });
+        waiting.map(|(node, store, mark)| KnownStore { node, store, mark: Some(mark), reached: None });
     applied.chain(waiting).collect()
 }
 
-impl Core {
+impl VoterCore {
     pub(super) fn leader(&self) -> Option<RaftId> {
         self.raft.metrics().borrow_watched().current_leader
     }
 
-    fn here(&self) -> Here {
+    fn hello_reply(&self) -> HelloReply {
         let metrics = self.raft.metrics().borrow_watched().clone();
         let reached = |id: RaftId| {
             let of = metrics.replication.as_ref()?;
             of.get(&id).copied().flatten().map(|last| last.index)
         };
-        let remembers = self.reader.read(|state| remembered(state, &self.log, reached));
-        Here {
+        let remembers = self.reader.read(|state| known_stores(state, &self.log, reached));
+        HelloReply {
             store: self.store,
             phase: phase(metrics.last_log_index, self.rebuilt_at),
             voters: self.voters.clone(),
@@ -159,69 +159,69 @@ impl Core {
     ) -> Result<Bytes, String> {
         match kind {
             Kind::Hello => {
-                let mut here = self.here();
+                let mut here = self.hello_reply();
                 if from != self.node && decode::<Hello>(kind, &payload)?.look {
-                    let there = self.look_at(from).await;
+                    let there = self.probe_node(from).await;
                     here.there = there.map(|there| (there.store, there.mark));
                 }
                 answer_hello(&payload, &here)
             }
             Kind::Append => {
-                let request = self.open(from, kind, &payload)?;
+                let request = self.decode_checked(from, kind, &payload)?;
                 let raft = self.raft.clone();
-                let taken = to_the_end(async move { raft.append_entries(request).await }).await;
+                let taken = run_to_completion(async move { raft.append_entries(request).await }).await;
                 let taken = taken.ok_or(STOPPED)?;
                 if taken.as_ref().is_ok_and(|taken| !matches!(taken, AppendEntriesResponse::HigherVote(_))) {
-                    self.follows(from);
+                    self.record_leader_contact(from);
                 }
-                answered(taken)
+                encode_result(taken)
             }
             Kind::Vote => {
-                let request = self.open(from, kind, &payload)?;
+                let request = self.decode_checked(from, kind, &payload)?;
                 let raft = self.raft.clone();
-                let said = to_the_end(async move { raft.vote(request).await }).await;
-                answered(said.ok_or(STOPPED)?)
+                let said = run_to_completion(async move { raft.vote(request).await }).await;
+                encode_result(said.ok_or(STOPPED)?)
             }
             Kind::PreVote => {
-                let request = self.open(from, kind, &payload)?;
+                let request = self.decode_checked(from, kind, &payload)?;
                 let raft = self.raft.clone();
-                let said = to_the_end(async move { raft.pre_vote(request).await }).await;
-                answered(said.ok_or(STOPPED)?)
+                let said = run_to_completion(async move { raft.pre_vote(request).await }).await;
+                encode_result(said.ok_or(STOPPED)?)
             }
             Kind::TransferLeader => {
-                let request = self.open(from, kind, &payload)?;
+                let request = self.decode_checked(from, kind, &payload)?;
                 let raft = self.raft.clone();
-                let said = to_the_end(async move { raft.handle_transfer_leader(request).await }).await;
-                answered(said.ok_or(STOPPED)?)
+                let said = run_to_completion(async move { raft.handle_transfer_leader(request).await }).await;
+                encode_result(said.ok_or(STOPPED)?)
             }
             Kind::Snapshot => {
                 let frame: Frame<Chunk> = decode(kind, &payload)?;
                 self.check(from, &frame)?;
-                self.take_chunk(frame.from, frame.body).await
+                self.receive_chunk(frame.from, frame.body).await
             }
             Kind::Ask => {
-                let frame: Frame<Ask> = decode(kind, &payload)?;
+                let frame: Frame<VoterRequest> = decode(kind, &payload)?;
                 self.check_receiver(&frame)?;
                 // A node that is not a member yet may still send a join request.
-                if !matches!(frame.body, Ask::Join { .. }) {
+                if !matches!(frame.body, VoterRequest::Join { .. }) {
                     self.check_sender(from, &frame)?;
                 }
-                reply(&self.answer(frame.body).await)
+                reply(&self.handle_request(frame.body).await)
             }
             Kind::Level => {
-                let _theirs: u32 = self.open(from, kind, &payload)?;
-                reply(&LEVEL)
+                let _theirs: u32 = self.decode_checked(from, kind, &payload)?;
+                reply(&PROTOCOL_LEVEL)
             }
         }
     }
 
     /// Queries all members and returns whether each supports `level`. Returns false if any member does not
     /// reply.
-    pub(super) async fn all_understand(&self, level: u32) -> bool {
+    pub(super) async fn all_support(&self, level: u32) -> bool {
         let membership = self.reader.membership();
         let others = membership.nodes().map(|(id, _)| *id).filter(|id| *id != self.id);
         let network = self.network();
-        let asked = others.map(|id| network.call::<u32>(id, Kind::Level, LEVEL, LEVEL_MAX));
+        let asked = others.map(|id| network.call::<u32>(id, Kind::Level, PROTOCOL_LEVEL, LEVEL_TIMEOUT));
         let answered = futures::future::join_all(asked).await;
         answered.into_iter().all(|theirs| theirs.is_ok_and(|theirs| theirs >= level))
     }
@@ -236,7 +236,7 @@ impl Core {
         }
     }
 
-    fn open<T: DeserializeOwned>(&self, from: u8, kind: Kind, payload: &[u8]) -> Result<T, String> {
+    fn decode_checked<T: DeserializeOwned>(&self, from: u8, kind: Kind, payload: &[u8]) -> Result<T, String> {
         let frame: Frame<T> = decode(kind, payload)?;
         self.check(from, &frame)?;
         Ok(frame.body)
@@ -249,7 +249,7 @@ impl Core {
                 node_of(frame.from)
             ));
         }
-        self.nodes.read(|state| unwelcome(state, frame.from, frame.store)).map_or(Ok(()), Err)
+        self.nodes.read(|state| rejection_reason(state, frame.from, frame.store)).map_or(Ok(()), Err)
     }
 
     fn check<T>(&self, from: u8, frame: &Frame<T>) -> Result<(), String> {
@@ -278,10 +278,10 @@ impl Core {
         })
     }
 
-    async fn take_chunk(&self, from: RaftId, chunk: Chunk) -> Result<Bytes, String> {
+    async fn receive_chunk(&self, from: RaftId, chunk: Chunk) -> Result<Bytes, String> {
         let (vote, meta) = (chunk.vote, chunk.meta.clone());
-        let Some(whole) = self.gather(from, chunk).await? else {
-            return reply(&ChunkTaken::More);
+        let Some(whole) = self.store_chunk(from, chunk).await? else {
+            return reply(&SnapshotChunkReply::More);
         };
         let verified = whole.clone();
         let checked = tokio::task::spawn_blocking(move || verified.verify());
@@ -290,13 +290,14 @@ impl Core {
             return Err(format!("snapshot {inside} does not match its announced metadata {meta}"));
         }
         let (raft, snapshot) = (self.raft.clone(), Snapshot { meta, snapshot: whole });
-        let installed = to_the_end(async move { raft.install_full_snapshot(vote, snapshot).await }).await;
+        let installed =
+            run_to_completion(async move { raft.install_full_snapshot(vote, snapshot).await }).await;
         let SnapshotResponse { vote } = installed.ok_or(STOPPED)?.map_err(|error| error.to_string())?;
-        reply(&ChunkTaken::Done(vote))
+        reply(&SnapshotChunkReply::Done(vote))
     }
 
     /// Stores a chunk. Returns the complete file after the last chunk.
-    async fn gather(&self, from: RaftId, chunk: Chunk) -> Result<Option<SnapshotFile>, String> {
+    async fn store_chunk(&self, from: RaftId, chunk: Chunk) -> Result<Option<SnapshotFile>, String> {
         let Chunk { transfer, offset, total, bytes, .. } = chunk;
         let known = self.incoming().take().filter(|known| (known.from, known.transfer) == (from, transfer));
         let mut file = match known {
@@ -312,22 +313,22 @@ impl Core {
         if file.length() != offset || end > total || (bytes.is_empty() && end < total) {
             return Err("a snapshot chunk has the wrong offset or length".to_owned());
         }
-        let added = tokio::task::spawn_blocking(move || file.add(&bytes).map(|()| file)).await;
+        let added = tokio::task::spawn_blocking(move || file.append(&bytes).map(|()| file)).await;
         let file = added.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
         if end == total {
             return Ok(Some(file));
         }
-        self.incoming().get_or_insert(Incoming { from, transfer, file });
+        self.incoming().get_or_insert(IncomingSnapshot { from, transfer, file });
         Ok(None)
     }
 
-    fn incoming(&self) -> std::sync::MutexGuard<'_, Option<Incoming>> {
+    fn incoming(&self) -> std::sync::MutexGuard<'_, Option<IncomingSnapshot>> {
         self.incoming.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 
     /// Waits until the entry at `index` is applied locally. Returns false on timeout or if this voter has
     /// stopped.
-    pub(super) async fn applied_to(&self, index: u64, within: Duration) -> bool {
+    pub(super) async fn wait_for_applied(&self, index: u64, within: Duration) -> bool {
         let mut applied = self.reader.applied();
         let reached = applied.wait_for(|applied| applied.is_some_and(|applied| applied >= index));
         let mut ended = self.ended.subscribe();
@@ -338,6 +339,6 @@ impl Core {
     }
 }
 
-fn answered<T: serde::Serialize, E: std::fmt::Display>(result: Result<T, E>) -> Result<Bytes, String> {
+fn encode_result<T: serde::Serialize, E: std::fmt::Display>(result: Result<T, E>) -> Result<Bytes, String> {
     reply(&result.map_err(|error| error.to_string())?)
 }

@@ -17,48 +17,48 @@ use std::time::Duration;
 use nfs_compat::{Fs, Space};
 
 use super::StartError;
-use super::core::Core;
+use super::core::VoterCore;
 
 /// Maximum size of the ballast file.
 const BALLAST_BYTES_MAX: u64 = 1 << 30;
 /// On a small disk, the ballast is the disk size divided by this: slightly more than a start requires.
-const BALLAST_PART: u64 = 40;
+const BALLAST_DIVISOR: u64 = 40;
 /// A voter stops when free space is below the disk size divided by this, capped at [`FULL_BYTES_MAX`].
-const FULL_PART: u64 = 50;
+const FULL_DIVISOR: u64 = 50;
 const FULL_BYTES_MAX: u64 = BALLAST_BYTES_MAX / 5 * 4;
 /// A warning is logged when free space is below the disk size divided by this.
-const LOW_PART: u64 = 5;
-const LOOK_EVERY: Duration = Duration::from_secs(2);
+const LOW_DIVISOR: u64 = 5;
+const CHECK_EVERY: Duration = Duration::from_secs(2);
 /// Number of checks between two warnings.
 const WARN_EVERY: u32 = 300;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Room {
+pub(super) enum StateDiskLevel {
     Enough,
     Low,
     Full,
 }
 
-fn room(space: Space) -> Room {
+fn space_level(space: Space) -> StateDiskLevel {
     let Space { available_bytes, total_bytes } = space;
-    if available_bytes < (total_bytes / FULL_PART).min(FULL_BYTES_MAX) {
-        Room::Full
-    } else if available_bytes < total_bytes / LOW_PART {
-        Room::Low
+    if available_bytes < (total_bytes / FULL_DIVISOR).min(FULL_BYTES_MAX) {
+        StateDiskLevel::Full
+    } else if available_bytes < total_bytes / LOW_DIVISOR {
+        StateDiskLevel::Low
     } else {
-        Room::Enough
+        StateDiskLevel::Enough
     }
 }
 
 fn ballast_bytes(space: Space) -> u64 {
-    (space.total_bytes / BALLAST_PART).min(BALLAST_BYTES_MAX)
+    (space.total_bytes / BALLAST_DIVISOR).min(BALLAST_BYTES_MAX)
 }
 
 fn mib(bytes: u64) -> u64 {
     bytes >> 20
 }
 
-fn full(directory: &Path, space: Space) -> String {
+fn disk_full_message(directory: &Path, space: Space) -> String {
     format!(
         "the disk of {} is nearly full: {} MiB of {} MiB are free. Free some space there, then start this node again; \
          meanwhile the other nodes serve, if they are a majority",
@@ -94,7 +94,7 @@ impl Disk {
     pub(super) fn prepare(&self) -> Result<(), StartError> {
         self.fs.create_dir_all(&self.directory)?;
         let space = self.space()?;
-        if room(space) != Room::Full {
+        if space_level(space) != StateDiskLevel::Full {
             self.keep_ballast(space);
             return Ok(());
         }
@@ -108,8 +108,8 @@ impl Disk {
             );
         }
         let space = self.space()?;
-        if room(space) == Room::Full {
-            Err(StartError::DiskFull(full(&self.directory, space)))
+        if space_level(space) == StateDiskLevel::Full {
+            Err(StartError::DiskFull(disk_full_message(&self.directory, space)))
         } else {
             Ok(())
         }
@@ -117,7 +117,7 @@ impl Disk {
 
     /// Creates the ballast file if there is plenty of space. A failure is only logged.
     fn keep_ballast(&self, space: Space) {
-        if !self.ballast || room(space) != Room::Enough {
+        if !self.ballast || space_level(space) != StateDiskLevel::Enough {
             return;
         }
         let made = || -> nfs_compat::Result<()> {
@@ -134,25 +134,25 @@ impl Disk {
         }
     }
 
-    fn look(&self) -> io::Result<(Room, Space)> {
+    fn check(&self) -> io::Result<(StateDiskLevel, Space)> {
         let space = self.space().map_err(io::Error::other)?;
         self.keep_ballast(space);
-        Ok((room(space), space))
+        Ok((space_level(space), space))
     }
 }
 
 /// Polls the free space and stops the voter before the disk fills. Runs as long as the voter.
-pub(super) async fn watch(core: Weak<Core>, disk: Disk) {
+pub(super) async fn watch(core: Weak<VoterCore>, disk: Disk) {
     let mut looks_since_warning = WARN_EVERY;
     loop {
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(CHECK_EVERY).await;
         let looked = disk.clone();
-        let found = tokio::task::spawn_blocking(move || looked.look()).await;
+        let found = tokio::task::spawn_blocking(move || looked.check()).await;
         let Some(core) = core.upgrade() else { return };
         looks_since_warning = looks_since_warning.saturating_add(1);
         match found {
-            Ok(Ok((Room::Enough, _))) => {}
-            Ok(Ok((Room::Low, space))) => {
+            Ok(Ok((StateDiskLevel::Enough, _))) => {}
+            Ok(Ok((StateDiskLevel::Low, space))) => {
                 if looks_since_warning >= WARN_EVERY {
                     looks_since_warning = 0;
                     let (free, total) = (mib(space.available_bytes), mib(space.total_bytes));
@@ -160,12 +160,14 @@ pub(super) async fn watch(core: Weak<Core>, disk: Disk) {
                     tracing::warn!(%path, free_mib = free, total_mib = total, "the disk of the state directory is running low on space");
                 }
             }
-            Ok(Ok((Room::Full, space))) => {
+            Ok(Ok((StateDiskLevel::Full, space))) => {
                 core.step_down().await;
-                core.end(full(&disk.directory, space)).await;
+                core.stop_with(disk_full_message(&disk.directory, space)).await;
                 return;
             }
-            Ok(Err(error)) => tracing::warn!(%error, "cannot read the free space of the state directory's disk"),
+            Ok(Err(error)) => {
+                tracing::warn!(%error, "cannot read the free space of the state directory's disk")
+            }
             Err(_) => return,
         }
     }
@@ -180,20 +182,20 @@ mod tests {
     }
 
     #[test]
-    fn a_fifth_is_enough_and_a_fiftieth_is_too_little() {
-        assert_eq!(room(space(20 << 30, 100 << 30)), Room::Enough);
-        assert_eq!(room(space(19 << 30, 100 << 30)), Room::Low);
-        assert_eq!(room(space(800 << 20, 100 << 30)), Room::Full);
-        assert_eq!(room(space(19 << 20, 1 << 30)), Room::Full, "less than 2 %");
-        assert_eq!(room(space(21 << 20, 1 << 30)), Room::Low);
+    fn space_is_low_below_20_percent_and_full_below_2_percent() {
+        assert_eq!(space_level(space(20 << 30, 100 << 30)), StateDiskLevel::Enough);
+        assert_eq!(space_level(space(19 << 30, 100 << 30)), StateDiskLevel::Low);
+        assert_eq!(space_level(space(800 << 20, 100 << 30)), StateDiskLevel::Full);
+        assert_eq!(space_level(space(19 << 20, 1 << 30)), StateDiskLevel::Full, "less than 2 %");
+        assert_eq!(space_level(space(21 << 20, 1 << 30)), StateDiskLevel::Low);
     }
 
     #[test]
-    fn the_ballast_is_more_than_what_a_start_needs_on_any_disk() {
+    fn the_ballast_frees_enough_space_to_start_on_any_disk() {
         for shift in 20..50 {
             let total = 1 << shift;
             let freed = space(ballast_bytes(space(total, total)), total);
-            assert_ne!(room(freed), Room::Full, "a disk of {total} bytes");
+            assert_ne!(space_level(freed), StateDiskLevel::Full, "a disk of {total} bytes");
         }
     }
 }

@@ -7,9 +7,9 @@ use std::sync::Arc;
 use nfs_compat::{Fs, SimFs};
 
 use super::forming::Identity;
-use super::life::Life;
+use super::life::MarkFile;
 use super::rebuild::rebuilt_at;
-use crate::client::noted::Noted;
+use crate::client::noted::LocalWitnesses;
 use crate::command::Record;
 use crate::raft::frame::{Header, encode_frame};
 use crate::raft::log::LogOptions;
@@ -25,22 +25,22 @@ use crate::state::Shard;
 /// If a parser panics, or if opening the same log twice gives different results.
 pub fn voter(data: &[u8]) {
     let header = Header { segment: 1, first_frame: 1, store: 7 }.encode();
-    log(data);
-    log(&[&header[..], &encode_frame(1, 1, data).unwrap_or_default()].concat());
-    for file in snapshot::around(data).chain([data.to_vec()]) {
-        drop(state(&file));
+    check_log(data);
+    check_log(&[&header[..], &encode_frame(1, 1, data).unwrap_or_default()].concat());
+    for file in snapshot::wrap_in_all_formats(data).chain([data.to_vec()]) {
+        drop(read_snapshot(&file));
     }
     drop((coding::decode::<Shard>(data), Identity::decode(data)));
-    copy::exercise(data);
-    assert!(Noted::open(&disk_with("/raft/noted", data), Path::new("/")).is_ok());
+    copy::fuzz_values(data);
+    assert!(LocalWitnesses::open(&disk_with("/raft/noted", data), Path::new("/")).is_ok());
     drop(coding::decode::<Record>(data));
     drop(rebuilt_at(&*disk_with("/raft/rebuilt", data), Path::new("/")));
-    if let Ok(life) = Life::open(&disk_with("/raft/marks", data), Path::new("/")) {
-        life.draw().unwrap_or_else(|error| panic!("{error}"));
+    if let Ok(life) = MarkFile::open(&disk_with("/raft/marks", data), Path::new("/")) {
+        life.generate().unwrap_or_else(|error| panic!("{error}"));
     }
 }
 
-fn log(segment: &[u8]) {
+fn check_log(segment: &[u8]) {
     let fs = disk_with("/log/0000000000000001.seg", segment);
     let open = || {
         let options = LogOptions { ahead_bytes: 0, ..LogOptions::default() };
@@ -53,7 +53,7 @@ fn log(segment: &[u8]) {
     assert_eq!(open(), open());
 }
 
-fn state(file: &[u8]) -> io::Result<()> {
+fn read_snapshot(file: &[u8]) -> io::Result<()> {
     let snapshots =
         Snapshots::open(disk_with("/snapshot/0000000000000001.snap", file), Path::new("/snapshot"));
     snapshots.map_err(io::Error::other)?.newest()?.map_or(Ok(()), |(_, file)| file.state().map(drop))

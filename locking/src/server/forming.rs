@@ -17,21 +17,23 @@ use std::time::Duration;
 use nfs_compat::Fs;
 use serde::{Deserialize, Serialize};
 
-use super::core::other_store;
-use super::life::{elsewhere, put_back};
+use super::core::wrong_store_message;
+use super::life::{duplicate_node_message, stale_store_message};
 use super::{RETRY_EVERY, StartError, VoterOptions};
 use crate::marks::Marks;
-use crate::peer::message::{Ask, Frame, Hello, Here, Join, Kind, Phase, RaftId, Reply, decode, raft_id};
-use crate::peer::{Behind, Peers};
+use crate::peer::message::{
+    Frame, Hello, HelloReply, JoinPhase, JoinVerdict, Kind, RaftId, VoterReply, VoterRequest, decode, raft_id,
+};
+use crate::peer::{GroupEndpoint, Peers};
 use crate::raft::coding;
 
-const ASK_MAX: Duration = Duration::from_millis(500);
+const HELLO_TIMEOUT: Duration = Duration::from_millis(500);
 const JOIN_MAX: Duration = Duration::from_secs(3);
-const ASK_EVERY: Duration = Duration::from_millis(150);
+const POLL_EVERY: Duration = Duration::from_millis(150);
 /// Number of polls between log messages while the node waits.
-const SAY_EVERY: u32 = 200;
-/// How many `Join::Elsewhere` results a new node tolerates before it concludes that its node id is in use.
-const STRANGE_MAX: u32 = 40;
+const LOG_EVERY: u32 = 200;
+/// How many `JoinVerdict::Elsewhere` results a new node tolerates before it concludes that its node id is in use.
+const DUPLICATE_ID_RETRIES: u32 = 40;
 const IDENTITY_BYTES_MAX: u64 = 4096;
 
 /// The contents of `raft/member`.
@@ -47,7 +49,7 @@ pub(super) struct Identity {
 
 /// The format of [`Identity`] before bucket groups were added.
 #[derive(Deserialize)]
-struct Alone {
+struct IdentityWithoutGroups {
     node: u8,
     id: RaftId,
     store: u64,
@@ -57,7 +59,7 @@ impl Identity {
     /// Decodes either format. The old one is shorter, so the two cannot be confused.
     pub(super) fn decode(bytes: &[u8]) -> std::io::Result<Self> {
         coding::decode(bytes).or_else(|_| {
-            let Alone { node, id, store } = coding::decode(bytes)?;
+            let IdentityWithoutGroups { node, id, store } = coding::decode(bytes)?;
             Ok(Self { node, id, store, shards: Vec::new() })
         })
     }
@@ -91,11 +93,11 @@ pub(super) fn read(options: &VoterOptions, store: u64, blank: bool) -> Result<Op
 /// Writes this node's identity atomically. Blocking.
 pub(super) fn write(fs: &dyn Fs, state_dir: &Path, identity: &Identity) -> Result<(), StartError> {
     let bytes = coding::encode(identity).map_err(|error| StartError::Raft(error.to_string()))?;
-    write_whole(fs, &path(state_dir), &bytes).map_err(StartError::from)
+    write_atomic(fs, &path(state_dir), &bytes).map_err(StartError::from)
 }
 
 /// Replaces a file in the `raft` directory atomically and durably.
-pub(super) fn write_whole(fs: &dyn Fs, path: &Path, bytes: &[u8]) -> nfs_compat::Result<()> {
+pub(super) fn write_atomic(fs: &dyn Fs, path: &Path, bytes: &[u8]) -> nfs_compat::Result<()> {
     let unfinished = path.with_extension("new");
     if fs.exists(&unfinished)? {
         fs.unlink(&unfinished)?;
@@ -108,7 +110,7 @@ pub(super) fn write_whole(fs: &dyn Fs, path: &Path, bytes: &[u8]) -> nfs_compat:
 }
 
 /// A node that has never been a member and needs a Raft id.
-pub(super) struct Newcomer<'a> {
+pub(super) struct JoiningNode<'a> {
     pub options: &'a VoterOptions,
     pub peers: Arc<dyn Peers>,
     pub voters: Vec<u8>,
@@ -117,18 +119,18 @@ pub(super) struct Newcomer<'a> {
 
 /// The role in which a node starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Part {
+pub(super) enum StartRole {
     Founder,
     Member(RaftId),
 }
 
-impl Newcomer<'_> {
+impl JoiningNode<'_> {
     /// Polls the other nodes until this node's role is known.
-    pub(super) async fn find_out(&self) -> Result<Part, StartError> {
+    pub(super) async fn resolve_role(&self) -> Result<StartRole, StartError> {
         let node = self.options.node_id;
-        let here = Here {
+        let here = HelloReply {
             store: self.store,
-            phase: Phase::Blank,
+            phase: JoinPhase::Blank,
             voters: self.voters.clone(),
             site: self.options.site,
             mark: None,
@@ -136,49 +138,53 @@ impl Newcomer<'_> {
             there: None,
         };
         if let Some(site) = &self.options.peers {
-            site.door.put(0, Behind::Waiting(here));
+            site.door.register(0, GroupEndpoint::Waiting(here));
         }
         let mut strange = 0;
         for turn in 0u32.. {
-            let others = self.ask_around().await;
-            let waits_for = match self.look(&others) {
-                Look::Found => return Ok(Part::Founder),
+            let others = self.query_peers().await;
+            let waits_for = match self.next_step(&others) {
+                BootstrapStep::Found => return Ok(StartRole::Founder),
                 // Join without founding, because the site starts from the other node's rebuilt state.
-                Look::Follow => return Ok(Part::Member(raft_id(node, 0))),
-                Look::WaitFor(what) => what,
-                Look::Ask => match self.ask_to_join(&others).await {
-                    Some(Join::As(id)) => return Ok(Part::Member(id)),
-                    Some(Join::OtherStore) => return Err(StartError::OtherStore(other_store(node))),
-                    Some(Join::PutBack) => return Err(StartError::PutBack(put_back(node))),
+                BootstrapStep::Follow => return Ok(StartRole::Member(raft_id(node, 0))),
+                BootstrapStep::WaitFor(what) => what,
+                BootstrapStep::Ask => match self.ask_to_join(&others).await {
+                    Some(JoinVerdict::As(id)) => return Ok(StartRole::Member(id)),
+                    Some(JoinVerdict::OtherStore) => {
+                        return Err(StartError::OtherStore(wrong_store_message(node)));
+                    }
+                    Some(JoinVerdict::PutBack) => return Err(StartError::PutBack(stale_store_message(node))),
                     // The peers may not have noticed yet that this node's previous process is gone.
-                    Some(Join::Elsewhere) if strange < STRANGE_MAX => {
+                    Some(JoinVerdict::Elsewhere) if strange < DUPLICATE_ID_RETRIES => {
                         strange += 1;
                         "the other nodes to notice that this node's previous process is gone".to_owned()
                     }
-                    Some(Join::Elsewhere) => return Err(StartError::Elsewhere(elsewhere(node))),
+                    Some(JoinVerdict::Elsewhere) => {
+                        return Err(StartError::Elsewhere(duplicate_node_message(node)));
+                    }
                     // A store that was never a member cannot have been removed, so keep waiting in both
                     // cases.
-                    Some(Join::NotMember | Join::Removed) => {
+                    Some(JoinVerdict::NotMember | JoinVerdict::Removed) => {
                         format!("an operator to add it: run `roost cluster add {node}`")
                     }
                     None => "a leader of this site to answer".to_owned(),
                 },
             };
-            if turn % SAY_EVERY == 0 {
+            if turn % LOG_EVERY == 0 {
                 tracing::info!(node, waits_for, "this node is new and is waiting to join the site");
             }
-            tokio::time::sleep(ASK_EVERY).await;
+            tokio::time::sleep(POLL_EVERY).await;
         }
         Err(StartError::Raft("gave up waiting to join the site".to_owned()))
     }
 
-    async fn ask_around(&self) -> Vec<(u8, Here)> {
+    async fn query_peers(&self) -> Vec<(u8, HelloReply)> {
         let hello = Hello { site: self.options.site, voters: self.voters.clone(), look: false };
         let Ok(payload) = coding::encode(&hello) else { return Vec::new() };
         let payload = bytes::Bytes::from(payload);
         let others = self.voters.iter().copied().filter(|other| *other != self.options.node_id);
         let calls = others.map(|other| {
-            let call = self.peers.call(other, 0, Kind::Hello, payload.clone(), ASK_MAX);
+            let call = self.peers.call(other, 0, Kind::Hello, payload.clone(), HELLO_TIMEOUT);
             async move {
                 match call
                     .await
@@ -196,21 +202,21 @@ impl Newcomer<'_> {
         futures::future::join_all(calls).await.into_iter().flatten().collect()
     }
 
-    fn look(&self, others: &[(u8, Here)]) -> Look {
+    fn next_step(&self, others: &[(u8, HelloReply)]) -> BootstrapStep {
         if others.iter().any(|(_, here)| !here.is_new()) {
-            return Look::Ask;
+            return BootstrapStep::Ask;
         }
-        if others.iter().any(|(_, here)| here.phase == Phase::Rebuilt && here.voters == self.voters) {
-            return Look::Follow;
+        if others.iter().any(|(_, here)| here.phase == JoinPhase::Rebuilt && here.voters == self.voters) {
+            return BootstrapStep::Follow;
         }
         if let Some((other, here)) = others.iter().find(|(_, here)| here.voters != self.voters) {
-            return Look::WaitFor(format!(
+            return BootstrapStep::WaitFor(format!(
                 "the same [[cluster.member]] on all nodes: here {:?}, on node {other} {:?}",
                 self.voters, here.voters
             ));
         }
         if self.options.incarnation_floor > 0 {
-            return Look::WaitFor(
+            return BootstrapStep::WaitFor(
                 "the other members: the volume was served before, so this node's disk is new or \
                  lost and it will not found a new site. Start the nodes that have their \
                  state_dir; if it is lost on all of them, stop them all and run `roost cluster \
@@ -219,16 +225,16 @@ impl Newcomer<'_> {
             );
         }
         if (others.len() + 1) * 2 > self.voters.len() {
-            return Look::Found;
+            return BootstrapStep::Found;
         }
-        Look::WaitFor(format!("a majority of the nodes {:?} to be up", self.voters))
+        BootstrapStep::WaitFor(format!("a majority of the nodes {:?} to be up", self.voters))
     }
 
-    async fn ask_to_join(&self, others: &[(u8, Here)]) -> Option<Join> {
+    async fn ask_to_join(&self, others: &[(u8, HelloReply)]) -> Option<JoinVerdict> {
         let node = self.options.node_id;
         let mut to_ask: Vec<u8> = others.iter().map(|(other, _)| *other).collect();
         while let Some(other) = to_ask.pop() {
-            let body = Ask::Join { node, store: self.store, marks: Marks::default() };
+            let body = VoterRequest::Join { node, store: self.store, marks: Marks::default() };
             let frame = Frame {
                 from: raft_id(node, 0),
                 store: self.store,
@@ -238,25 +244,27 @@ impl Newcomer<'_> {
             };
             let payload = coding::encode(&frame).ok()?;
             let answer = self.peers.call(other, 0, Kind::Ask, payload.into(), JOIN_MAX).await;
-            match answer.ok().and_then(|answer| coding::decode::<Reply>(&answer).ok()) {
-                Some(Reply::Join(join)) => return Some(join),
+            match answer.ok().and_then(|answer| coding::decode::<VoterReply>(&answer).ok()) {
+                Some(VoterReply::Join(join)) => return Some(join),
                 // A node that has never been a member cannot be the leader, so another process has its node
                 // id.
-                Some(Reply::NotLeader(Some(leader))) if leader == node => return Some(Join::Elsewhere),
-                Some(Reply::NotLeader(Some(leader))) if to_ask.contains(&leader) => {
+                Some(VoterReply::NotLeader(Some(leader))) if leader == node => {
+                    return Some(JoinVerdict::Elsewhere);
+                }
+                Some(VoterReply::NotLeader(Some(leader))) if to_ask.contains(&leader) => {
                     to_ask.retain(|other| *other != leader);
                     to_ask.push(leader);
                 }
                 Some(
-                    Reply::NotLeader(_)
-                    | Reply::Answer(_)
-                    | Reply::Index(_)
-                    | Reply::Renewed { .. }
-                    | Reply::Changed
-                    | Reply::Leader(_)
-                    | Reply::Willing
-                    | Reply::Again(_)
-                    | Reply::Failed(_),
+                    VoterReply::NotLeader(_)
+                    | VoterReply::Answer(_)
+                    | VoterReply::Index(_)
+                    | VoterReply::Renewed { .. }
+                    | VoterReply::Changed
+                    | VoterReply::Leader(_)
+                    | VoterReply::Willing
+                    | VoterReply::Again(_)
+                    | VoterReply::Failed(_),
                 )
                 | None => tokio::time::sleep(RETRY_EVERY).await,
             }
@@ -266,7 +274,7 @@ impl Newcomer<'_> {
 }
 
 /// The next step for a new node, given the replies of its peers.
-enum Look {
+enum BootstrapStep {
     Found,
     Follow,
     Ask,

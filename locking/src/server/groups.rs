@@ -16,7 +16,8 @@ use openraft::BasicNode;
 
 use super::forming;
 use super::{
-    Opened, Place, RETRY_EVERY, SAY_EVERY, START_MAX, StartError, Voter, VoterOptions, failed, open_at,
+    GroupStorage, RETRY_EVERY, START_MAX, StartError, Voter, VoterContext, VoterOptions, WARN_EVERY, failed,
+    open_at,
 };
 use crate::peer::message::raft_id;
 
@@ -33,7 +34,7 @@ pub(super) fn is_directory(name: &OsStr) -> bool {
 }
 
 /// Opens the stores of the bucket groups and checks their ids against the node's identity. Blocking.
-fn open(options: &VoterOptions, first_store: u64) -> Result<Vec<Opened>, StartError> {
+fn open(options: &VoterOptions, first_store: u64) -> Result<Vec<GroupStorage>, StartError> {
     let lost = |group| StartError::LogLost { path: directory(&options.state_dir, group) };
     let identity = forming::read(options, first_store, false)?;
     let mut identity =
@@ -78,7 +79,7 @@ impl Voter {
         }
         let alone = options.voters() == [options.node_id];
         if failure.is_none() {
-            let ready = voters.iter().map(|voter| voter.becomes_ready(alone));
+            let ready = voters.iter().map(|voter| voter.wait_until_ready(alone));
             failure = futures::future::try_join_all(ready).await.err();
         }
         let Some(error) = failure else { return Ok(voters) };
@@ -92,11 +93,11 @@ impl Voter {
         &self,
         options: &VoterOptions,
         group: u16,
-        opened: Opened,
+        opened: GroupStorage,
     ) -> Result<Self, StartError> {
         let core = &self.core;
         let (nodes, peers) = (core.reader.clone(), Arc::clone(&core.peers));
-        let place = Place { group, id: core.id, store: core.store, nodes, peers };
+        let place = VoterContext { group, id: core.id, store: core.store, nodes, peers };
         let voter = Self::run(options, opened, place).await?;
         let membership = core.reader.membership();
         let is_founding = membership.log_id().as_ref().is_some_and(|changed| changed.index == 0);
@@ -116,17 +117,20 @@ impl Voter {
     }
 
     /// Waits until a quorum replies and the sessions have been mirrored to the group.
-    async fn becomes_ready(&self, alone: bool) -> Result<(), StartError> {
+    async fn wait_until_ready(&self, alone: bool) -> Result<(), StartError> {
         let group = self.core.group;
         let begun = tokio::time::Instant::now();
         let mut said = begun;
         loop {
-            let why = match self.confirm().await {
+            let why = match self.read_barrier().await {
                 Ok(()) if self.reader().read(|state| state.config.is_some()) => {
                     let share = self.reader().read(|state| state.share);
                     let is_it = share.group == group;
                     return is_it.then_some(()).ok_or_else(|| {
-                        StartError::Raft(format!("the directory of group {group} contains the log of group {}", share.group))
+                        StartError::Raft(format!(
+                            "the directory of group {group} contains the log of group {}",
+                            share.group
+                        ))
                     });
                 }
                 Ok(()) => "the sessions have not been mirrored to the group yet".to_owned(),
@@ -135,7 +139,7 @@ impl Voter {
             if self.core.is_stopped() || (alone && begun.elapsed() >= START_MAX) {
                 return Err(StartError::Raft(format!("group {group}: {why}")));
             }
-            if said.elapsed() >= SAY_EVERY {
+            if said.elapsed() >= WARN_EVERY {
                 said = tokio::time::Instant::now();
                 tracing::warn!(group, why, "waiting for a group of the coordination service");
             }

@@ -16,26 +16,26 @@ use std::time::Duration;
 use nfs_compat::Fs;
 use tokio::time::Instant;
 
-use super::core::Core;
-use super::{NoAnswer, Opened, StartError, VoterOptions};
+use super::core::VoterCore;
+use super::{GroupStorage, NoAnswer, StartError, VoterOptions};
 use crate::command::{Answer, Command, NodeId, Refusal, Request, RequestId};
 use crate::marks::{Mark, Marks};
-use crate::peer::message::{Hello, Here, Kind, Remembered, decode};
-use crate::peer::{Behind, Peers};
-use crate::raft::{coding, to_the_end};
+use crate::peer::message::{Hello, HelloReply, Kind, KnownStore, decode};
+use crate::peer::{GroupEndpoint, Peers};
+use crate::raft::{coding, run_to_completion};
 use crate::state::State;
 
 const BYTES_MAX: u64 = 64 << 10;
-const ASK_MAX: Duration = Duration::from_secs(1);
-const ASK_EVERY: Duration = Duration::from_millis(100);
+const HELLO_TIMEOUT: Duration = Duration::from_secs(1);
+const POLL_EVERY: Duration = Duration::from_millis(100);
 /// How long a starting voter waits for a majority to reply. It could not serve without one anyway. The wait
 /// is bounded because the site may now have fewer members than the configuration lists.
-const HEAR_MAX: Duration = Duration::from_secs(10);
+const VERIFY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval between new marks. A restored copy older than this is detected.
-const DRAW_EVERY: Duration = Duration::from_secs(60);
+const NEW_MARK_EVERY: Duration = Duration::from_secs(60);
 
 /// The operator message for a restored or cloned store.
-pub(super) fn put_back(node: u8) -> String {
+pub(super) fn stale_store_message(node: u8) -> String {
     format!(
         "the state_dir of node {node} is an older copy, or a second process runs with a copy of \
          it: the site has seen newer state from this node, so this copy must not vote. If another \
@@ -45,7 +45,7 @@ pub(super) fn put_back(node: u8) -> String {
 }
 
 /// The operator message for two processes with the same node id.
-pub(super) fn elsewhere(node: u8) -> String {
+pub(super) fn duplicate_node_message(node: u8) -> String {
     format!(
         "another process of node {node} answers at the address of node {node}: two nodes with one node.id, or two \
          processes of one node. Stop one of them, or give this one a node.id of its own"
@@ -53,13 +53,13 @@ pub(super) fn elsewhere(node: u8) -> String {
 }
 
 /// The marks of a store, in `raft/marks`.
-pub(super) struct Life {
+pub(super) struct MarkFile {
     fs: Arc<dyn Fs>,
     path: PathBuf,
     marks: Mutex<Marks>,
 }
 
-impl Life {
+impl MarkFile {
     /// Loads the stored marks. Blocking.
     pub(super) fn open(fs: &Arc<dyn Fs>, state_dir: &Path) -> Result<Self, StartError> {
         let path = state_dir.join("raft").join("marks");
@@ -77,20 +77,20 @@ impl Life {
     }
 
     /// Generates a new mark and makes it durable. Blocking.
-    pub(super) fn draw(&self) -> std::io::Result<Marks> {
+    pub(super) fn generate(&self) -> std::io::Result<Marks> {
         let mut marks = self.marks.lock().unwrap_or_else(PoisonError::into_inner);
         let more = marks.with(rand::random());
         let bytes = coding::encode(&more)?;
-        super::forming::write_whole(&*self.fs, &self.path, &bytes).map_err(std::io::Error::other)?;
+        super::forming::write_atomic(&*self.fs, &self.path, &bytes).map_err(std::io::Error::other)?;
         marks.clone_from(&more);
         Ok(more)
     }
 }
 
 /// Checks this store against the peers' records of it before the voter rejoins.
-pub(super) async fn hear(
+pub(super) async fn verify_with_peers(
     options: &VoterOptions,
-    opened: &Opened,
+    opened: &GroupStorage,
     peers: &Arc<dyn Peers>,
 ) -> Result<(), StartError> {
     let Some(site) = &options.peers else { return Ok(()) };
@@ -100,8 +100,8 @@ pub(super) async fn hear(
     let last = last.max(opened.snapshot).unwrap_or(0);
     let marks = opened.life.marks();
     let phase = super::core::phase(Some(last), opened.rebuilt_at);
-    let remembers = opened.machine.reader().read(|state| super::core::remembered(state, &log, |_| None));
-    let here = Here {
+    let remembers = opened.machine.reader().read(|state| super::core::known_stores(state, &log, |_| None));
+    let here = HelloReply {
         store,
         phase,
         voters: voters.clone(),
@@ -110,23 +110,24 @@ pub(super) async fn hear(
         remembers,
         there: None,
     };
-    site.door.put(0, Behind::Waiting(here));
+    site.door.register(0, GroupEndpoint::Waiting(here));
     let hello = Hello { site: options.site, voters: voters.clone(), look: true };
     let payload = bytes::Bytes::from(coding::encode(&hello).map_err(super::failed)?);
     let others: Vec<u8> = voters.iter().copied().filter(|other| *other != node).collect();
-    let until = Instant::now() + HEAR_MAX;
+    let until = Instant::now() + VERIFY_TIMEOUT;
     loop {
-        let calls = others.iter().map(|other| peers.call(*other, 0, Kind::Hello, payload.clone(), ASK_MAX));
+        let calls =
+            others.iter().map(|other| peers.call(*other, 0, Kind::Hello, payload.clone(), HELLO_TIMEOUT));
         let answers = futures::future::join_all(calls).await;
-        let heard: Vec<Here> =
+        let heard: Vec<HelloReply> =
             answers.into_iter().filter_map(|answer| decode(Kind::Hello, &answer.ok()?).ok()).collect();
-        let stranger = |here: &Here| here.there.is_some_and(|there| there != (store, marks.last()));
+        let stranger = |here: &HelloReply| here.there.is_some_and(|there| there != (store, marks.last()));
         if heard.iter().any(stranger) {
-            return Err(StartError::Elsewhere(elsewhere(node)));
+            return Err(StartError::Elsewhere(duplicate_node_message(node)));
         }
-        for told in heard.iter().flat_map(|here: &Here| &here.remembers) {
-            if told.node == NodeId(node) && told.store == store && !is_ours(told, &marks, last) {
-                return Err(StartError::PutBack(put_back(node)));
+        for told in heard.iter().flat_map(|here: &HelloReply| &here.remembers) {
+            if told.node == NodeId(node) && told.store == store && !matches_store(told, &marks, last) {
+                return Err(StartError::PutBack(stale_store_message(node)));
             }
         }
         if (heard.len() + 1) * 2 > voters.len() {
@@ -139,39 +140,39 @@ pub(super) async fn hear(
             );
             return Ok(());
         }
-        tokio::time::sleep(ASK_EVERY).await;
+        tokio::time::sleep(POLL_EVERY).await;
     }
 }
 
-fn is_ours(told: &Remembered, marks: &Marks, last: u64) -> bool {
-    told.mark.is_none_or(|mark| marks.may_have_drawn(mark))
+fn matches_store(told: &KnownStore, marks: &Marks, last: u64) -> bool {
+    told.mark.is_none_or(|mark| marks.may_have_generated(mark))
         && told.reached.is_none_or(|reached| reached <= last)
 }
 
 /// Whether the site accepted a new mark.
-pub(super) enum Said {
+pub(super) enum MarkVerdict {
     Remembered,
     NotOurs,
 }
 
-impl Core {
+impl VoterCore {
     /// Generates a mark and records it in the replicated state.
-    pub(super) async fn renew_mark(self: &Arc<Self>) -> Result<Said, NoAnswer> {
+    pub(super) async fn renew_mark(self: &Arc<Self>) -> Result<MarkVerdict, NoAnswer> {
         let life = Arc::clone(&self.life);
-        let drawn = tokio::task::spawn_blocking(move || life.draw()).await;
+        let drawn = tokio::task::spawn_blocking(move || life.generate()).await;
         let drawn = drawn.map_err(|error| NoAnswer(error.to_string()))?;
         let marks = drawn.map_err(|error| NoAnswer(error.to_string()))?;
-        self.tell_mark(marks).await
+        self.publish_mark(marks).await
     }
 
     /// Records the newest of `marks` in the replicated state.
-    pub(super) async fn tell_mark(self: &Arc<Self>, marks: Marks) -> Result<Said, NoAnswer> {
+    pub(super) async fn publish_mark(self: &Arc<Self>, marks: Marks) -> Result<MarkVerdict, NoAnswer> {
         let command = Command::Mark { node: NodeId(self.node), store: self.store, marks };
         let seq = self.seq.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
         let request = Arc::new(Request { id: RequestId { client: self.client, seq }, command });
         match self.propose(&request).await? {
-            Answer::Done => Ok(Said::Remembered),
-            Answer::Refused(Refusal::OtherLife) => Ok(Said::NotOurs),
+            Answer::Done => Ok(MarkVerdict::Remembered),
+            Answer::Refused(Refusal::OtherLife) => Ok(MarkVerdict::NotOurs),
             other @ (Answer::Nothing
             | Answer::Opened(_)
             | Answer::Granted(_)
@@ -185,24 +186,24 @@ impl Core {
         let node = NodeId(self.node);
         let known = |state: &State| Some((state.members.get(&node)?.store, *state.marks.get(&node)?));
         let (_, mark) = self.reader.read(known).filter(|(store, _)| *store == self.store)?;
-        (!self.life.marks().may_have_drawn(mark)).then_some(mark)
+        (!self.life.marks().may_have_generated(mark)).then_some(mark)
     }
 
     /// Stops this voter permanently and records the reason.
-    pub(super) async fn end(&self, why: String) {
+    pub(super) async fn stop_with(&self, why: String) {
         tracing::error!(%why, "this voter stops");
         self.ended.send_replace(Some(why));
         let raft = self.raft.clone();
-        if let Some(Err(error)) = to_the_end(async move { raft.shutdown().await }).await {
+        if let Some(Err(error)) = run_to_completion(async move { raft.shutdown().await }).await {
             tracing::warn!(%error, "the coordination service did not stop cleanly");
         }
     }
 }
 
 /// Generates marks periodically, and stops the voter if it sees a foreign mark. Runs as long as the voter.
-pub(super) async fn keep_marks(core: Weak<Core>) {
+pub(super) async fn maintain_marks(core: Weak<VoterCore>) {
     let Some(mut map) = core.upgrade().map(|core| core.reader.map()) else { return };
-    let mut draw_at = Instant::now() + DRAW_EVERY;
+    let mut draw_at = Instant::now() + NEW_MARK_EVERY;
     loop {
         let changed = tokio::time::timeout_at(draw_at, map.changed()).await;
         let Some(core) = core.upgrade() else { return };
@@ -211,16 +212,18 @@ pub(super) async fn keep_marks(core: Weak<Core>) {
             Ok(Ok(())) => {}
             Ok(Err(_)) => return,
             Err(_) => {
-                draw_at = Instant::now() + DRAW_EVERY;
+                draw_at = Instant::now() + NEW_MARK_EVERY;
                 match core.renew_mark().await {
-                    Ok(Said::Remembered) => {}
-                    Ok(Said::NotOurs) => foreign = true,
-                    Err(error) => tracing::debug!(%error, "cannot publish a new mark; retrying at the next interval"),
+                    Ok(MarkVerdict::Remembered) => {}
+                    Ok(MarkVerdict::NotOurs) => foreign = true,
+                    Err(error) => {
+                        tracing::debug!(%error, "cannot publish a new mark; retrying at the next interval")
+                    }
                 }
             }
         }
         if foreign {
-            core.end(put_back(core.node)).await;
+            core.stop_with(stale_store_message(core.node)).await;
             return;
         }
     }

@@ -13,15 +13,17 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::{BasicNode, ChangeMembers, Instant};
 
 use super::asking::unexpected;
-use super::core::{Core, other_store};
-use super::leader::{CONFIRM_MAX, Not};
+use super::core::{VoterCore, wrong_store_message};
+use super::leader::{CONFIRM_MAX, LeaderUnavailable};
 use super::{APPEND_ENTRIES, RETRY_EVERY, STOPPED};
 use crate::command::{Command, NodeId};
-use crate::peer::message::{Ask, Change, Hello, Here, Kind, RaftId, Reply, decode, node_of, raft_id};
-use crate::raft::{coding, to_the_end};
+use crate::peer::message::{
+    Hello, HelloReply, Kind, MemberChange, RaftId, VoterReply, VoterRequest, decode, node_of, raft_id,
+};
+use crate::raft::{coding, run_to_completion};
 use crate::state::{SessionState, State};
 
-const LOOK_MAX: Duration = Duration::from_millis(400);
+const PROBE_TIMEOUT: Duration = Duration::from_millis(400);
 const HELLO_MAX: Duration = Duration::from_secs(2);
 /// Timeout for a learner to catch up, and for a membership change to commit.
 pub(super) const CHANGE_MAX: Duration = Duration::from_secs(60);
@@ -29,35 +31,35 @@ pub(super) const CHANGE_MAX: Duration = Duration::from_secs(60);
 const ALIVE_MS: u64 = 3000;
 const TRANSFER_MAX: Duration = Duration::from_secs(5);
 /// Interval between repeated requests to the successor to start an election.
-const TRANSFER_AGAIN: Duration = Duration::from_millis(400);
+const TRANSFER_RETRY_EVERY: Duration = Duration::from_millis(400);
 
 /// The inner error says why the change was refused. The outer error says why this node could not attempt it.
-type Changed = Result<Result<(), String>, Not>;
+type MemberChangeResult = Result<Result<(), String>, LeaderUnavailable>;
 
-impl Core {
+impl VoterCore {
     /// Applies a membership change on the leader.
-    pub(super) async fn change_here(&self, change: Change) -> Changed {
-        self.term().ok_or(Not::Leader)?;
+    pub(super) async fn handle_change(&self, change: MemberChange) -> MemberChangeResult {
+        self.leader_term().ok_or(LeaderUnavailable::Leader)?;
         let one_at_a_time = self.changing.try_lock();
         if one_at_a_time.is_err() && !change.is_brief() {
             return Ok(Err("another membership change is under way: wait for it to finish".to_owned()));
         }
         match change {
-            Change::Add { node, address } => self.add(node, &address).await,
-            Change::Remove { node } => self.remove(node).await,
-            Change::TransferLeader { node } => Ok(self.hand_over(node).await),
-            Change::Dead { node } => self.expire_all_of(node).await,
-            Change::Drain { node } => self.set_draining(node, true).await,
-            Change::Undrain { node } => self.set_draining(node, false).await,
+            MemberChange::Add { node, address } => self.add(node, &address).await,
+            MemberChange::Remove { node } => self.remove(node).await,
+            MemberChange::TransferLeader { node } => Ok(self.transfer_leadership(node).await),
+            MemberChange::Dead { node } => self.expire_all_of(node).await,
+            MemberChange::Drain { node } => self.set_draining(node, true).await,
+            MemberChange::Undrain { node } => self.set_draining(node, false).await,
         }
     }
 
-    async fn set_draining(&self, node: u8, draining: bool) -> Changed {
+    async fn set_draining(&self, node: u8, draining: bool) -> MemberChangeResult {
         let known = self.reader.read(|state| state.members.contains_key(&NodeId(node)));
         if draining && !known {
             return Ok(Err(format!("there is no node {node} in this site: see `roost cluster status`")));
         }
-        self.carry_out(Command::SetDraining { node: NodeId(node), draining }).await?;
+        self.propose_as_leader(Command::SetDraining { node: NodeId(node), draining }).await?;
         Ok(Ok(()))
     }
 
@@ -69,7 +71,7 @@ impl Core {
         (voters.into_iter().collect(), learners)
     }
 
-    pub(super) async fn hello(&self, node: u8) -> Result<Here, String> {
+    pub(super) async fn hello(&self, node: u8) -> Result<HelloReply, String> {
         let hello = Hello { site: self.site, voters: self.voters.clone(), look: false };
         let payload = coding::encode(&hello).map_err(|error| error.to_string())?;
         let answer = self.peers.call(node, 0, Kind::Hello, payload.into(), HELLO_MAX).await;
@@ -77,12 +79,12 @@ impl Core {
     }
 
     /// Identifies the process that currently answers at a node's address.
-    pub(super) async fn look_at(&self, node: u8) -> Option<Here> {
-        tokio::time::timeout(LOOK_MAX, self.hello(node)).await.ok()?.ok()
+    pub(super) async fn probe_node(&self, node: u8) -> Option<HelloReply> {
+        tokio::time::timeout(PROBE_TIMEOUT, self.hello(node)).await.ok()?.ok()
     }
 
-    async fn add(&self, node: u8, address: &str) -> Changed {
-        self.peers.learn(node, address);
+    async fn add(&self, node: u8, address: &str) -> MemberChangeResult {
+        self.peers.set_address(node, address);
         let store = if node == self.node {
             self.store
         } else {
@@ -94,44 +96,48 @@ impl Core {
             }
         };
         if self.group == 0 {
-            self.carry_out(Command::Enlist { node: NodeId(node), store }).await?;
+            self.propose_as_leader(Command::Enlist { node: NodeId(node), store }).await?;
         } else {
-            self.has_heard_of(node, store).await;
+            self.wait_for_member(node, store).await;
         }
         let member = self.nodes.read(|state| state.members.get(&NodeId(node)).copied());
         let id = match member {
-            Some(member) if member.store != store => return Ok(Err(other_store(node))),
+            Some(member) if member.store != store => return Ok(Err(wrong_store_message(node))),
             Some(member) if member.removed => {
-                let advice =
-                    "was removed and still has its old state: stop it, empty its state_dir, and \
+                let advice = "was removed and still has its old state: stop it, empty its state_dir, and \
                      start it again";
                 return Ok(Err(format!("node {node} {advice}")));
             }
             Some(member) => raft_id(node, member.instance),
-            None => return Err(Not::Now("the node was added but is not in the applied state yet".to_owned())),
+            None => {
+                return Err(LeaderUnavailable::Now(
+                    "the node was added but is not in the applied state yet".to_owned(),
+                ));
+            }
         };
         // Repeating a change that was interrupted during joint consensus completes it.
         let unfinished = self.reader.membership().get_joint_config().len() > 1;
         if self.roles().0.contains(&id) && !unfinished {
             return Ok(Ok(()));
         }
-        if let Err(why) =
-            self.agree(ChangeMembers::AddNodes(BTreeMap::from([(id, BasicNode::new(address))]))).await?
+        if let Err(why) = self
+            .commit_membership(ChangeMembers::AddNodes(BTreeMap::from([(id, BasicNode::new(address))])))
+            .await?
         {
             return Ok(Err(why));
         }
-        if !self.catches_up(id).await {
+        if !self.wait_for_catch_up(id).await {
             return Ok(Err(format!(
                 "node {node} has not caught up in {CHANGE_MAX:?} and remains a learner: check its \
                  log, then add it again"
             )));
         }
-        self.agree(ChangeMembers::AddVoterIds(BTreeSet::from([id]))).await
+        self.commit_membership(ChangeMembers::AddVoterIds(BTreeSet::from([id]))).await
     }
 
     /// Waits until a learner has all entries applied so far. If promoted earlier, it could not help to form a
     /// quorum.
-    async fn catches_up(&self, id: RaftId) -> bool {
+    async fn wait_for_catch_up(&self, id: RaftId) -> bool {
         let mut metrics = self.raft.metrics();
         let until = metrics.borrow_watched().last_applied.map(|last| last.index);
         let caught_up = async {
@@ -149,7 +155,7 @@ impl Core {
     }
 
     /// Removes all instances of a node that are members.
-    async fn remove(&self, node: u8) -> Changed {
+    async fn remove(&self, node: u8) -> MemberChangeResult {
         let (voters, learners) = self.roles();
         let of_node = |ids: &[RaftId]| -> BTreeSet<RaftId> {
             ids.iter().copied().filter(|id| node_of(*id) == node).collect()
@@ -165,15 +171,13 @@ impl Core {
             let Some(heir) = self.alive(&left).first().copied() else {
                 return Ok(Err("no other voter is alive to lead".to_owned()));
             };
-            return match self.hand_over(node_of(heir)).await {
-                Ok(()) => Err(Not::Leader),
+            return match self.transfer_leadership(node_of(heir)).await {
+                Ok(()) => Err(LeaderUnavailable::Leader),
                 Err(why) => Ok(Err(why)),
             };
         }
         if !self.is_quorum_alive(&left).await {
-            return Ok(Err(
-                "the remaining voters would have no quorum: bring them back first".to_owned()
-            ));
+            return Ok(Err("the remaining voters would have no quorum: bring them back first".to_owned()));
         }
         for change in [
             (!old_voters.is_empty()).then_some(ChangeMembers::RemoveVoters(old_voters)),
@@ -182,18 +186,18 @@ impl Core {
         .into_iter()
         .flatten()
         {
-            if let Err(why) = self.agree(change).await? {
+            if let Err(why) = self.commit_membership(change).await? {
                 return Ok(Err(why));
             }
         }
         if self.group == 0 {
-            self.carry_out(Command::Retire { node: NodeId(node) }).await?;
+            self.propose_as_leader(Command::Retire { node: NodeId(node) }).await?;
         }
         Ok(Ok(()))
     }
 
     /// Waits until the local state of group 0 shows the store as a member.
-    async fn has_heard_of(&self, node: u8, store: u64) {
+    async fn wait_for_member(&self, node: u8, store: u64) {
         let mut map = self.nodes.map();
         let known = |state: &State| {
             state.members.get(&NodeId(node)).is_some_and(|member| member.store == store && !member.removed)
@@ -227,9 +231,9 @@ impl Core {
         true
     }
 
-    async fn agree(&self, change: ChangeMembers<u64, BasicNode>) -> Changed {
+    async fn commit_membership(&self, change: ChangeMembers<u64, BasicNode>) -> MemberChangeResult {
         let raft = self.raft.clone();
-        let agreed = to_the_end(async move { raft.change_membership(change, false).await });
+        let agreed = run_to_completion(async move { raft.change_membership(change, false).await });
         match tokio::time::timeout(CHANGE_MAX, agreed).await {
             Ok(Some(Ok(_))) => Ok(Ok(())),
             Ok(Some(Err(error))) => Ok(Err(error.to_string())),
@@ -240,14 +244,14 @@ impl Core {
 
     /// Transfers leadership before a shutdown, so that requests need not wait for an election timeout.
     pub(super) async fn step_down(&self) {
-        if self.term().is_none() {
+        if self.leader_term().is_none() {
             return;
         }
         let others: Vec<RaftId> = self.roles().0.into_iter().filter(|id| *id != self.id).collect();
         let alive = self.alive(&others);
         // Vary the successor by group to spread the load.
         if let Some(heir) = alive.get(usize::from(self.group) % alive.len().max(1))
-            && let Err(why) = self.hand_over(node_of(*heir)).await
+            && let Err(why) = self.transfer_leadership(node_of(*heir)).await
         {
             tracing::info!(%why, "cannot transfer leadership; the other voters will hold an election");
         }
@@ -255,7 +259,7 @@ impl Core {
 
     /// Transfers leadership only if that is not disruptive: the target has replied recently, has nearly all
     /// of the log, and agrees.
-    pub(super) async fn give_lead(&self, node: u8) -> Result<(), String> {
+    pub(super) async fn offer_leadership(&self, node: u8) -> Result<(), String> {
         let _one_at_a_time =
             self.changing.try_lock().map_err(|_| "a membership change is in progress".to_owned())?;
         let to: Vec<RaftId> = self.roles().0.into_iter().filter(|id| node_of(*id) == node).collect();
@@ -271,22 +275,22 @@ impl Core {
         if lacks > APPEND_ENTRIES {
             return Err(format!("the node is {lacks} log entries behind"));
         }
-        let said = self.send(node, &Ask::WouldLead, LOOK_MAX).await;
-        if !matches!(said, Reply::Willing) {
+        let said = self.send(node, &VoterRequest::WouldLead, PROBE_TIMEOUT).await;
+        if !matches!(said, VoterReply::Willing) {
             return Err(unexpected(said).0);
         }
-        self.hand_over(node).await
+        self.transfer_leadership(node).await
     }
 
     /// Whether this node would accept leadership of the group.
-    pub(super) fn would_lead(&self) -> Reply {
+    pub(super) fn would_lead(&self) -> VoterReply {
         if self.leaves.load(Ordering::Relaxed) {
-            return Reply::Failed("the node is about to stop".to_owned());
+            return VoterReply::Failed("the node is about to stop".to_owned());
         }
-        Reply::Willing
+        VoterReply::Willing
     }
 
-    async fn hand_over(&self, node: u8) -> Result<(), String> {
+    async fn transfer_leadership(&self, node: u8) -> Result<(), String> {
         let to = self.roles().0.into_iter().find(|id| node_of(*id) == node);
         let to = to.ok_or_else(|| format!("node {node} is not a voter"))?;
         if to == self.id {
@@ -294,22 +298,26 @@ impl Core {
         }
         let vote = self.raft.metrics().borrow_watched().vote;
         let raft = self.raft.clone();
-        let told = to_the_end(async move { raft.trigger().transfer_leader(to).await }).await;
+        let told = run_to_completion(async move { raft.trigger().transfer_leader(to).await }).await;
         told.ok_or(STOPPED)?.map_err(|error| error.to_string())?;
         let leads = async {
-            while !self.sees_leading(to).await {
+            while !self.wait_for_leader(to).await {
                 // OpenRaft sends its request only once. If it is lost, the first voter to time out would be
                 // elected instead.
-                self.have_stand(to, vote).await;
+                self.trigger_election(to, vote).await;
             }
         };
-        let late = || format!("node {node} has not become the leader after {TRANSFER_MAX:?}: check that it is up and \
-         has caught up");
+        let late = || {
+            format!(
+                "node {node} has not become the leader after {TRANSFER_MAX:?}: check that it is up and \
+         has caught up"
+            )
+        };
         tokio::time::timeout(TRANSFER_MAX, leads).await.map_err(|_| late())
     }
 
     /// Waits until `other` is the leader or this voter has stopped. Returns false after a short timeout.
-    async fn sees_leading(&self, other: RaftId) -> bool {
+    async fn wait_for_leader(&self, other: RaftId) -> bool {
         let mut metrics = self.raft.metrics();
         let leads = async {
             while metrics.borrow_watched().current_leader != Some(other) {
@@ -318,15 +326,17 @@ impl Core {
                 }
             }
         };
-        tokio::time::timeout(TRANSFER_AGAIN, leads).await.is_ok()
+        tokio::time::timeout(TRANSFER_RETRY_EVERY, leads).await.is_ok()
     }
 
     /// Expires all sessions of a node that was declared dead (L-LE4).
-    async fn expire_all_of(&self, node: u8) -> Changed {
+    async fn expire_all_of(&self, node: u8) -> MemberChangeResult {
         // A newly elected leader may not have applied the entry that opened the session yet.
-        let index = self.read_index_here().await?;
-        if !self.applied_to(index, CONFIRM_MAX).await {
-            return Err(Not::Now("the leader has not applied the committed entries yet".to_owned()));
+        let index = self.read_index().await?;
+        if !self.wait_for_applied(index, CONFIRM_MAX).await {
+            return Err(LeaderUnavailable::Now(
+                "the leader has not applied the committed entries yet".to_owned(),
+            ));
         }
         let theirs = self.reader.read(|state| {
             let live = state
@@ -337,7 +347,7 @@ impl Core {
         });
         for session in theirs {
             tracing::warn!(%session, node, "expiring a session because its node was declared dead");
-            self.carry_out(Command::SessionExpire { session }).await?;
+            self.propose_as_leader(Command::SessionExpire { session }).await?;
         }
         Ok(Ok(()))
     }

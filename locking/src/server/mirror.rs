@@ -13,30 +13,30 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::core::Core;
+use super::core::VoterCore;
 use super::{NoAnswer, Voter};
 use crate::command::{Answer, Command, Mirror, Request, RequestId};
 
 /// Interval between checks when nothing changes.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const CHECK_EVERY: Duration = Duration::from_millis(500);
 /// Interval between attempts while an update is pending.
 const RETRY_EVERY: Duration = Duration::from_millis(100);
 /// How long a follower leaves an update to the group's leader.
-const PATIENCE: Duration = Duration::from_millis(600);
+const FOLLOWER_DELAY: Duration = Duration::from_millis(600);
 
-impl Core {
+impl VoterCore {
     /// The update that this group lacks, judging by the locally applied states.
-    fn news(&self) -> Option<Mirror> {
-        self.nodes.look(|first| {
+    fn pending_mirror(&self) -> Option<Mirror> {
+        self.nodes.read_applied(|first| {
             let at = first.last.as_ref()?.index;
-            self.reader.read(|own| first.state.news_for(at, self.group, own))
+            self.reader.read(|own| first.state.mirror_for(at, self.group, own))
         })
     }
 
-    async fn tell(self: &std::sync::Arc<Self>, news: Mirror) -> Result<Answer, NoAnswer> {
+    async fn propose_mirror(self: &std::sync::Arc<Self>, news: Mirror) -> Result<Answer, NoAnswer> {
         let command = Command::Mirror(Box::new(news));
-        if self.term().is_some() {
-            return Ok(self.carry_out(command).await?);
+        if self.leader_term().is_some() {
+            return Ok(self.propose_as_leader(command).await?);
         }
         let id = RequestId { client: self.client, seq: self.seq.fetch_add(1, Ordering::Relaxed) };
         self.propose(&std::sync::Arc::new(Request { id, command })).await
@@ -45,9 +45,9 @@ impl Core {
 
 impl Voter {
     /// Sends any pending update from group 0 to this group immediately.
-    pub(crate) async fn tell_news(&self) -> Result<(), NoAnswer> {
-        let Some(news) = self.core.news() else { return Ok(()) };
-        match self.core.tell(news).await? {
+    pub(crate) async fn mirror_now(&self) -> Result<(), NoAnswer> {
+        let Some(news) = self.core.pending_mirror() else { return Ok(()) };
+        match self.core.propose_mirror(news).await? {
             Answer::Refused(refusal) => Err(NoAnswer(refusal.to_string())),
             Answer::Done
             | Answer::Nothing
@@ -59,7 +59,7 @@ impl Voter {
 }
 
 /// Keeps the group's sessions up to date. Runs as long as the voter.
-pub(super) async fn keep_told(core: Weak<Core>) {
+pub(super) async fn keep_mirrored(core: Weak<VoterCore>) {
     let Some((mut theirs, mut ours)) = core.upgrade().map(|core| (core.nodes.map(), core.reader.map()))
     else {
         return;
@@ -69,14 +69,14 @@ pub(super) async fn keep_told(core: Weak<Core>) {
         let Some(strong) = core.upgrade() else { return };
         theirs.borrow_and_update();
         ours.borrow_and_update();
-        let news = strong.news();
-        let mut again = LOOK_EVERY;
+        let news = strong.pending_mirror();
+        let mut again = CHECK_EVERY;
         match news {
             None => behind_since = None,
             Some(news) => {
                 let since = *behind_since.get_or_insert_with(Instant::now);
-                if strong.term().is_some() || since.elapsed() >= PATIENCE {
-                    match strong.tell(news).await {
+                if strong.leader_term().is_some() || since.elapsed() >= FOLLOWER_DELAY {
+                    match strong.propose_mirror(news).await {
                         Ok(Answer::Refused(refusal)) => {
                             tracing::error!(group = strong.group, %refusal, "the bucket group refused a session update; retrying");
                         }

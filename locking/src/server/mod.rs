@@ -37,28 +37,28 @@ use openraft::errors::ClientWriteError;
 use openraft::raft::ClientWriteResult;
 use openraft::{BasicNode, Config, Instant as _, RaftMetrics, SnapshotPolicy};
 
-pub(crate) use self::core::Core;
-use self::forming::{Identity, Newcomer, Part};
-use self::life::Life;
-pub use self::rebuild::Founding;
+pub(crate) use self::core::VoterCore;
+use self::forming::{Identity, JoiningNode, StartRole};
+use self::life::MarkFile;
+pub use self::rebuild::RebuiltState;
 use crate::command::{Answer, Command, Refusal, Request, RequestId, SessionId};
-use crate::lease::Length;
-use crate::peer::message::{Ask, Change, Join, RaftId, Reply, node_of, raft_id};
-use crate::peer::{Alone, Behind, Door, Peers};
-use crate::raft::copy::Copy;
+use crate::lease::LeaseLength;
+use crate::peer::message::{JoinVerdict, MemberChange, RaftId, VoterReply, VoterRequest, node_of, raft_id};
+use crate::peer::{GroupEndpoint, NoPeers, PeerHandler, Peers};
+use crate::raft::copy::SledCache;
 use crate::raft::log::{LogOptions, OpenError};
-use crate::raft::machine::{Machine, Reader};
+use crate::raft::machine::{Machine, StateReader};
 use crate::raft::network::Network;
 use crate::raft::snapshot::Snapshots;
 use crate::raft::store::{LogReader, LogStore};
-use crate::raft::{LogId, Raft, TypeConfig, to_the_end};
+use crate::raft::{LogId, Raft, TypeConfig, run_to_completion};
 
 /// A snapshot is due after this many entries or `SNAPSHOT_BYTES` of log, whichever comes first.
 const SNAPSHOT_ENTRIES: u64 = 10_000;
 const SNAPSHOT_BYTES: u64 = 32 << 20;
 /// A snapshot also waits until the log reaches the last snapshot's size divided by this, because large
 /// snapshots are slow to write.
-const SNAPSHOT_PART: u64 = 8;
+const SNAPSHOT_DIVISOR: u64 = 8;
 /// Entries kept after a snapshot for slightly lagging peers.
 const KEEP_ENTRIES: u64 = 64;
 /// Maximum number of entries in one append.
@@ -71,16 +71,16 @@ pub const PROPOSE_MAX: Duration = Duration::from_secs(5);
 const RETRY_EVERY: Duration = Duration::from_millis(20);
 const STOPPED: &str = "this voter has stopped";
 /// Interval between warnings while a starting node waits, without a timeout, for its peers.
-const SAY_EVERY: Duration = Duration::from_secs(30);
+const WARN_EVERY: Duration = Duration::from_secs(30);
 
 /// The members and transport of a multi-node site.
 #[derive(Clone)]
-pub struct Site {
+pub struct SitePeers {
     /// The configured voters and their addresses, including this node.
     pub members: BTreeMap<u8, String>,
     pub peers: Arc<dyn Peers>,
     /// Receives the peers' messages. Must be served before the voter starts.
-    pub door: Arc<Door>,
+    pub door: Arc<PeerHandler>,
 }
 
 /// Startup options for a voter.
@@ -96,11 +96,11 @@ pub struct VoterOptions {
     pub site: u8,
     /// Highest incarnation that the volume's superblock has seen.
     pub incarnation_floor: u32,
-    pub lease: Length,
+    pub lease: LeaseLength,
     /// Number of Raft groups that store buckets. If it exceeds 1, they run in addition to group 0.
     pub groups: u16,
     /// `None` for a site of one node.
-    pub peers: Option<Site>,
+    pub peers: Option<SitePeers>,
     /// Whether to reserve disk space in a ballast file (L-RS5).
     pub ballast: bool,
     /// Allows a single node that has lost its state to found a new service, which starts without witnesses.
@@ -193,7 +193,7 @@ pub enum StartError {
 pub struct NoAnswer(pub String);
 
 /// The future answer to a request in flight. It resolves by a deadline.
-pub(crate) type Pending = BoxFuture<'static, Result<Answer, Failure>>;
+pub(crate) type PendingProposal = BoxFuture<'static, Result<Answer, ProposalFailure>>;
 
 /// The current status of one Raft group.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -232,31 +232,31 @@ struct Threads {
 
 /// A running voter.
 pub struct Voter {
-    core: Arc<Core>,
-    door: Option<Arc<Door>>,
+    core: Arc<VoterCore>,
+    door: Option<Arc<PeerHandler>>,
     threads: std::sync::Mutex<Option<Threads>>,
     tasks: Vec<tokio::task::JoinHandle<()>>,
 }
 
 /// A voter's group, identity and transport.
-struct Place {
+struct VoterContext {
     group: u16,
     id: RaftId,
     /// The id of group 0's store, which identifies this node to its peers.
     store: u64,
     /// The state of group 0, which records the identity of each member.
-    nodes: Reader,
+    nodes: StateReader,
     peers: Arc<dyn Peers>,
 }
 
 /// A group's open storage, before OpenRaft starts on it.
-struct Opened {
+struct GroupStorage {
     store: LogStore,
     machine: Machine,
     threads: Threads,
     blank: bool,
     identity: Option<Identity>,
-    life: Arc<Life>,
+    life: Arc<MarkFile>,
     /// The last log index that the newest snapshot covers.
     snapshot: Option<u64>,
     rebuilt_at: Option<u64>,
@@ -270,27 +270,27 @@ impl Voter {
         let opened = tokio::task::spawn_blocking(move || open(&blocking));
         let opened = opened.await.map_err(|error| StartError::Raft(error.to_string()))??;
         let peers: Arc<dyn Peers> =
-            options.peers.as_ref().map_or(Arc::new(Alone), |site| Arc::clone(&site.peers));
-        let part = find_out(&options, &opened, &peers).await?;
+            options.peers.as_ref().map_or(Arc::new(NoPeers), |site| Arc::clone(&site.peers));
+        let part = resolve_role(&options, &opened, &peers).await?;
         if options.peers.is_some() {
             let life = Arc::clone(&opened.life);
-            let drawn = tokio::task::spawn_blocking(move || life.draw());
+            let drawn = tokio::task::spawn_blocking(move || life.generate());
             drawn.await.map_err(failed)?.map_err(failed)?;
             if !opened.blank {
-                life::hear(&options, &opened, &peers).await?;
+                life::verify_with_peers(&options, &opened, &peers).await?;
             }
         }
         let id = match part {
-            Part::Founder => raft_id(options.node_id, 0),
-            Part::Member(id) => id,
+            StartRole::Founder => raft_id(options.node_id, 0),
+            StartRole::Member(id) => id,
         };
         let place =
-            Place { group: 0, id, store: opened.store.store(), nodes: opened.machine.reader(), peers };
+            VoterContext { group: 0, id, store: opened.store.store(), nodes: opened.machine.reader(), peers };
         let mut voter = Self::run(&options, opened, place).await?;
-        match voter.take_part(&options, part).await {
+        match voter.join_or_found(&options, part).await {
             Ok(()) => {
                 if options.peers.is_some() {
-                    voter.tasks.push(tokio::spawn(life::keep_marks(Arc::downgrade(&voter.core))));
+                    voter.tasks.push(tokio::spawn(life::maintain_marks(Arc::downgrade(&voter.core))));
                 }
                 Ok(voter)
             }
@@ -301,14 +301,18 @@ impl Voter {
         }
     }
 
-    async fn run(options: &VoterOptions, opened: Opened, place: Place) -> Result<Self, StartError> {
-        let Opened { store, machine, threads, life, rebuilt_at, .. } = opened;
+    async fn run(
+        options: &VoterOptions,
+        opened: GroupStorage,
+        place: VoterContext,
+    ) -> Result<Self, StartError> {
+        let GroupStorage { store, machine, threads, life, rebuilt_at, .. } = opened;
         let (reader, log, snapshots) = (machine.reader(), store.reader(), machine.snapshots());
-        let Place { group, id, store: number, nodes, peers } = place;
+        let VoterContext { group, id, store: number, nodes, peers } = place;
         let ways = Arc::clone(&peers);
         let network = Network { peers: ways, me: id, store: number, group, nodes: nodes.clone() };
         let raft = Raft::new(id, Arc::new(raft_config()?), network, store, machine).await.map_err(failed)?;
-        let core = Arc::new(Core {
+        let core = Arc::new(VoterCore {
             group,
             raft: raft.clone(),
             reader,
@@ -337,12 +341,12 @@ impl Voter {
         });
         let door = options.peers.as_ref().map(|site| Arc::clone(&site.door));
         if let Some(door) = &door {
-            door.put(group, Behind::Voter(Arc::downgrade(&core)));
+            door.register(group, GroupEndpoint::Voter(Arc::downgrade(&core)));
         }
         let weak = Arc::downgrade(&core);
         let keeping = match group {
-            0 => tokio::spawn(leader::keep_sessions(weak)),
-            _ => tokio::spawn(mirror::keep_told(weak)),
+            0 => tokio::spawn(leader::expire_sessions(weak)),
+            _ => tokio::spawn(mirror::keep_mirrored(weak)),
         };
         let mut tasks = vec![tokio::spawn(housekeep(raft, log, snapshots)), keeping];
         if group == 0 {
@@ -352,9 +356,9 @@ impl Voter {
     }
 
     /// Recovers, founds the service if it is new, and checks that it matches the configuration.
-    async fn take_part(&self, options: &VoterOptions, part: Part) -> Result<(), StartError> {
+    async fn join_or_found(&self, options: &VoterOptions, part: StartRole) -> Result<(), StartError> {
         let raft = &self.core.raft;
-        if part == Part::Founder && !raft.is_initialized().await.map_err(failed)? {
+        if part == StartRole::Founder && !raft.is_initialized().await.map_err(failed)? {
             // Another node may initialize the group first, with the same membership.
             if let Err(error) = raft.initialize(options.founders()).await {
                 tracing::debug!(%error, "the Raft group is already initialized");
@@ -391,17 +395,21 @@ impl Voter {
         let mut said = tokio::time::Instant::now();
         loop {
             let error = match self.core.ask_to_join(PROPOSE_MAX).await {
-                Ok(Join::As(id)) if id == self.core.id => match self.confirm().await {
+                Ok(JoinVerdict::As(id)) if id == self.core.id => match self.read_barrier().await {
                     Ok(()) => return Ok(()),
                     Err(error) => error,
                 },
                 // A newer instance of this node has been added, so this store is obsolete.
-                Ok(Join::As(_) | Join::OtherStore) => {
-                    return Err(StartError::OtherStore(core::other_store(self.core.node)));
+                Ok(JoinVerdict::As(_) | JoinVerdict::OtherStore) => {
+                    return Err(StartError::OtherStore(core::wrong_store_message(self.core.node)));
                 }
-                Ok(Join::PutBack) => return Err(StartError::PutBack(life::put_back(self.core.node))),
-                Ok(Join::Elsewhere) => return Err(StartError::Elsewhere(life::elsewhere(self.core.node))),
-                Ok(Join::Removed | Join::NotMember) => {
+                Ok(JoinVerdict::PutBack) => {
+                    return Err(StartError::PutBack(life::stale_store_message(self.core.node)));
+                }
+                Ok(JoinVerdict::Elsewhere) => {
+                    return Err(StartError::Elsewhere(life::duplicate_node_message(self.core.node)));
+                }
+                Ok(JoinVerdict::Removed | JoinVerdict::NotMember) => {
                     let node = self.core.node;
                     return Err(StartError::Removed(format!(
                         "node {node} was removed from its site: empty its state directory, start it again, and run \
@@ -413,7 +421,7 @@ impl Voter {
             if alone || self.core.is_stopped() {
                 return Err(failed(error));
             }
-            if said.elapsed() >= SAY_EVERY {
+            if said.elapsed() >= WARN_EVERY {
                 said = tokio::time::Instant::now();
                 tracing::warn!(%error, "waiting for a majority of the site's voters");
             }
@@ -430,7 +438,7 @@ impl Voter {
         };
         let request = Request { id: RequestId { client: rand::random(), seq: 1 }, command };
         let answer = self.propose(&Arc::new(request)).await.map_err(failed)?;
-        self.confirm().await.map_err(failed)?;
+        self.read_barrier().await.map_err(failed)?;
         match answer {
             // Another node may have founded the service first. The caller checks its configuration.
             Answer::Done | Answer::Refused(Refusal::FoundedOtherwise) => Ok(()),
@@ -438,19 +446,21 @@ impl Voter {
             | Answer::Opened(_)
             | Answer::Granted(_)
             | Answer::Witnessed { .. }
-            | Answer::Refused(_)) => Err(StartError::Raft(format!("unexpected reply to the founding command: {other:?}"))),
+            | Answer::Refused(_)) => {
+                Err(StartError::Raft(format!("unexpected reply to the founding command: {other:?}")))
+            }
         }
     }
 
     /// The applied state.
-    pub fn reader(&self) -> &Reader {
+    pub fn reader(&self) -> &StateReader {
         &self.core.reader
     }
 
     /// Read barrier: waits until the local state includes everything acknowledged to any node before this
     /// call (L-RS7).
-    pub async fn confirm(&self) -> Result<(), NoAnswer> {
-        self.core.confirm(PROPOSE_MAX).await
+    pub async fn read_barrier(&self) -> Result<(), NoAnswer> {
+        self.core.read_barrier(PROPOSE_MAX).await
     }
 
     /// Renews a session with the leader. Returns whether it is live.
@@ -459,13 +469,13 @@ impl Voter {
     }
 
     /// Whether any node of the site, including this one, has recent evidence of a leader.
-    pub(crate) async fn look_around(&self, within: Duration) -> bool {
-        self.core.look_around(within).await
+    pub(crate) async fn probe_for_leader(&self, within: Duration) -> bool {
+        self.core.probe_for_leader(within).await
     }
 
     /// Sends a request to the leader, preserving call order, and returns a future for its answer. `after`
     /// names an unanswered request of the same client that must be applied first.
-    pub(crate) async fn begin(&self, request: &Arc<Request>, after: Option<u64>) -> Pending {
+    pub(crate) async fn begin(&self, request: &Arc<Request>, after: Option<u64>) -> PendingProposal {
         self.core.begin(request, after).await
     }
 
@@ -475,25 +485,25 @@ impl Voter {
     }
 
     /// Sends a membership change to the leader. It is safe to repeat the call.
-    pub async fn change(&self, change: Change) -> Result<(), ChangeError> {
+    pub async fn change(&self, change: MemberChange) -> Result<(), ChangeError> {
         let longest = members::CHANGE_MAX * 3;
         let attempt = if change.is_brief() { asking::ATTEMPT_MAX } else { longest };
         let until = tokio::time::Instant::now() + longest;
-        let reply = self.core.ask(Ask::Change(change), attempt, until).await?;
-        if let Reply::Failed(why) = reply {
+        let reply = self.core.call_leader(VoterRequest::Change(change), attempt, until).await?;
+        if let VoterReply::Failed(why) = reply {
             return Err(ChangeError::Refused(why));
         }
-        matches!(reply, Reply::Changed).then_some(()).ok_or_else(|| asking::unexpected(reply).into())
+        matches!(reply, VoterReply::Changed).then_some(()).ok_or_else(|| asking::unexpected(reply).into())
     }
 
     /// Queries all members and returns whether each supports protocol level `level`.
-    pub(crate) async fn all_understand(&self, level: u32) -> bool {
-        self.core.all_understand(level).await
+    pub(crate) async fn all_support(&self, level: u32) -> bool {
+        self.core.all_support(level).await
     }
 
     /// Whether this node believes that it is the leader.
-    pub(crate) fn leads(&self) -> bool {
-        self.core.term().is_some()
+    pub(crate) fn is_leader(&self) -> bool {
+        self.core.leader_term().is_some()
     }
 
     /// The addresses in the Raft membership. They are empty for founding voters.
@@ -546,7 +556,7 @@ impl Voter {
     /// Triggers a snapshot, after which the entries that it covers are purged.
     pub async fn snapshot(&self) -> Result<(), NoAnswer> {
         let raft = self.core.raft.clone();
-        let begun = to_the_end(async move { raft.trigger().snapshot().await }).await;
+        let begun = run_to_completion(async move { raft.trigger().snapshot().await }).await;
         begun.ok_or_else(|| NoAnswer(STOPPED.to_owned()))?.map_err(|error| NoAnswer(error.to_string()))
     }
 
@@ -556,12 +566,12 @@ impl Voter {
     }
 
     /// Transfers this node's leadership to node `to`, if that node is caught up and agrees.
-    pub(crate) async fn give_lead(&self, to: u8) -> Result<(), String> {
-        self.core.give_lead(to).await
+    pub(crate) async fn offer_leadership(&self, to: u8) -> Result<(), String> {
+        self.core.offer_leadership(to).await
     }
 
     /// Declines leadership offers from now on. Called before a shutdown.
-    pub(crate) fn begin_to_leave(&self) {
+    pub(crate) fn decline_leadership(&self) {
         self.core.leaves.store(true, Ordering::Relaxed);
     }
 
@@ -570,18 +580,18 @@ impl Voter {
         self.core.step_down().await;
     }
 
-    fn leave(&self) {
+    fn detach(&self) {
         self.tasks.iter().for_each(tokio::task::JoinHandle::abort);
         if let Some(door) = &self.door {
-            door.leave(&self.core);
+            door.unregister(&self.core);
         }
     }
 
     /// Stops the voter and waits until all disk writes have ended.
     pub async fn shutdown(&self) {
-        self.leave();
+        self.detach();
         let raft = self.core.raft.clone();
-        if let Some(Err(error)) = to_the_end(async move { raft.shutdown().await }).await {
+        if let Some(Err(error)) = run_to_completion(async move { raft.shutdown().await }).await {
             tracing::warn!(%error, "the coordination service did not stop cleanly");
         }
         let threads = self.threads.lock().unwrap_or_else(std::sync::PoisonError::into_inner).take();
@@ -601,7 +611,7 @@ impl Voter {
 
 impl Drop for Voter {
     fn drop(&mut self) {
-        self.leave();
+        self.detach();
     }
 }
 
@@ -627,18 +637,18 @@ pub enum ChangeError {
 
 /// Why a request in flight got no answer.
 #[derive(Debug)]
-pub(crate) enum Failure {
+pub(crate) enum ProposalFailure {
     /// The request may or may not have been applied. Retry it under the same id.
     Again(String),
     Stopped,
 }
 
-pub(crate) fn received(
+pub(crate) fn write_result_to_answer(
     result: Result<ClientWriteResult<TypeConfig>, tokio::sync::oneshot::error::RecvError>,
-) -> Result<Answer, Failure> {
+) -> Result<Answer, ProposalFailure> {
     match result {
         Ok(Ok(response)) if response.data == Answer::Refused(Refusal::TooOld) => {
-            Err(Failure::Again("the answer to the request is no longer cached".to_owned()))
+            Err(ProposalFailure::Again("the answer to the request is no longer cached".to_owned()))
         }
         Ok(Ok(response)) => Ok(response.data),
         Ok(Err(
@@ -646,8 +656,8 @@ pub(crate) fn received(
             | ClientWriteError::LogEntryDiscarded(_)
             | ClientWriteError::ChangeMembershipError(_)
             | ClientWriteError::PreconditionFailed(_)),
-        )) => Err(Failure::Again(error.to_string())),
-        Err(_) => Err(Failure::Stopped),
+        )) => Err(ProposalFailure::Again(error.to_string())),
+        Err(_) => Err(ProposalFailure::Stopped),
     }
 }
 
@@ -677,27 +687,27 @@ fn raft_config() -> Result<Config, StartError> {
 }
 
 /// Determines this node's role. A new node consults its peers and writes the result to disk.
-async fn find_out(
+async fn resolve_role(
     options: &VoterOptions,
-    opened: &Opened,
+    opened: &GroupStorage,
     peers: &Arc<dyn Peers>,
-) -> Result<Part, StartError> {
+) -> Result<StartRole, StartError> {
     if let Some(identity) = opened.identity.as_ref().filter(|_| !opened.blank) {
         let founder = identity.id == raft_id(options.node_id, 0);
-        return Ok(if founder { Part::Founder } else { Part::Member(identity.id) });
+        return Ok(if founder { StartRole::Founder } else { StartRole::Member(identity.id) });
     }
     let (voters, store) = (options.voters(), opened.store.store());
     let part = if voters == [options.node_id] {
         if options.incarnation_floor > 0 && !options.found_anew {
             return Err(StartError::StateLost);
         }
-        Part::Founder
+        StartRole::Founder
     } else {
-        Newcomer { options, peers: Arc::clone(peers), voters, store }.find_out().await?
+        JoiningNode { options, peers: Arc::clone(peers), voters, store }.resolve_role().await?
     };
     let id = match part {
-        Part::Founder => raft_id(options.node_id, 0),
-        Part::Member(id) => id,
+        StartRole::Founder => raft_id(options.node_id, 0),
+        StartRole::Member(id) => id,
     };
     let identity = Identity { node: options.node_id, id, store, shards: Vec::new() };
     let (fs, directory) = (Arc::clone(&options.fs), options.state_dir.clone());
@@ -706,29 +716,33 @@ async fn find_out(
     Ok(part)
 }
 
-fn open(options: &VoterOptions) -> Result<Opened, StartError> {
+fn open(options: &VoterOptions) -> Result<GroupStorage, StartError> {
     options.disk().prepare()?;
     let directory = options.state_dir.join("raft");
     let opened = open_at(options, &directory, options.copy.as_deref())?;
     let identity = forming::read(options, opened.store.store(), opened.blank)?;
-    Ok(Opened { identity, ..opened })
+    Ok(GroupStorage { identity, ..opened })
 }
 
 /// Opens a group's log, snapshots and sled cache.
-fn open_at(options: &VoterOptions, directory: &Path, copy: Option<&Path>) -> Result<Opened, StartError> {
+fn open_at(
+    options: &VoterOptions,
+    directory: &Path,
+    copy: Option<&Path>,
+) -> Result<GroupStorage, StartError> {
     let fs = &options.fs;
     let (store, log) = LogStore::open(Arc::clone(fs), &directory.join("log"), options.log, rand::random())?;
     let snapshots = Snapshots::open(Arc::clone(fs), &directory.join("snapshot"))?;
-    let life = Arc::new(Life::open(fs, &options.state_dir)?);
+    let life = Arc::new(MarkFile::open(fs, &options.state_dir)?);
     let snapshot = snapshots.index()?;
     let rebuilt_at = rebuild::rebuilt_at(&**fs, &options.state_dir)?;
     let blank = store.reader().is_blank() && snapshot.is_none();
-    let copy = copy.map(|copy| Copy::open(copy, store.store()));
+    let copy = copy.map(|copy| SledCache::open(copy, store.store()));
     let (copy, applied) = copy.transpose().map_err(StartError::Copy)?.unzip();
     let machine = Machine::new(applied.flatten(), snapshots);
-    let copy = copy.map(|copy| copy.follow(machine.reader())).transpose().map_err(StartError::Copy)?;
+    let copy = copy.map(|copy| copy.spawn_updater(machine.reader())).transpose().map_err(StartError::Copy)?;
     let threads = Threads { log, copy };
-    Ok(Opened { store, machine, threads, blank, identity: None, life, snapshot, rebuilt_at })
+    Ok(GroupStorage { store, machine, threads, blank, identity: None, life, snapshot, rebuilt_at })
 }
 
 /// Takes a snapshot when the log has grown large. OpenRaft's own policy ignores the size of entries.
@@ -743,12 +757,12 @@ async fn housekeep(raft: Raft, log: LogReader, snapshots: Arc<Snapshots>) {
         };
         let (bytes, entries) = (log.bytes() as u64, applied.saturating_sub(covered));
         let long = entries >= SNAPSHOT_ENTRIES || bytes >= SNAPSHOT_BYTES;
-        if !long || bytes < snapshots.length() / SNAPSHOT_PART || tried_at == Some(applied) {
+        if !long || bytes < snapshots.length() / SNAPSHOT_DIVISOR || tried_at == Some(applied) {
             continue;
         }
         tried_at = Some(applied);
         let begun = raft.clone();
-        if let Some(Err(error)) = to_the_end(async move { begun.trigger().snapshot().await }).await {
+        if let Some(Err(error)) = run_to_completion(async move { begun.trigger().snapshot().await }).await {
             tracing::debug!(%error, "cannot take a snapshot: the coordination service has stopped");
             return;
         }

@@ -29,7 +29,7 @@ use crate::raft::log::LogOptions;
 use crate::raft::snapshot::Snapshots;
 use crate::raft::store::LogStore;
 use crate::raft::{LogId, SnapshotMeta, TypeConfig, coding};
-use crate::state::{Config, Share, State};
+use crate::state::{Config, GroupScope, State};
 
 /// Log index of the rebuilt snapshot, which replaces all earlier history.
 const INDEX: u64 = 1;
@@ -38,19 +38,19 @@ const DEPTH_MAX: u32 = 5;
 const HELLO_MAX: Duration = Duration::from_secs(3);
 
 /// The initial state of a rebuilt service.
-pub struct Founding {
+pub struct RebuiltState {
     /// One state per group, starting with group 0.
     states: Vec<State>,
     site: u8,
 }
 
-impl Founding {
+impl RebuiltState {
     /// `groups` is the site's `cluster.groups` setting.
     pub fn new(site: u8, incarnation: u32, groups: u16) -> Self {
         let last = if groups > 1 { groups } else { 0 };
         let state = |group| State {
             config: Some(Config { site, incarnation }),
-            share: Share { groups, group, mirrored: 0 },
+            share: GroupScope { groups, group, mirrored: 0 },
             ..State::default()
         };
         Self { states: (0..=last).map(state).collect(), site }
@@ -69,14 +69,14 @@ impl Founding {
 
     /// Describes any existing coordination state that prevents a rebuild. Removes the files of a voter that
     /// never participated in a group. Blocking.
-    pub fn in_the_way(fs: &Arc<dyn Fs>, state_dir: &Path) -> Result<Option<String>, StartError> {
+    pub fn check_existing_state(fs: &Arc<dyn Fs>, state_dir: &Path) -> Result<Option<String>, StartError> {
         let raft = state_dir.join("raft");
         if !fs.exists(&raft)? {
             return Ok(None);
         }
         let beside = fs.read_dir(&raft)?.into_iter().filter(|entry| groups::is_directory(&entry.name));
         for directory in std::iter::once(raft.clone()).chain(beside.map(|entry| raft.join(entry.name))) {
-            if let Some(what) = known_in(fs, &directory)? {
+            if let Some(what) = describe_state(fs, &directory)? {
                 return Ok(Some(what));
             }
         }
@@ -120,7 +120,7 @@ impl Founding {
         let shards = stores.split_off(1);
         let identity = Identity { node, id: raft_id(node, 0), store: stores[0], shards };
         forming::write(&**fs, &unfinished, &identity)?;
-        forming::write_whole(&**fs, &raft.join("rebuilt"), &coding::encode(&INDEX).map_err(failed)?)?;
+        forming::write_atomic(&**fs, &raft.join("rebuilt"), &coding::encode(&INDEX).map_err(failed)?)?;
         fs.sync_dir(&raft)?;
         fs.rename(&raft, &state_dir.join("raft"))?;
         fs.sync_dir(state_dir)?;
@@ -129,7 +129,7 @@ impl Founding {
     }
 
     /// Returns the nodes in `others` that reply, even with a refusal.
-    pub async fn who_answers(&self, peers: &Arc<dyn Peers>, others: &[u8]) -> Vec<u8> {
+    pub async fn reachable_nodes(&self, peers: &Arc<dyn Peers>, others: &[u8]) -> Vec<u8> {
         let hello = Hello { site: self.site, voters: Vec::new(), look: false };
         let Ok(payload) = coding::encode(&hello) else { return others.to_vec() };
         let payload = bytes::Bytes::from(payload);
@@ -147,7 +147,7 @@ impl Founding {
 }
 
 /// Describes the Raft state in a group's directory, if there is any. Blocking.
-fn known_in(fs: &Arc<dyn Fs>, directory: &Path) -> Result<Option<String>, StartError> {
+fn describe_state(fs: &Arc<dyn Fs>, directory: &Path) -> Result<Option<String>, StartError> {
     if Snapshots::open(Arc::clone(fs), &directory.join("snapshot"))?.index()?.is_some() {
         return Ok(Some(format!("a snapshot in {}", directory.display())));
     }

@@ -15,9 +15,9 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::{TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse};
 
 use super::Voter;
-use super::core::Core;
+use super::core::VoterCore;
 use crate::peer::message::{Kind, RaftId, node_of};
-use crate::raft::{LogId, TypeConfig, Vote, to_the_end};
+use crate::raft::{LogId, TypeConfig, Vote, run_to_completion};
 
 /// Timeout for a voter to report the end of its log.
 const ANSWER_MAX: Duration = Duration::from_millis(200);
@@ -26,13 +26,13 @@ const ELECTED_MAX: Duration = Duration::from_millis(300);
 
 impl Voter {
     /// Starts an election if `node`, which was declared dead, is the leader of this group.
-    pub(crate) async fn succeed(&self, node: u8) {
-        self.core.succeed(node).await;
+    pub(crate) async fn replace_dead_leader(&self, node: u8) {
+        self.core.replace_dead_leader(node).await;
     }
 }
 
-impl Core {
-    async fn succeed(&self, node: u8) {
+impl VoterCore {
+    async fn replace_dead_leader(&self, node: u8) {
         let (leader, vote) = {
             let metrics = self.raft.metrics();
             let metrics = metrics.borrow_watched();
@@ -41,24 +41,24 @@ impl Core {
         let Some(dead) = leader.filter(|leader| node_of(*leader) == node && node != self.node) else {
             return;
         };
-        for heir in self.heirs(dead, vote).await {
+        for heir in self.candidates(dead, vote).await {
             tracing::warn!(
                 group = self.group,
                 dead = node,
                 heir = node_of(heir),
                 "the leader was declared dead"
             );
-            self.have_stand(heir, vote).await;
-            if self.follows_another(dead).await {
+            self.trigger_election(heir, vote).await;
+            if self.wait_for_new_leader(dead).await {
                 return;
             }
         }
     }
 
     /// The reachable voters, longest log first. Ties favour this node.
-    async fn heirs(&self, dead: RaftId, vote: Vote) -> Vec<RaftId> {
+    async fn candidates(&self, dead: RaftId, vote: Vote) -> Vec<RaftId> {
         let voters = self.roles().0.into_iter().filter(|id| *id != dead);
-        let asked = voters.map(|id| async move { Some((id, self.last_of(id, vote).await?)) });
+        let asked = voters.map(|id| async move { Some((id, self.last_log_id_of(id, vote).await?)) });
         let answered = futures::future::join_all(asked).await;
         let mut heirs: Vec<(RaftId, Option<LogId>)> = answered.into_iter().flatten().collect();
         heirs.sort_by_key(|(id, last)| (Reverse(*last), *id != self.id));
@@ -66,11 +66,11 @@ impl Core {
     }
 
     /// Fetches a voter's last log id with a pre-vote request, which changes no state.
-    async fn last_of(&self, id: RaftId, vote: Vote) -> Option<Option<LogId>> {
+    async fn last_log_id_of(&self, id: RaftId, vote: Vote) -> Option<Option<LogId>> {
         let request = VoteRequest::<TypeConfig>::new(vote, None);
         let answer: VoteResponse<TypeConfig> = if id == self.id {
             let raft = self.raft.clone();
-            to_the_end(async move { raft.pre_vote(request).await }).await?.ok()?
+            run_to_completion(async move { raft.pre_vote(request).await }).await?.ok()?
         } else {
             self.network().call(id, Kind::PreVote, &request, ANSWER_MAX).await.ok()?
         };
@@ -79,23 +79,24 @@ impl Core {
 
     /// Makes a voter start an election as if the leader had requested a transfer. The other voters then vote
     /// even if they heard from the leader recently.
-    pub(super) async fn have_stand(&self, heir: RaftId, vote: Vote) {
+    pub(super) async fn trigger_election(&self, heir: RaftId, vote: Vote) {
         let request = TransferLeaderRequest::<TypeConfig>::new(vote, heir, None);
         if heir == self.id {
             let raft = self.raft.clone();
-            let stands = to_the_end(async move { raft.handle_transfer_leader(request).await }).await;
+            let stands = run_to_completion(async move { raft.handle_transfer_leader(request).await }).await;
             if let Some(Err(error)) = stands {
                 tracing::debug!(%error, "cannot start an election on this voter");
             }
             return;
         }
         let asked = self.network().call(heir, Kind::TransferLeader, &request, ELECTED_MAX).await;
-        let _: Option<TransferLeaderResponse<TypeConfig>> =
-            asked.inspect_err(|error| tracing::debug!(%error, "cannot reach the candidate to start an election")).ok();
+        let _: Option<TransferLeaderResponse<TypeConfig>> = asked
+            .inspect_err(|error| tracing::debug!(%error, "cannot reach the candidate to start an election"))
+            .ok();
     }
 
     /// Waits until this node sees a different leader. Returns false on timeout.
-    async fn follows_another(&self, dead: RaftId) -> bool {
+    async fn wait_for_new_leader(&self, dead: RaftId) -> bool {
         let mut metrics = self.raft.metrics();
         let elected = async {
             while metrics.borrow_watched().current_leader.is_none_or(|leader| leader == dead) {

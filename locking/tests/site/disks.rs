@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use locking::{Founding, StartError};
+use locking::{RebuiltState, StartError};
 use nfs_compat::{Fs, SimFs};
 use tokio::time::timeout;
 
@@ -31,7 +31,7 @@ async fn a_leader_whose_disk_is_nearly_full_hands_over_and_stops_and_its_ballast
     assert!(cluster.disks[&1].exists(Path::new("/state/ballast")).expect("looks"), "room was set aside");
     let epoch = granted(cluster.node(2), 5).await;
     cluster.node(2).witness(5, epoch, SUBKEY, value("v"), 1).await.expect("witnessed");
-    let lead = locking::Change::TransferLeader { node: 1 };
+    let lead = locking::MemberChange::TransferLeader { node: 1 };
     cluster.node(2).change(lead).await.expect("node 1 leads");
 
     // Another file fills the disk except for 40 MiB, which is less than 2%.
@@ -62,25 +62,25 @@ async fn a_leader_whose_disk_is_nearly_full_hands_over_and_stops_and_its_ballast
     cluster.shutdown().await;
 }
 
-fn found_anew(cluster: &Cluster, node: u8, incarnation: u32) {
+fn rebuild(cluster: &Cluster, node: u8, incarnation: u32) {
     let disk: Arc<dyn Fs> = Arc::new(cluster.disks[&node].clone());
-    assert_eq!(Founding::in_the_way(&disk, Path::new(STATE)).expect("looks"), None);
-    let mut founding = Founding::new(1, incarnation, cluster.groups);
+    assert_eq!(RebuiltState::check_existing_state(&disk, Path::new(STATE)).expect("looks"), None);
+    let mut founding = RebuiltState::new(1, incarnation, cluster.groups);
     for account in 0..300u16 {
         let mut subkey = SUBKEY;
         subkey[..2].copy_from_slice(&account.to_be_bytes());
         founding.witness(account, &subkey, value("kept"), u64::from(account), model::Epoch::new(5, 9));
     }
     founding.write(&disk, Path::new(STATE), node, &[1, 2, 3]).expect("founds");
-    assert!(Founding::in_the_way(&disk, Path::new(STATE)).expect("looks").is_some());
+    assert!(RebuiltState::check_existing_state(&disk, Path::new(STATE)).expect("looks").is_some());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_site_that_lost_all_its_disks_is_founded_anew_with_the_witnesses_that_were_found() {
+async fn a_site_that_lost_all_its_disks_is_rebuilt_with_the_recovered_witnesses() {
     for (founder, groups) in [1, 3].into_iter().zip(GROUPS) {
         let mut cluster = Cluster::new(80 + u64::from(founder), [1, 2, 3]).with_groups(groups);
         cluster.floor = 6;
-        found_anew(&cluster, founder, 6);
+        rebuild(&cluster, founder, 6);
         cluster.start_all().await;
         for node in [1, 2, 3] {
             assert_eq!(cluster.node(node).incarnation(), 6);
@@ -106,21 +106,21 @@ async fn a_site_that_lost_all_its_disks_is_founded_anew_with_the_witnesses_that_
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "soak: crashes at every step"]
-async fn a_founding_that_was_interrupted_is_there_whole_or_not_at_all() {
+async fn an_interrupted_rebuild_is_atomic() {
     // Several groups have many more crash points, and each run is slower, so test only a sample.
     for (groups, every) in GROUPS.into_iter().zip([1, 11]) {
         for killed_at in (0..).step_by(every) {
             let cluster = Cluster::new(90 + killed_at, [1, 2, 3]).with_groups(groups);
             let disk: Arc<dyn Fs> = Arc::new(cluster.disks[&1].clone());
             cluster.disks[&1].stop_after(killed_at);
-            let mut founding = Founding::new(1, 6, groups);
+            let mut founding = RebuiltState::new(1, 6, groups);
             founding.witness(5, &SUBKEY, value("kept"), 3, model::Epoch::new(5, 9));
             let written = founding.write(&disk, Path::new(STATE), 1, &[1, 2, 3]).is_ok();
             cluster.disks[&1].crash(killed_at);
-            let there = Founding::in_the_way(&disk, Path::new(STATE)).expect("looks").is_some();
+            let there = RebuiltState::check_existing_state(&disk, Path::new(STATE)).expect("looks").is_some();
             assert!(there || !written, "{killed_at}: it was written, and is gone");
             if !there {
-                found_anew(&cluster, 1, 6);
+                rebuild(&cluster, 1, 6);
             }
             if written {
                 break;
@@ -130,9 +130,9 @@ async fn a_founding_that_was_interrupted_is_there_whole_or_not_at_all() {
 }
 
 #[test]
-fn what_is_left_of_one_group_is_in_the_way_of_a_founding() {
+fn leftover_state_of_a_bucket_group_prevents_a_rebuild() {
     let cluster = Cluster::new(89, [1, 2, 3]).with_groups(4);
-    found_anew(&cluster, 1, 6);
+    rebuild(&cluster, 1, 6);
     let disk: Arc<dyn Fs> = Arc::new(cluster.disks[&1].clone());
     for directory in ["log", "snapshot"] {
         let directory = Path::new(STATE).join("raft").join(directory);
@@ -140,6 +140,8 @@ fn what_is_left_of_one_group_is_in_the_way_of_a_founding() {
             disk.unlink(&directory.join(entry.name)).expect("removed");
         }
     }
-    let what = Founding::in_the_way(&disk, Path::new(STATE)).expect("looks").expect("the others are there");
+    let what = RebuiltState::check_existing_state(&disk, Path::new(STATE))
+        .expect("looks")
+        .expect("the others are there");
     assert!(what.contains("group-"), "{what}");
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use locking::{Change, Locking, NodeId, Owner, Record, WitnessError};
+use locking::{BucketOwner, Locking, MemberChange, NodeId, Record, WitnessError};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::harness::{Cluster, GROUPS, LONG, SUBKEY, eventually, granted, value};
@@ -22,14 +22,14 @@ async fn read(locking: &Locking, bucket: u16) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn witnesses_flow_on_when_the_leader_is_killed_and_none_is_lost_or_out_of_order() {
+async fn killing_the_leader_neither_loses_nor_reorders_witnesses() {
     // (J2, L-CM3)
     for groups in GROUPS {
-        flow_on(groups).await;
+        kill_leader_under_load(groups).await;
     }
 }
 
-async fn flow_on(groups: u16) {
+async fn kill_leader_under_load(groups: u16) {
     let mut cluster = Cluster::new(10, [1, 2, 3]).with_groups(groups);
     cluster.lease = Duration::from_secs(20);
     cluster.start_all().await;
@@ -79,7 +79,7 @@ async fn a_leader_that_restarts_at_once_confirms_no_read_in_its_old_term() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_owner_that_is_cut_off_is_deposed_and_its_late_witness_is_refused() {
+async fn a_partitioned_owner_is_fenced_and_its_late_witness_is_refused() {
     // (J1, L-LE1, L-LE2, L-LE3)
     for groups in GROUPS {
         cut_off(groups).await;
@@ -95,9 +95,11 @@ async fn cut_off(groups: u16) {
     let locking = cluster.node(owner).clone();
     let epoch = granted(&locking, 5).await;
     locking.witness(5, epoch, SUBKEY, value("v"), 1).await.expect("witnessed");
-    assert_eq!(locking.owner(5), Owner::Here(epoch));
-    eventually("others know", || (cluster.node(other).owner(5) == Owner::Node(NodeId(owner))).then_some(()))
-        .await;
+    assert_eq!(locking.owner(5), BucketOwner::Here(epoch));
+    eventually("others know", || {
+        (cluster.node(other).owner(5) == BucketOwner::Node(NodeId(owner))).then_some(())
+    })
+    .await;
     let mut sessions = locking.sessions();
     let old = locking.session();
 
@@ -126,7 +128,7 @@ async fn cut_off(groups: u16) {
     let refused = locking.witness(5, epoch, SUBKEY, value("later"), 10).await;
     assert_eq!(refused, Err(WitnessError::StaleEpoch));
     assert_eq!(read(&locking, 5).await, 2);
-    assert_eq!(locking.owner(5), Owner::Node(NodeId(other)));
+    assert_eq!(locking.owner(5), BucketOwner::Node(NodeId(other)));
     cluster.nodes.insert(owner, locking);
     cluster.shutdown().await;
 }
@@ -140,7 +142,7 @@ async fn a_change_of_leader_shortens_no_lease() {
     for _ in 0..4 {
         let leader = cluster.leader(&[]).await;
         let next = leader % 3 + 1;
-        let hand_over = Change::TransferLeader { node: next };
+        let hand_over = MemberChange::TransferLeader { node: next };
         let done = cluster.node(leader % 3 + 1).change(hand_over).await;
         assert!(done.is_ok(), "{done:?}");
         assert_eq!(cluster.leader(&[]).await, next);
@@ -169,7 +171,7 @@ async fn a_change_of_leader_shortens_no_lease() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_heir_that_does_not_hear_of_it_at_first_leads_all_the_same() {
+async fn a_leadership_transfer_succeeds_if_its_first_message_is_lost() {
     let cluster = Cluster::of_three(24).await;
     let leader = cluster.leader(&[]).await;
     let (heir, other) = (leader % 3 + 1, (leader + 1) % 3 + 1);
@@ -177,7 +179,7 @@ async fn an_heir_that_does_not_hear_of_it_at_first_leads_all_the_same() {
     cluster.wires.cut(leader, heir);
     let told = tokio::spawn({
         let leads = cluster.node(leader).clone();
-        async move { leads.change(Change::TransferLeader { node: heir }).await }
+        async move { leads.change(MemberChange::TransferLeader { node: heir }).await }
     });
     // Shorter than the successor's election timeout.
     sleep(Duration::from_millis(300)).await;
@@ -189,7 +191,7 @@ async fn an_heir_that_does_not_hear_of_it_at_first_leads_all_the_same() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn lost_and_late_replies_double_nothing() {
+async fn lost_and_late_replies_cause_no_duplicates() {
     let cluster = Cluster::of_three(13).await;
     let leader = cluster.leader(&[]).await;
     let locking = cluster.node(if leader == 1 { 2 } else { 1 });
@@ -217,7 +219,7 @@ async fn lost_and_late_replies_double_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn requests_that_overtake_each_other_on_the_way_are_carried_out_in_order() {
+async fn requests_reordered_by_the_network_are_applied_in_order() {
     // (L-CM3)
     let cluster = Cluster::of_three(20).await;
     let leader = cluster.leader(&[]).await;
@@ -260,7 +262,7 @@ async fn one_way_cuts_end_in_one_leader_that_serves() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_owner_that_hears_nobody_and_is_heard_is_deposed_too() {
+async fn an_owner_that_can_send_but_not_receive_is_fenced() {
     let cluster = Cluster::of_three(19).await;
     let leader = cluster.leader(&[]).await;
     let owner = leader % 3 + 1;
@@ -279,7 +281,7 @@ async fn an_owner_that_hears_nobody_and_is_heard_is_deposed_too() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn without_a_majority_nothing_is_acknowledged_and_with_one_it_goes_on() {
+async fn nothing_is_acknowledged_until_a_majority_returns() {
     for groups in GROUPS {
         without_a_majority(groups).await;
     }
@@ -322,14 +324,14 @@ async fn without_a_majority(groups: u16) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_dead_node_that_somebody_vouches_for_is_expired_at_once() {
+async fn a_node_declared_dead_is_expired_at_once() {
     // (L-LE4)
     for groups in GROUPS {
-        vouched_for(groups).await;
+        declare_follower_dead(groups).await;
     }
 }
 
-async fn vouched_for(groups: u16) {
+async fn declare_follower_dead(groups: u16) {
     let mut cluster = Cluster::new(16, [1, 2, 3]).with_groups(groups);
     cluster.lease = Duration::from_secs(60);
     cluster.start_all().await;
@@ -338,24 +340,24 @@ async fn vouched_for(groups: u16) {
     let epoch = granted(cluster.node(dead), 5).await;
     cluster.kill(dead).await;
     assert!(cluster.node(other).grant(5).await.is_err());
-    cluster.node(other).change(Change::Dead { node: dead }).await.expect("expired");
+    cluster.node(other).change(MemberChange::Dead { node: dead }).await.expect("expired");
     assert!(granted(cluster.node(other), 5).await > epoch);
     cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_somebody_vouches_is_dead_is_replaced_before_its_silence_says_so() {
+async fn a_leader_declared_dead_is_replaced_before_the_election_timeout() {
     // (L-LE4)
     for groups in GROUPS {
-        leader_vouched_for(groups).await;
+        declare_leader_dead(groups).await;
     }
 }
 
 /// The shortest time from a leader's death to a normal election. Voters wait 600 ms plus at least 350 ms from
 /// the last heartbeat, which can be 100 ms old.
-const SILENCE: Duration = Duration::from_millis(850);
+const ELECTION_DELAY_MIN: Duration = Duration::from_millis(850);
 
-async fn leader_vouched_for(groups: u16) {
+async fn declare_leader_dead(groups: u16) {
     let mut cluster = Cluster::new(22, [1, 2, 3]).with_groups(groups);
     cluster.lease = Duration::from_secs(60);
     cluster.start_all().await;
@@ -374,30 +376,30 @@ async fn leader_vouched_for(groups: u16) {
         let epoch = granted(cluster.node(leader), 5).await;
         let begun = Instant::now();
         cluster.kill(leader).await;
-        cluster.node(other).change(Change::Dead { node: leader }).await.expect("expired");
+        cluster.node(other).change(MemberChange::Dead { node: leader }).await.expect("expired");
         let higher = granted(cluster.node(other), 5).await;
         let took = begun.elapsed();
         println!("{groups} groups, the leader of the first one is {leads_first}, {leader} is dead: {took:?}");
         assert!(higher > epoch);
         assert!(took < cluster.lease, "the dead leader's lease was waited for");
         fastest = fastest.min(took);
-        if took < SILENCE {
+        if took < ELECTION_DELAY_MIN {
             break;
         }
         cluster.start(leader).await;
     }
-    testkit::time_limit("takeover from a leader that is declared dead", fastest, SILENCE);
+    testkit::time_limit("takeover from a leader that is declared dead", fastest, ELECTION_DELAY_MIN);
     cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn whoever_is_declared_dead_and_lives_loses_nothing_that_counts() {
+async fn a_live_node_declared_dead_loses_no_committed_change() {
     let cluster = Cluster::of_three(23).await;
     let leader = cluster.leader(&[]).await;
     let (lives, other) = (cluster.node(leader), cluster.node(leader % 3 + 1));
     let epoch = granted(lives, 5).await;
     lives.witness(5, epoch, SUBKEY, value("v"), 7).await.expect("witnessed");
-    other.change(Change::Dead { node: leader }).await.expect("believed");
+    other.change(MemberChange::Dead { node: leader }).await.expect("believed");
     assert_ne!(cluster.leader(&[]).await, leader, "it follows whom the others follow");
     let higher = granted(other, 5).await;
     assert!(higher > epoch);
@@ -417,24 +419,24 @@ async fn a_bucket_is_drained_released_and_granted_to_another() {
     cluster.node(3).read_witness(5, &SUBKEY).await.expect("has applied the grant");
     cluster.node(3).drain(5, Some(NodeId(2))).await.expect("asked");
     timeout(LONG, changes.changed()).await.expect("in time").expect("told");
-    eventually("the owner sees it", || (from.to_hand_over() == [(5, NodeId(2))]).then_some(())).await;
+    eventually("the owner sees it", || (from.pending_handovers() == [(5, NodeId(2))]).then_some(())).await;
     from.witness(5, epoch, SUBKEY, value("last"), 1).await.expect("a draining owner finishes (L-SM1)");
     from.release(5).await.expect("released");
     let higher = granted(to, 5).await;
     assert!(higher > epoch);
     assert_eq!(read(to, 5).await, 1);
-    eventually("all know", || (cluster.node(3).owner(5) == Owner::Node(NodeId(2))).then_some(())).await;
+    eventually("all know", || (cluster.node(3).owner(5) == BucketOwner::Node(NodeId(2))).then_some(())).await;
     cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_is_stopped_in_order_hands_over_and_frees_its_buckets_at_once() {
+async fn a_clean_shutdown_transfers_leadership_and_frees_buckets_at_once() {
     for groups in GROUPS {
-        stopped_in_order(groups).await;
+        shut_down_leader(groups).await;
     }
 }
 
-async fn stopped_in_order(groups: u16) {
+async fn shut_down_leader(groups: u16) {
     let mut cluster = Cluster::new(18, [1, 2, 3]).with_groups(groups);
     cluster.lease = Duration::from_secs(60);
     cluster.start_all().await;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use locking::{Change, ChangeError, Role, StartError};
+use locking::{ChangeError, MemberChange, Role, StartError};
 use tokio::time::{sleep, timeout};
 
 use crate::harness::{Cluster, LONG, SUBKEY, add, eventually, granted, value};
@@ -79,7 +79,7 @@ async fn a_node_that_lost_its_disk_neither_founds_nor_votes_and_says_what_to_do(
     assert!(matches!(refused, Err(StartError::OtherStore(_))));
 
     // The node returns as a new instance after the old instance is removed.
-    cluster.node(1).change(Change::Remove { node: 3 }).await.expect("removed");
+    cluster.node(1).change(MemberChange::Remove { node: 3 }).await.expect("removed");
     let waiting = cluster.begin(3);
     sleep(Duration::from_millis(500)).await;
     assert!(!waiting.is_finished(), "nobody has let it in");
@@ -92,7 +92,7 @@ async fn a_node_that_lost_its_disk_neither_founds_nor_votes_and_says_what_to_do(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_site_that_was_founded_anew_does_not_mix_with_what_is_left_of_the_old_one() {
+async fn a_newly_founded_site_rejects_a_survivor_of_the_old_site() {
     // The two wiped nodes can found a site only because the volume's incarnation is also 0.
     let mut cluster = Cluster::of_three(8).await;
     let epoch = granted(cluster.node(1), 5).await;
@@ -165,7 +165,7 @@ async fn all_nodes_killed_at_once_come_back_with_everything() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_is_not_there_cannot_be_added() {
     let cluster = Cluster::of_three(7).await;
-    let add = Change::Add { node: 4, address: "node4:7001".to_owned() };
+    let add = MemberChange::Add { node: 4, address: "node4:7001".to_owned() };
     let refused = cluster.node(1).change(add).await;
     let Err(ChangeError::Refused(why)) = refused else { panic!("{refused:?}") };
     assert!(why.contains("start it first"), "{why}");

@@ -3,16 +3,16 @@
 
 use std::time::Duration;
 
-use locking::{Locking, Standing};
+use locking::{LeaseState, Locking};
 use tokio::time::{Instant, sleep};
 
 use crate::harness::{Cluster, LONG};
 
 /// Waits for one of the `wanted` states and returns it.
-async fn becomes(locking: &Locking, wanted: &[Standing]) -> Standing {
+async fn wait_for_state(locking: &Locking, wanted: &[LeaseState]) -> LeaseState {
     let until = Instant::now() + LONG;
     loop {
-        let standing = locking.standing();
+        let standing = locking.lease_state();
         if wanted.contains(&standing) {
             return standing;
         }
@@ -32,35 +32,38 @@ async fn site(seed: u64, nodes: u8, frozen_read_max: Duration) -> Cluster {
 const MINUTE: Duration = Duration::from_secs(60);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_site_without_a_majority_is_frozen_for_a_while_and_no_longer() {
+async fn a_site_without_a_majority_stays_frozen_until_the_time_limit() {
     let mut cluster = site(70, 3, Duration::from_secs(4)).await;
     cluster.kill(2).await;
     cluster.kill(3).await;
     let locking = cluster.node(1);
     let since = Instant::now();
-    becomes(locking, &[Standing::Asking]).await;
+    wait_for_state(locking, &[LeaseState::Asking]).await;
     assert!(!locking.may_read());
-    assert_eq!(becomes(locking, &[Standing::Frozen, Standing::Over]).await, Standing::Frozen);
-    becomes(locking, &[Standing::Over]).await;
+    assert_eq!(wait_for_state(locking, &[LeaseState::Frozen, LeaseState::Over]).await, LeaseState::Frozen);
+    wait_for_state(locking, &[LeaseState::Over]).await;
     assert!(since.elapsed() >= Duration::from_secs(4), "{:?}", since.elapsed());
     cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_majority_that_comes_back_ends_it_with_a_new_session() {
+async fn a_returning_majority_ends_frozen_reads_with_a_new_session() {
     let mut cluster = site(71, 3, MINUTE).await;
     let session = cluster.node(1).session();
     cluster.kill(2).await;
     cluster.kill(3).await;
-    becomes(cluster.node(1), &[Standing::Frozen]).await;
+    wait_for_state(cluster.node(1), &[LeaseState::Frozen]).await;
     cluster.start(2).await;
-    assert_eq!(becomes(cluster.node(1), &[Standing::Held, Standing::Over]).await, Standing::Held);
+    assert_eq!(
+        wait_for_state(cluster.node(1), &[LeaseState::Held, LeaseState::Over]).await,
+        LeaseState::Held
+    );
     assert_ne!(cluster.node(1).session(), session);
     cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_hears_that_the_others_go_on_shows_nothing() {
+async fn a_node_that_learns_of_a_leader_serves_no_frozen_reads() {
     // The node is cut off from the leader in both directions, but the third node reports the leader.
     let cluster = site(72, 3, MINUTE).await;
     let leader = cluster.leader(&[]).await;
@@ -72,23 +75,23 @@ async fn a_node_that_hears_that_the_others_go_on_shows_nothing() {
     cluster.wires.cut(cut, leader);
     cluster.wires.cut(leader, cut);
     let locking = cluster.node(cut);
-    assert_eq!(becomes(locking, &[Standing::Frozen, Standing::Over]).await, Standing::Over);
+    assert_eq!(wait_for_state(locking, &[LeaseState::Frozen, LeaseState::Over]).await, LeaseState::Over);
     assert!(cluster.node(third).may_read());
     cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_is_cut_off_from_all_hears_of_it_when_it_is_not() {
+async fn an_isolated_node_freezes_and_recovers_when_the_partition_heals() {
     let cluster = site(73, 3, MINUTE).await;
     let cut = cluster.leader(&[]).await;
     cluster.wires.isolate(cut);
     let locking = cluster.node(cut);
-    assert_eq!(becomes(locking, &[Standing::Frozen, Standing::Over]).await, Standing::Frozen);
+    assert_eq!(wait_for_state(locking, &[LeaseState::Frozen, LeaseState::Over]).await, LeaseState::Frozen);
     cluster.wires.heal();
     let healed = Instant::now();
-    becomes(locking, &[Standing::Returning, Standing::Held]).await;
+    wait_for_state(locking, &[LeaseState::Returning, LeaseState::Held]).await;
     testkit::time_limit("noticing a healed partition", healed.elapsed(), Duration::from_secs(3));
-    assert_eq!(becomes(locking, &[Standing::Held, Standing::Over]).await, Standing::Held);
+    assert_eq!(wait_for_state(locking, &[LeaseState::Held, LeaseState::Over]).await, LeaseState::Held);
     cluster.shutdown().await;
 }
 
@@ -101,18 +104,18 @@ async fn two_of_five_that_see_each_other_are_frozen_though_one_of_them_led() {
         cluster.kill(node).await;
     }
     for node in [leader, other] {
-        let standing = becomes(cluster.node(node), &[Standing::Frozen, Standing::Over]).await;
-        assert_eq!(standing, Standing::Frozen, "node {node}");
+        let standing = wait_for_state(cluster.node(node), &[LeaseState::Frozen, LeaseState::Over]).await;
+        assert_eq!(standing, LeaseState::Frozen, "node {node}");
     }
     cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nothing_is_shown_after_the_lease_where_that_is_not_wanted() {
+async fn a_zero_limit_disables_frozen_reads() {
     let mut cluster = site(75, 3, Duration::ZERO).await;
     cluster.kill(2).await;
     cluster.kill(3).await;
-    let wanted = [Standing::Asking, Standing::Frozen, Standing::Over];
-    assert_eq!(becomes(cluster.node(1), &wanted).await, Standing::Over);
+    let wanted = [LeaseState::Asking, LeaseState::Frozen, LeaseState::Over];
+    assert_eq!(wait_for_state(cluster.node(1), &wanted).await, LeaseState::Over);
     cluster.shutdown().await;
 }

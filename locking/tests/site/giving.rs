@@ -3,13 +3,16 @@
 use std::time::Duration;
 
 use locking::command::Refusal;
-use locking::{BUCKETS, Change, ChangeError, GrantError, Locking, NodeId, Owner, Placed, WitnessError};
+use locking::{
+    BUCKETS, BucketOwner, BucketPlacement, ChangeError, GrantError, Locking, MemberChange, NodeId,
+    WitnessError,
+};
 use tokio::time::{Instant, timeout};
 
 use crate::harness::{Cluster, GROUPS, LONG, SUBKEY, eventually, granted, value};
 
 /// Waits until the node learns from the map that it holds the bucket, and returns the epoch.
-async fn given(locking: &Locking, bucket: u16) -> model::Epoch {
+async fn wait_until_held(locking: &Locking, bucket: u16) -> model::Epoch {
     eventually("it is held here", || locking.held(bucket)).await
 }
 
@@ -30,7 +33,7 @@ async fn refused_for_draining(locking: &Locking, bucket: u16) {
     }
 }
 
-async fn known(locking: &Locking, bucket: u16, owner: Owner) {
+async fn wait_for_owner(locking: &Locking, bucket: u16, owner: BucketOwner) {
     eventually("it is known who owns the bucket", || (locking.owner(bucket) == owner).then_some(())).await;
 }
 
@@ -51,11 +54,11 @@ async fn hand_over_and_back(groups: u16) {
     for round in 0..60u64 {
         let (from, to) = if round % 2 == 0 { (1, 2) } else { (2, 1) };
         let (owner, next) = (cluster.node(from), cluster.node(to));
-        let epoch = given(owner, 5).await;
+        let epoch = wait_until_held(owner, 5).await;
         owner.witness(5, epoch, SUBKEY, value("mine"), round).await.expect("witnessed");
         let begun = Instant::now();
         drain(owner, 5, Some(to)).await;
-        eventually("the owner sees it", || owner.to_hand_over().first().map(drop)).await;
+        eventually("the owner sees it", || owner.pending_handovers().first().map(drop)).await;
         owner.hand_over(5).await.expect("handed over");
         assert_eq!(owner.held(5), None);
         let mut map = next.map_changes();
@@ -69,7 +72,7 @@ async fn hand_over_and_back(groups: u16) {
         assert_eq!(higher, epoch.next().expect("low"), "one grant, and nobody's in between");
         let late = owner.witness(5, epoch, SUBKEY, value("late"), round).await;
         assert_eq!(late, Err(WitnessError::StaleEpoch));
-        known(owner, 5, Owner::Node(NodeId(to))).await;
+        wait_for_owner(owner, 5, BucketOwner::Node(NodeId(to))).await;
     }
     times.sort_unstable();
     let (half, most) = (times[times.len() / 2], times[times.len() * 9 / 10]);
@@ -81,7 +84,7 @@ async fn hand_over_and_back(groups: u16) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_bucket_that_is_asked_for_on_behalf_of_its_owner_stays_as_it_is() {
+async fn draining_a_bucket_to_its_owner_has_no_effect() {
     let mut cluster = Cluster::new(48, [1, 2, 3]);
     cluster.lease = Duration::from_secs(60);
     cluster.start_all().await;
@@ -92,7 +95,7 @@ async fn a_bucket_that_is_asked_for_on_behalf_of_its_owner_stays_as_it_is() {
     granted(owner, 6).await;
     drain(other, 6, Some(3)).await;
     let leaving = eventually("the owner sees it", || {
-        Some(owner.to_hand_over()).filter(|all| all.contains(&(6, NodeId(3))))
+        Some(owner.pending_handovers()).filter(|all| all.contains(&(6, NodeId(3))))
     });
     assert_eq!(leaving.await, [(6, NodeId(3))]);
     cluster.shutdown().await;
@@ -101,24 +104,24 @@ async fn a_bucket_that_is_asked_for_on_behalf_of_its_owner_stays_as_it_is() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn thousands_of_buckets_are_given_away_in_one_entry() {
     for groups in GROUPS {
-        given_together(groups).await;
+        bulk_transfer(groups).await;
     }
 }
 
-async fn given_together(groups: u16) {
+async fn bulk_transfer(groups: u16) {
     let mut cluster = Cluster::new(47, [1, 2, 3]).with_groups(groups);
     cluster.lease = Duration::from_secs(60);
     cluster.start_all().await;
     let (owner, next) = (cluster.node(1).clone(), cluster.node(2).clone());
     owner.grant_all().await.expect("all are free");
-    let epoch = given(&owner, 5).await;
+    let epoch = wait_until_held(&owner, 5).await;
     let surplus = eventually("two nodes have nothing", || {
-        owner.to_give_away().filter(|surplus| surplus.takes.len() == 2 && surplus.owned.len() == BUCKETS)
+        owner.surplus().filter(|surplus| surplus.takes.len() == 2 && surplus.owned.len() == BUCKETS)
     });
     let surplus = surplus.await;
     assert_eq!((surplus.most, surplus.takes.len()), (BUCKETS - BUCKETS.div_ceil(3), 2));
-    cluster.node(3).change(Change::Drain { node: 1 }).await.expect("drained");
-    eventually("it is being emptied", || owner.to_give_away().filter(|surplus| surplus.most > BUCKETS)).await;
+    cluster.node(3).change(MemberChange::Drain { node: 1 }).await.expect("drained");
+    eventually("it is being emptied", || owner.surplus().filter(|surplus| surplus.most > BUCKETS)).await;
     assert!(owner.may_give_away().await);
     let wanted: Vec<u16> = (0..2000).collect();
     let entries = || owner.voters().into_iter().filter_map(|voter| voter.status().last_applied).sum::<u64>();
@@ -127,11 +130,11 @@ async fn given_together(groups: u16) {
     assert_eq!(left, wanted.iter().copied().collect());
     assert!(entries() - before < 20, "an entry for each group, and not one for each bucket");
     assert!(wanted.iter().all(|bucket| owner.held(*bucket).is_none()));
-    assert!(given(&next, 5).await > epoch);
+    assert!(wait_until_held(&next, 5).await > epoch);
     let late = owner.witness(5, epoch, SUBKEY, value("late"), 1).await;
     assert_eq!(late, Err(WitnessError::StaleEpoch));
     eventually("the map says so", || {
-        wanted.iter().all(|bucket| owner.owner(*bucket) == Owner::Node(NodeId(2))).then_some(())
+        wanted.iter().all(|bucket| owner.owner(*bucket) == BucketOwner::Node(NodeId(2))).then_some(())
     })
     .await;
     // A bulk transfer skips a draining bucket, which stays with its owner until the handover.
@@ -151,7 +154,8 @@ async fn a_hand_over_that_is_called_off_leaves_the_bucket_where_it_was() {
     let epoch = granted(owner, 5).await;
     drain(owner, 5, Some(2)).await;
     eventually("it is asked for", || {
-        (cluster.node(3).map()[5] == Placed::Draining { from: NodeId(1), to: NodeId(2) }).then_some(())
+        (cluster.node(3).map()[5] == BucketPlacement::Draining { from: NodeId(1), to: NodeId(2) })
+            .then_some(())
     })
     .await;
     drain(cluster.node(3), 5, None).await;
@@ -164,22 +168,22 @@ async fn a_hand_over_that_is_called_off_leaves_the_bucket_where_it_was() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_bucket_for_a_node_that_has_died_is_free() {
+async fn a_handover_to_a_dead_node_frees_the_bucket() {
     let mut cluster = Cluster::new(42, [1, 2, 3]);
     cluster.lease = Duration::from_secs(60);
     cluster.start_all().await;
     let epoch = granted(cluster.node(1), 5).await;
     drain(cluster.node(1), 5, Some(2)).await;
     cluster.kill(2).await;
-    cluster.node(3).change(Change::Dead { node: 2 }).await.expect("expired");
+    cluster.node(3).change(MemberChange::Dead { node: 2 }).await.expect("expired");
     cluster.node(1).hand_over(5).await.expect("given up");
-    eventually("free", || (cluster.node(3).map()[5] == Placed::Free).then_some(())).await;
+    eventually("free", || (cluster.node(3).map()[5] == BucketPlacement::Free).then_some(())).await;
     assert!(granted(cluster.node(3), 5).await > epoch);
     cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_others_assign_to_a_node_is_held_there_until_its_session_is_lost() {
+async fn assigned_buckets_are_held_until_the_session_is_lost() {
     // (L-LE3)
     for groups in GROUPS {
         assigned(groups).await;
@@ -195,7 +199,7 @@ async fn assigned(groups: u16) {
     assert_eq!(given_now, 11, "all but what node 2 holds");
     let mut epochs = Vec::new();
     for bucket in (0..12).filter(|bucket| *bucket != 9) {
-        epochs.push(given(cluster.node(1), bucket).await);
+        epochs.push(wait_until_held(cluster.node(1), bucket).await);
     }
     assert_eq!(cluster.node(1).held(9), None);
     assert_eq!(cluster.node(2).held(9), Some(taken));
@@ -203,7 +207,7 @@ async fn assigned(groups: u16) {
 
     // Node 1 loses its session. The next session holds a bucket only after a new assignment.
     cluster.wires.isolate(1);
-    eventually("expired", || (cluster.node(3).map()[0] == Placed::Free).then_some(())).await;
+    eventually("expired", || (cluster.node(3).map()[0] == BucketPlacement::Free).then_some(())).await;
     let mut sessions = cluster.node(1).sessions();
     cluster.wires.heal();
     timeout(LONG, sessions.changed()).await.expect("in time").expect("told");
@@ -212,23 +216,23 @@ async fn assigned(groups: u16) {
     }
     cluster.node(2).read_witness(0, &SUBKEY).await.expect("answers");
     cluster.node(2).assign(vec![0], NodeId(1)).await.expect("assigned");
-    assert!(given(cluster.node(1), 0).await > epochs[0]);
+    assert!(wait_until_held(cluster.node(1), 0).await > epochs[0]);
     cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_is_emptied_is_given_nothing_and_stays_so_over_a_restart() {
+async fn a_draining_node_gets_no_buckets_even_after_a_restart() {
     for groups in GROUPS {
-        emptied(groups).await;
+        drain_node(groups).await;
     }
 }
 
-async fn emptied(groups: u16) {
+async fn drain_node(groups: u16) {
     let mut cluster = Cluster::new(44, [1, 2, 3]).with_groups(groups);
     cluster.start_all().await;
     let epoch = granted(cluster.node(2), 5).await;
     let follower = cluster.leader(&[]).await % 3 + 1;
-    cluster.node(follower).change(Change::Drain { node: 2 }).await.expect("emptied");
+    cluster.node(follower).change(MemberChange::Drain { node: 2 }).await.expect("emptied");
     refused_for_draining(cluster.node(2), 6).await;
     assert_eq!(cluster.node(2).grant(5).await.expect("held"), epoch);
     assert_eq!(cluster.node(2).grant_all().await.expect("answered"), 1, "no more than it has");
@@ -246,9 +250,9 @@ async fn emptied(groups: u16) {
     cluster.kill(2).await;
     cluster.start(2).await;
     refused_for_draining(cluster.node(2), 7).await;
-    cluster.node(2).change(Change::Undrain { node: 2 }).await.expect("filled again");
+    cluster.node(2).change(MemberChange::Undrain { node: 2 }).await.expect("filled again");
     granted(cluster.node(2), 7).await;
-    let refused = cluster.node(2).change(Change::Drain { node: 9 }).await;
+    let refused = cluster.node(2).change(MemberChange::Drain { node: 9 }).await;
     let Err(ChangeError::Refused(why)) = refused else { panic!("{refused:?}") };
     assert!(why.contains("no node 9"), "{why}");
     cluster.shutdown().await;
@@ -265,7 +269,7 @@ async fn a_dead_leader_is_expired_as_soon_as_another_leads() {
     let epoch = granted(cluster.node(dead), 5).await;
     cluster.wires.isolate(dead);
     let said = Instant::now();
-    cluster.node(other).change(Change::Dead { node: dead }).await.expect("expired");
+    cluster.node(other).change(MemberChange::Dead { node: dead }).await.expect("expired");
     assert!(granted(cluster.node(other), 5).await > epoch);
     assert!(said.elapsed() < cluster.lease, "the dead leader's lease was waited for");
     testkit::time_limit("expiry of an isolated leader", said.elapsed(), Duration::from_secs(15));

@@ -3,7 +3,7 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use locking::{Change, GrantError, Locking, NodeId, Owner, Record, StartError, WitnessError};
+use locking::{BucketOwner, GrantError, Locking, MemberChange, NodeId, Record, StartError, WitnessError};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::harness::{Cluster, LONG, SUBKEY, eventually, granted, stop, value};
@@ -27,7 +27,7 @@ async fn make_lead(cluster: &Cluster, node: u8) {
 
 async fn ask_to_lead(cluster: &Cluster, node: u8, bucket: u16) {
     let group = cluster.node(node).voters()[usize::from(bucket) + 1];
-    group.change(Change::TransferLeader { node }).await.expect("leads");
+    group.change(MemberChange::TransferLeader { node }).await.expect("leads");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -35,7 +35,7 @@ async fn every_group_keeps_its_share_of_the_buckets_and_each_has_its_leader() {
     let cluster = of_three(60, Duration::from_secs(60)).await;
     make_lead(&cluster, 2).await;
     for node in [2, 1] {
-        cluster.node(1).change(Change::TransferLeader { node }).await.expect("leads the first group");
+        cluster.node(1).change(MemberChange::TransferLeader { node }).await.expect("leads the first group");
         assert_eq!((cluster.leader(&[]).await, cluster.leader_for(3).await), (node, 2));
     }
     let locking = cluster.node(3);
@@ -57,12 +57,12 @@ async fn every_group_keeps_its_share_of_the_buckets_and_each_has_its_leader() {
     let status = locking.status();
     assert_eq!((status.witnesses, status.shards.len()), (8, usize::from(GROUPS)));
     eventually("all know", || (cluster.node(1).nodes()[2].buckets == 65_536).then_some(())).await;
-    assert_eq!(cluster.node(2).owner(7), Owner::Node(NodeId(3)));
+    assert_eq!(cluster.node(2).owner(7), BucketOwner::Node(NodeId(3)));
     cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_session_that_is_over_is_over_in_every_group_before_another_has_its_buckets() {
+async fn a_session_ends_in_each_group_before_its_buckets_are_granted_again() {
     // (J1, L-SM2, L-LE2)
     let cluster = of_three(61, Duration::from_secs(8)).await;
     let owner = cluster.node(1).clone();
@@ -90,10 +90,15 @@ async fn a_session_that_is_over_is_over_in_every_group_before_another_has_its_bu
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn buckets_of_the_dead_are_granted_although_their_groups_leader_hears_nothing_of_the_first_group() {
+async fn buckets_are_reassigned_when_their_group_leader_is_cut_off_from_group_0() {
     // Late mirroring delays grants, but does not block them.
     let mut cluster = of_three(62, Duration::from_secs(3)).await;
-    cluster.node(2).voter().change(Change::TransferLeader { node: 1 }).await.expect("leads the first group");
+    cluster
+        .node(2)
+        .voter()
+        .change(MemberChange::TransferLeader { node: 1 })
+        .await
+        .expect("leads the first group");
     assert_eq!(cluster.leader(&[]).await, 1);
     make_lead(&cluster, 2).await;
     let mut old = Vec::new();
@@ -115,7 +120,7 @@ async fn buckets_of_the_dead_are_granted_although_their_groups_leader_hears_noth
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_number_of_groups_is_that_of_the_founding() {
+async fn the_number_of_groups_cannot_change_after_founding() {
     let mut cluster = Cluster::new(63, [1]).with_groups(GROUPS);
     cluster.start_all().await;
     let epoch = granted(cluster.node(1), 3).await;
@@ -156,7 +161,7 @@ async fn a_node_that_lost_the_log_of_one_group_does_not_start() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_single_node_with_several_groups_starts_again_with_what_it_had() {
+async fn a_single_node_with_several_groups_keeps_its_state_across_a_restart() {
     let mut cluster = Cluster::new(65, [1]).with_groups(GROUPS);
     cluster.start_all().await;
     let locking: Locking = cluster.nodes.remove(&1).expect("runs");
@@ -187,7 +192,7 @@ async fn leaders_end_up_on_different_nodes_also_after_one_has_failed_and_come_ba
     cluster.start(2).await;
     all_lead(&cluster, 1..=2).await;
     // A node that is about to stop receives no leadership, while balancing continues among the others.
-    cluster.node(3).begin_to_leave();
+    cluster.node(3).decline_leadership();
     for bucket in 0..GROUPS {
         ask_to_lead(&cluster, 1, bucket).await;
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use locking::peer::grpc::{GrpcPeers, service};
 use locking::peer::message::Kind;
-use locking::{Door, Locking, Options, Peers, Site};
+use locking::{Locking, Options, PeerHandler, Peers, SitePeers};
 use nfs_compat::SimFs;
 use rpc::PeerIdentity;
 use rpc::coordination::CallError;
@@ -20,7 +20,7 @@ use crate::harness::{LONG, SUBKEY, granted, value};
 
 /// Starts the listener for one pair of nodes. There are no certificates, so it attributes every call to
 /// `from`.
-async fn listen(to: u8, from: u8, door: Arc<Door>) -> SocketAddr {
+async fn listen(to: u8, from: u8, door: Arc<PeerHandler>) -> SocketAddr {
     #[expect(clippy::disallowed_methods, reason = "the test plays the part of node")]
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = listener.local_addr().expect("an address");
@@ -44,12 +44,13 @@ fn dial(_: u8, address: &str) -> Result<Channel, String> {
 struct Sockets {
     /// Listener addresses, keyed by `(from, to)`.
     addresses: BTreeMap<(u8, u8), SocketAddr>,
-    doors: BTreeMap<u8, Arc<Door>>,
+    doors: BTreeMap<u8, Arc<PeerHandler>>,
 }
 
 impl Sockets {
     async fn of(nodes: &[u8]) -> Self {
-        let doors: BTreeMap<u8, Arc<Door>> = nodes.iter().map(|node| (*node, Door::new())).collect();
+        let doors: BTreeMap<u8, Arc<PeerHandler>> =
+            nodes.iter().map(|node| (*node, PeerHandler::new())).collect();
         let mut addresses = BTreeMap::new();
         for (to, door) in &doors {
             for from in nodes.iter().filter(|from| *from != to) {
@@ -78,7 +79,7 @@ async fn three_nodes_form_a_site_over_sockets_and_survive_their_leader() {
             let mut options = Options::new("/state".into(), disk, node, 1, 0);
             options.local_copy = false;
             let (members, peers) = sockets.peers(node);
-            options.peers = Some(Site { members, peers, door: Arc::clone(&sockets.doors[&node]) });
+            options.peers = Some(SitePeers { members, peers, door: Arc::clone(&sockets.doors[&node]) });
             tokio::spawn(Locking::start(options))
         })
         .into();
@@ -111,7 +112,7 @@ async fn three_nodes_form_a_site_over_sockets_and_survive_their_leader() {
 }
 
 #[tokio::test]
-async fn a_door_refuses_what_it_does_not_understand_and_what_is_too_early() {
+async fn the_peer_handler_refuses_malformed_and_premature_messages() {
     let sockets = Sockets::of(&[1, 2]).await;
     let (_, peers) = sockets.peers(1);
     let refused = peers.call(2, 0, Kind::Append, Bytes::from_static(b"garbage"), LONG).await;
@@ -125,7 +126,7 @@ async fn a_door_refuses_what_it_does_not_understand_and_what_is_too_early() {
     let mut options = Options::new("/state".into(), disk, 2, 1, 0);
     options.local_copy = false;
     let (members, unused) = sockets.peers(2);
-    options.peers = Some(Site {
+    options.peers = Some(SitePeers {
         members: members.into_iter().filter(|(node, _)| *node == 2).collect(),
         peers: unused,
         door: Arc::clone(door),

@@ -5,8 +5,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use locking::peer::wires::Wires;
-use locking::{Change, Door, Length, Locking, Options, Peers, Site, StartError, Value};
+use locking::peer::wires::SimPeerNetwork;
+use locking::{
+    LeaseLength, Locking, MemberChange, Options, PeerHandler, Peers, SitePeers, StartError, Value,
+};
 use nfs_compat::SimFs;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
@@ -20,7 +22,7 @@ pub(crate) fn value(text: &str) -> Value {
 }
 
 pub(crate) struct Cluster {
-    pub(crate) wires: Wires,
+    pub(crate) wires: SimPeerNetwork,
     pub(crate) lease: Duration,
     pub(crate) members: BTreeMap<u8, String>,
     pub(crate) disks: BTreeMap<u8, SimFs>,
@@ -43,7 +45,7 @@ impl Cluster {
             nodes.into_iter().map(|node| (node, format!("node{node}:7001"))).collect();
         let disks = members.keys().map(|node| (*node, SimFs::new(seed * 1000 + u64::from(*node)))).collect();
         Self {
-            wires: Wires::new(seed),
+            wires: SimPeerNetwork::new(seed),
             lease: Duration::from_secs(4),
             members,
             disks,
@@ -68,12 +70,12 @@ impl Cluster {
     }
 
     pub(crate) fn options(&self, node: u8) -> Options {
-        let door = Door::new();
+        let door = PeerHandler::new();
         let peers = self.wires.connect(node, Arc::clone(&door));
         self.options_at(node, door, peers)
     }
 
-    pub(crate) fn options_at(&self, node: u8, door: Arc<Door>, peers: Arc<dyn Peers>) -> Options {
+    pub(crate) fn options_at(&self, node: u8, door: Arc<PeerHandler>, peers: Arc<dyn Peers>) -> Options {
         let disk = self.disks[&node].clone();
         let mut options = Options::new(PathBuf::from("/state"), Arc::new(disk), node, 1, self.floor);
         options.local_copy = false;
@@ -81,8 +83,8 @@ impl Cluster {
         options.leaders_rest = self.leaders_rest;
         options.ballast = self.ballast;
         options.frozen_read_max = self.frozen_read_max;
-        options.lease = Length::new(self.lease).expect("a length");
-        options.peers = Some(Site { members: self.members.clone(), peers, door });
+        options.lease = LeaseLength::new(self.lease).expect("a length");
+        options.peers = Some(SitePeers { members: self.members.clone(), peers, door });
         options
     }
 
@@ -164,7 +166,7 @@ impl Cluster {
 
 /// Adds a node to the site, retrying until the node is reachable.
 pub(crate) async fn add(at: &Locking, node: u8) {
-    let add = Change::Add { node, address: format!("node{node}:7001") };
+    let add = MemberChange::Add { node, address: format!("node{node}:7001") };
     let until = Instant::now() + LONG;
     while let Err(error) = at.change(add.clone()).await {
         assert!(error.to_string().contains("start it first") && Instant::now() < until, "{error}");

@@ -3,14 +3,14 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use locking::{Door, Locking, StartError};
+use locking::{Locking, PeerHandler, StartError};
 use nfs_compat::{EntryKind, Fs, SimFs};
 use tokio::time::timeout;
 
 use crate::harness::{Cluster, LONG, SUBKEY, eventually, granted, value};
 
 /// Makes a backup of a node's state directory.
-fn image(disk: &SimFs) -> SimFs {
+fn backup_of(disk: &SimFs) -> SimFs {
     let copy = SimFs::new(99);
     copy.create_dir_all(Path::new("/state")).expect("makes");
     copy_tree(disk, &copy, Path::new("/state"));
@@ -56,7 +56,7 @@ async fn a_state_directory_from_a_backup_is_refused_and_the_others_serve_on() {
     let mut cluster = Cluster::of_three(60).await;
     write(&cluster, 1, 1..=5).await;
     cluster.kill(3).await;
-    let backup = image(&cluster.disks[&3]);
+    let backup = backup_of(&cluster.disks[&3]);
     cluster.start(3).await;
     write(&cluster, 3, 6..=9).await;
     cluster.kill(3).await;
@@ -76,7 +76,7 @@ async fn a_state_directory_from_a_backup_is_refused_and_the_others_serve_on() {
 async fn a_copy_that_was_made_while_the_node_ran_is_refused_too() {
     let mut cluster = Cluster::of_three(61).await;
     let follower = [1, 2, 3].into_iter().find(|node| Some(*node) != leader_of(&cluster)).expect("two follow");
-    let backup = image(&cluster.disks[&follower]);
+    let backup = backup_of(&cluster.disks[&follower]);
     let other = [1, 2, 3].into_iter().find(|node| *node != follower).expect("another");
     write(&cluster, other, 1..=20).await;
     cluster.kill(follower).await;
@@ -94,9 +94,9 @@ fn leader_of(cluster: &Cluster) -> Option<u8> {
 async fn a_second_process_with_a_copy_of_the_state_directory_is_refused_while_the_first_runs() {
     let mut cluster = Cluster::of_three(62).await;
     write(&cluster, 1, 1..=5).await;
-    let copy = image(&cluster.disks[&2]);
+    let copy = backup_of(&cluster.disks[&2]);
     let first = cluster.disks.insert(2, copy).expect("had a disk");
-    let mut options = cluster.options_at(2, Door::new(), cluster.wires.beside(2));
+    let mut options = cluster.options_at(2, PeerHandler::new(), cluster.wires.connect_duplicate(2));
     options.local_copy = false;
     cluster.disks.insert(2, first);
     let second =
@@ -146,7 +146,7 @@ async fn nodes_that_all_start_together_again_answer_each_other() {
     }
     // A restored store is also detected when all nodes start together.
     cluster.kill(1).await;
-    let backup = image(&cluster.disks[&1]);
+    let backup = backup_of(&cluster.disks[&1]);
     cluster.start(1).await;
     write(&cluster, 1, 4..=4).await;
     eventually("all have all", || {
@@ -167,9 +167,9 @@ async fn nodes_that_all_start_together_again_answer_each_other() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_nodes_with_one_number_and_their_own_disks_are_told_apart() {
+async fn a_second_node_with_the_same_id_and_its_own_disk_is_refused() {
     let cluster = Cluster::of_three(65).await;
-    let mut options = cluster.options_at(2, Door::new(), cluster.wires.beside(2));
+    let mut options = cluster.options_at(2, PeerHandler::new(), cluster.wires.connect_duplicate(2));
     options.fs = Arc::new(SimFs::new(500));
     let second =
         timeout(LONG, tokio::spawn(Locking::start(options))).await.expect("in time").expect("no panic");

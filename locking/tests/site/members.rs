@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use locking::{Change, ChangeError, Locking, Record, Role, StartError, WEIGHT};
+use locking::{ChangeError, DEFAULT_WEIGHT, Locking, MemberChange, Record, Role, StartError};
 use nfs_compat::SimFs;
 use tokio::time::{sleep, timeout};
 
@@ -54,7 +54,7 @@ async fn grow_and_shrink(groups: u16) {
         assert!(!starting.is_finished(), "it waits to be let in");
         add(cluster.node(1), node).await;
         cluster.started(node, starting).await;
-        let again = Change::Add { node, address: format!("node{node}:7001") };
+        let again = MemberChange::Add { node, address: format!("node{node}:7001") };
         cluster.node(1).change(again).await.expect("already done");
         let found = cluster.node(node).read_witness(5, &SUBKEY).await.expect("answers").expect("is there");
         assert_eq!(found.counter, 200);
@@ -62,7 +62,7 @@ async fn grow_and_shrink(groups: u16) {
     }
     assert_eq!(cluster.node(1).status().group.voters, [1, 2, 3]);
     // Node 1 can now be removed, although it is the leader.
-    cluster.node(2).change(Change::Remove { node: 1 }).await.expect("removed");
+    cluster.node(2).change(MemberChange::Remove { node: 1 }).await.expect("removed");
     eventually("two voters", || (cluster.node(2).status().group.voters == [2, 3]).then_some(())).await;
     let leader = cluster.leader(&[1]).await;
     assert_ne!(leader, 1);
@@ -84,12 +84,16 @@ async fn a_voter_that_the_others_need_is_not_removed() {
     let (dead, needed) = (leader % 3 + 1, (leader + 1) % 3 + 1);
     cluster.kill(dead).await;
     sleep(Duration::from_secs(4)).await;
-    let refused = cluster.node(leader).change(Change::Remove { node: needed }).await;
+    let refused = cluster.node(leader).change(MemberChange::Remove { node: needed }).await;
     let Err(ChangeError::Refused(why)) = refused else { panic!("{refused:?}") };
     assert!(why.contains("no quorum"), "{why}");
-    cluster.node(needed).change(Change::Remove { node: dead }).await.expect("the dead one is not needed");
+    cluster
+        .node(needed)
+        .change(MemberChange::Remove { node: dead })
+        .await
+        .expect("the dead one is not needed");
     eventually("two voters", || (cluster.node(leader).status().group.voters.len() == 2).then_some(())).await;
-    let refused = cluster.node(leader).change(Change::TransferLeader { node: dead }).await;
+    let refused = cluster.node(leader).change(MemberChange::TransferLeader { node: dead }).await;
     assert!(matches!(refused, Err(ChangeError::Refused(_))), "{refused:?}");
     cluster.shutdown().await;
 }
@@ -97,12 +101,12 @@ async fn a_voter_that_the_others_need_is_not_removed() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_node_knows_the_weight_that_a_node_was_started_with() {
     let mut cluster = Cluster::of_three(33).await;
-    for weight in [300, 50, WEIGHT] {
+    for weight in [300, 50, DEFAULT_WEIGHT] {
         cluster.kill(2).await;
         let mut options = cluster.options(2);
         options.weight = weight;
         cluster.started(2, tokio::spawn(Locking::start(options))).await;
-        let weights = [WEIGHT, weight, WEIGHT];
+        let weights = [DEFAULT_WEIGHT, weight, DEFAULT_WEIGHT];
         let knows = |locking: &Locking| locking.nodes().iter().map(|node| node.weight).eq(weights);
         eventually("all know", || cluster.nodes.values().all(knows).then_some(())).await;
     }
@@ -117,7 +121,7 @@ async fn the_members_are_changed_one_at_a_time() {
     // Adding node 4 starts with a call to it, which hangs on the cut link.
     cluster.wires.cut(leader, 4);
     let locking = cluster.node(leader).clone();
-    let add = Change::Add { node: 4, address: "node4:7001".to_owned() };
+    let add = MemberChange::Add { node: 4, address: "node4:7001".to_owned() };
     let first = tokio::spawn(async move {
         loop {
             // Retry if this collides with the transfer below, which takes the same lock.
@@ -131,13 +135,18 @@ async fn the_members_are_changed_one_at_a_time() {
     let refused = loop {
         assert!(!first.is_finished(), "another change was let in meanwhile");
         // A transfer to the current leader does nothing except take the lock.
-        if let Err(refused) = cluster.node(leader).change(Change::TransferLeader { node: leader }).await {
+        if let Err(refused) = cluster.node(leader).change(MemberChange::TransferLeader { node: leader }).await
+        {
             break refused;
         }
         sleep(Duration::from_millis(5)).await;
     };
     assert!(refused.to_string().contains("under way"), "{refused}");
     assert!(timeout(LONG, first).await.expect("in time").expect("no panic").is_err(), "nobody is there");
-    cluster.node(leader).change(Change::TransferLeader { node: leader }).await.expect("now it can be asked");
+    cluster
+        .node(leader)
+        .change(MemberChange::TransferLeader { node: leader })
+        .await
+        .expect("now it can be asked");
     cluster.shutdown().await;
 }

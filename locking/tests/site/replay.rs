@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use locking::peer::message::Kind;
-use locking::{Change, Door, Locking, Peers};
+use locking::{Locking, MemberChange, PeerHandler, Peers};
 use rpc::coordination::CallError;
 
 use crate::harness::{Cluster, SUBKEY, granted, value};
@@ -30,18 +30,18 @@ impl Peers for Recorder {
         self.peers.call(to, group, kind, payload, deadline)
     }
 
-    fn learn(&self, node: u8, address: &str) {
-        self.peers.learn(node, address);
+    fn set_address(&self, node: u8, address: &str) {
+        self.peers.set_address(node, address);
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_replayed_witness_is_refused_to_others_and_changes_nothing_for_who_said_it() {
+async fn a_replayed_witness_is_refused_from_another_node_and_idempotent_from_its_sender() {
     let mut cluster = Cluster::new(110, [1, 2, 3]);
     let said = Arc::new(Mutex::new(Vec::new()));
     let (mut doors, mut starting) = (Vec::new(), Vec::new());
     for node in [1, 2, 3] {
-        let door = Door::new();
+        let door = PeerHandler::new();
         doors.push(Arc::clone(&door));
         let mut peers = cluster.wires.connect(node, Arc::clone(&door));
         if node == 1 {
@@ -53,7 +53,7 @@ async fn a_replayed_witness_is_refused_to_others_and_changes_nothing_for_who_sai
         cluster.started(node, starting).await;
     }
     // Make node 2 the leader, so that the witness of node 1 crosses the network.
-    cluster.node(1).change(Change::TransferLeader { node: 2 }).await.expect("node 2 leads");
+    cluster.node(1).change(MemberChange::TransferLeader { node: 2 }).await.expect("node 2 leads");
     let old = granted(cluster.node(1), 5).await;
     said.lock().expect("whole").clear();
     cluster.node(1).witness(5, old, SUBKEY, value("old"), 7).await.expect("witnessed");

@@ -16,8 +16,8 @@ use locking::command::{Answer, Command};
 use locking::raft::Entry;
 use locking::raft::log::LogOptions;
 use locking::raft::store::LogStore;
-use locking::state::{State, Touched};
-use locking::{Change, Locking, Record};
+use locking::state::{DirtyState, State};
+use locking::{Locking, MemberChange, Record};
 use model::Epoch;
 use openraft::entry::RaftEntry;
 use openraft::storage::RaftLogStorage;
@@ -47,7 +47,7 @@ struct Shared {
 }
 
 /// Workload of one node: acquires random buckets and submits several witnesses at a time.
-async fn own(node: u8, seed: u64, shared: Shared) {
+async fn run_owner(node: u8, seed: u64, shared: Shared) {
     let mut rng = StdRng::seed_from_u64(seed);
     while !shared.over.load(Ordering::Relaxed) {
         sleep(Duration::from_millis(rng.random_range(1..10))).await;
@@ -79,7 +79,7 @@ async fn own(node: u8, seed: u64, shared: Shared) {
 }
 
 /// Injects a random fault. Returns the node that was killed, if any.
-async fn break_something(cluster: &mut Cluster, shared: &Shared, rng: &mut StdRng) -> Option<u8> {
+async fn inject_fault(cluster: &mut Cluster, shared: &Shared, rng: &mut StdRng) -> Option<u8> {
     let node = rng.random_range(1..=3);
     match rng.random_range(0..8) {
         0 => cluster.wires.isolate(node),
@@ -89,7 +89,7 @@ async fn break_something(cluster: &mut Cluster, shared: &Shared, rng: &mut StdRn
         4 => cluster.wires.delay(Duration::from_millis(rng.random_range(1..80))),
         5 => {
             let locking = shared.nodes.lock().expect("whole").values().next().cloned()?;
-            let change = Change::TransferLeader { node };
+            let change = MemberChange::TransferLeader { node };
             let _ = timeout(Duration::from_secs(2), locking.change(change)).await;
         }
         _ => {
@@ -109,10 +109,10 @@ async fn run(seed: u64, groups: u16) {
     let shared = Shared::default();
     *shared.nodes.lock().expect("whole") = cluster.nodes.clone();
     let owners: Vec<_> =
-        [1, 2, 3].map(|node| tokio::spawn(own(node, seed + u64::from(node), shared.clone()))).into();
+        [1, 2, 3].map(|node| tokio::spawn(run_owner(node, seed + u64::from(node), shared.clone()))).into();
     for _ in 0..FAULTS {
         sleep(Duration::from_millis(rng.random_range(100..900))).await;
-        let killed = break_something(&mut cluster, &shared, &mut rng).await;
+        let killed = inject_fault(&mut cluster, &shared, &mut rng).await;
         sleep(Duration::from_millis(rng.random_range(50..1500))).await;
         cluster.wires.heal();
         if let Some(node) = killed {
@@ -130,7 +130,7 @@ async fn run(seed: u64, groups: u16) {
     }
     let until = Instant::now() + LONG;
     for voter in cluster.nodes.values().flat_map(Locking::voters) {
-        while let Err(error) = voter.confirm().await {
+        while let Err(error) = voter.read_barrier().await {
             assert!(Instant::now() < until, "{error}");
         }
     }
@@ -186,7 +186,7 @@ fn check(logs: &[Vec<Entry>], states: &[&State], acknowledged: &[Acknowledged]) 
     for entry in log {
         let EntryPayload::Normal(proposal) = &entry.payload else { continue };
         let request = &proposal.0;
-        let answer = state.apply(entry.index(), request, &mut Touched::default());
+        let answer = state.apply(entry.index(), request, &mut DirtyState::default());
         let Command::Witness { records } = &request.command else { continue };
         // A retry under the same id is not applied again.
         if !seen.insert((request.id.client, request.id.seq)) {
@@ -221,7 +221,7 @@ fn check(logs: &[Vec<Entry>], states: &[&State], acknowledged: &[Acknowledged]) 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "soak: random faults for a minute; the gate has a short Jepsen run of the voters"]
-async fn whatever_breaks_the_log_has_one_owner_at_a_time_and_all_that_was_acknowledged() {
+async fn random_faults_preserve_single_ownership_and_all_acknowledged_witnesses() {
     // (J1, J2)
     for seed in testkit::seeds(testkit::size("ROOST_ROUNDS", 1, 3)) {
         for groups in GROUPS {

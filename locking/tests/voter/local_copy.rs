@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use locking::command::*;
-use locking::raft::copy::Copy;
+use locking::raft::copy::SledCache;
 use locking::raft::machine::{Applied, Machine};
 use locking::raft::snapshot::Snapshots;
 use locking::raft::{Entry, TypeConfig};
@@ -43,7 +43,7 @@ fn commands() -> Vec<(u64, Command)> {
     vec![
         (1, Command::Found { site: 1, incarnation: 1 }),
         (2, Command::SessionOpen { node: NodeId(1), replaces_older: true }),
-        (3, Command::Grant { session: SessionId(2), wanted: Wanted::AllFree }),
+        (3, Command::Grant { session: SessionId(2), wanted: GrantScope::AllFree }),
         (4, Command::Witness { records: (1..=50).map(record).collect() }),
         (5, Command::Forget { bucket: 700, epoch: model::Epoch::new(1, 1), subkey: [9; 16] }),
         (6, Command::SetDraining { node: NodeId(2), draining: true }),
@@ -52,9 +52,9 @@ fn commands() -> Vec<(u64, Command)> {
 
 /// Applies `commands` and writes the result to the cache, as a running voter does.
 fn write_copy(directory: &Path) -> Applied {
-    let (copy, found) = Copy::open(directory, STORE).expect("opens");
+    let (copy, found) = SledCache::open(directory, STORE).expect("opens");
     let mut machine = machine(found);
-    let (stop, thread) = copy.follow(machine.reader()).expect("follows");
+    let (stop, thread) = copy.spawn_updater(machine.reader()).expect("follows");
     apply(&mut machine, commands());
     std::thread::sleep(Duration::from_millis(50));
     drop(stop);
@@ -71,23 +71,23 @@ fn a_restart_finds_the_state_as_it_was() {
     let temporary = tempfile::tempdir().expect("a directory");
     let directory = temporary.path().join("applied");
     let applied = write_copy(&directory);
-    let (copy, found) = Copy::open(&directory, STORE).expect("opens");
+    let (copy, found) = SledCache::open(&directory, STORE).expect("opens");
     let found = found.expect("a state");
     assert!(same(&found, &applied));
     assert_eq!(found.state.witness_count(), 49);
 
     // The cache keeps updating after the restart.
     let mut machine = machine(Some(found));
-    let (stop, thread) = copy.follow(machine.reader()).expect("follows");
+    let (stop, thread) = copy.spawn_updater(machine.reader()).expect("follows");
     apply(&mut machine, vec![(7, Command::SessionClose { session: SessionId(2) })]);
     drop(stop);
     thread.join().expect("ends");
-    let (_, found) = Copy::open(&directory, STORE).expect("opens");
+    let (_, found) = SledCache::open(&directory, STORE).expect("opens");
     assert!(same(&found.expect("a state"), &machine.reader().freeze()));
 }
 
 #[test]
-fn a_copy_that_was_cut_or_changed_is_moved_aside_or_unharmed_but_never_wrong() {
+fn a_corrupted_cache_is_discarded_or_loads_the_correct_state() {
     let fs = DiskFs::new();
     let mut set_aside = 0;
     for round in 0..12u64 {
@@ -102,7 +102,7 @@ fn a_copy_that_was_cut_or_changed_is_moved_aside_or_unharmed_but_never_wrong() {
             assert_eq!(file.read_at(&mut byte, at).expect("reads"), 1);
             file.write_at(&[byte[0] ^ 0xa5], at).expect("writes");
         }
-        let (_copy, found) = Copy::open(&directory, STORE).expect("opens, one way or the other");
+        let (_copy, found) = SledCache::open(&directory, STORE).expect("opens, one way or the other");
         match found {
             Some(found) => assert!(same(&found, &applied), "round {round}"),
             None => set_aside += 1,
@@ -112,15 +112,15 @@ fn a_copy_that_was_cut_or_changed_is_moved_aside_or_unharmed_but_never_wrong() {
 }
 
 #[test]
-fn the_copy_of_another_store_is_not_used() {
+fn the_cache_of_another_store_is_not_used() {
     let temporary = tempfile::tempdir().expect("a directory");
     let directory = temporary.path().join("applied");
     write_copy(&directory);
-    let (copy, found) = Copy::open(&directory, STORE + 1).expect("opens");
+    let (copy, found) = SledCache::open(&directory, STORE + 1).expect("opens");
     assert!(found.is_none());
     drop(copy);
     assert!(DiskFs::new().exists(&temporary.path().join("applied.damaged")).expect("looks up"));
     // Opening also works when an earlier cache has already been moved aside.
-    let (_copy, found) = Copy::open(&directory, STORE + 2).expect("opens");
+    let (_copy, found) = SledCache::open(&directory, STORE + 2).expect("opens");
     assert!(found.is_none());
 }

@@ -13,7 +13,7 @@ use locking::raft::machine::Machine;
 use locking::raft::snapshot::Snapshots;
 use locking::raft::store::LogStore;
 use locking::raft::{Entry, LogId, SnapshotMeta, TypeConfig, Vote};
-use locking::state::{State, Touched};
+use locking::state::{DirtyState, State};
 use model::Epoch;
 use nfs_compat::sim::Operation;
 use nfs_compat::{ErrorKind, Fs, SimFs};
@@ -47,7 +47,7 @@ impl StoreBuilder<TypeConfig, LogStore, Machine> for SimStores {
 }
 
 #[test]
-fn the_stores_pass_the_suite_of_the_library() {
+fn the_stores_pass_the_openraft_suite() {
     // (L-RS6)
     run(Suite::test_all(SimStores)).expect("conforms");
 }
@@ -97,7 +97,7 @@ impl Model {
     }
 }
 
-async fn take(store: &mut LogStore, step: &Step) -> bool {
+async fn apply_step(store: &mut LogStore, step: &Step) -> bool {
     match step {
         Step::Vote(term) => store.save_vote(&Vote::new(*term, 1)).await.is_ok(),
         Step::Append(term, range) => {
@@ -109,7 +109,7 @@ async fn take(store: &mut LogStore, step: &Step) -> bool {
     }
 }
 
-async fn holds(store: &mut LogStore) -> Model {
+async fn read_model(store: &mut LogStore) -> Model {
     let mut reader = store.get_log_reader().await;
     let entries = reader.try_get_log_entries(..).await.expect("reads");
     for found in &entries {
@@ -155,7 +155,7 @@ fn run_history(fs: &SimFs) -> usize {
     let acknowledged = run(async {
         let mut acknowledged = 0;
         for step in history() {
-            if !take(&mut store, &step).await {
+            if !apply_step(&mut store, &step).await {
                 break;
             }
             acknowledged += 1;
@@ -168,7 +168,7 @@ fn run_history(fs: &SimFs) -> usize {
 }
 
 #[test]
-fn whatever_was_acknowledged_survives_a_crash_at_every_call() {
+fn acknowledged_writes_survive_a_crash_at_every_call() {
     // (L-RS1)
     let whole = SimFs::new(1);
     assert_eq!(run_history(&whole), history().len());
@@ -188,7 +188,7 @@ fn whatever_was_acknowledged_survives_a_crash_at_every_call() {
             let acknowledged = run_history(&fs);
             fs.crash(seed);
             let (mut store, thread) = open(&fs).unwrap_or_else(|error| panic!("{seed}/{killed_at}: {error}"));
-            let held = run(holds(&mut store));
+            let held = run(read_model(&mut store));
             let before = acknowledged.checked_sub(1).map_or_else(Model::default, |last| models[last].clone());
             let after = models.get(acknowledged);
             assert!(
@@ -201,13 +201,13 @@ fn whatever_was_acknowledged_survives_a_crash_at_every_call() {
                 9,
                 last.map_or(1, |last| last.index + 1)..=last.map_or(1, |last| last.index + 3),
             );
-            assert!(run(take(&mut store, &next)), "{seed}/{killed_at}");
+            assert!(run(apply_step(&mut store, &next)), "{seed}/{killed_at}");
             drop(store);
             thread.join().expect("the thread ends");
             fs.crash(seed + 100);
             let (mut store, _thread) =
                 open(&fs).unwrap_or_else(|error| panic!("{seed}/{killed_at}: {error}"));
-            assert_eq!(run(holds(&mut store)), held.after(&next), "{seed}/{killed_at}");
+            assert_eq!(run(read_model(&mut store)), held.after(&next), "{seed}/{killed_at}");
         }
     }
 }
@@ -230,7 +230,7 @@ fn three_frames() -> (SimFs, PathBuf, Vec<usize>) {
     let options = LogOptions { segment_bytes: 1 << 20, ahead_bytes: 2048 };
     let (mut store, thread) = LogStore::open(Arc::new(fs.clone()), &directory(), options, 9).expect("opens");
     for index in 1..=3 {
-        assert!(run(take(&mut store, &Step::Append(1, index..=index))));
+        assert!(run(apply_step(&mut store, &Step::Append(1, index..=index))));
     }
     drop(store);
     thread.join().expect("the thread ends");
@@ -242,7 +242,7 @@ fn three_frames() -> (SimFs, PathBuf, Vec<usize>) {
 }
 
 #[test]
-fn a_damaged_frame_with_valid_ones_behind_it_is_refused_and_the_last_one_is_a_torn_tail() {
+fn a_damaged_frame_is_refused_unless_it_is_the_torn_tail() {
     let (fs, path, begins) = three_frames();
     assert_eq!(begins.len(), 3);
     let bytes = fs.read(&path, 1 << 20).expect("reads");
@@ -253,7 +253,7 @@ fn a_damaged_frame_with_valid_ones_behind_it_is_refused_and_the_last_one_is_a_to
         match open(&fs) {
             Ok((mut store, _thread)) => {
                 assert!(at >= begins[2], "byte {at} was changed unnoticed");
-                assert_eq!(run(holds(&mut store)).entries, [id(1, 1), id(1, 2)]);
+                assert_eq!(run(read_model(&mut store)).entries, [id(1, 1), id(1, 2)]);
                 // Opening erased the tail, so restore the whole file.
                 file.write_at(&bytes, 0).expect("writes");
             }
@@ -266,7 +266,7 @@ fn a_damaged_frame_with_valid_ones_behind_it_is_refused_and_the_last_one_is_a_to
         file.write_at(&[bytes[at]], at as u64).expect("writes");
     }
     let (mut store, _thread) = open(&fs).expect("mended");
-    assert_eq!(run(holds(&mut store)).entries.len(), 3);
+    assert_eq!(run(read_model(&mut store)).entries.len(), 3);
 }
 
 #[test]
@@ -297,7 +297,7 @@ fn a_missing_or_shortened_segment_is_refused() {
         let fs = SimFs::new(5);
         let (mut store, thread) = open(&fs).expect("opens");
         for index in 1..=20 {
-            assert!(run(take(&mut store, &Step::Append(1, index..=index))));
+            assert!(run(apply_step(&mut store, &Step::Append(1, index..=index))));
         }
         drop(store);
         thread.join().expect("the thread ends");
@@ -320,18 +320,18 @@ fn the_first_failed_sync_is_final() {
     // (L-RS1)
     let fs = SimFs::new(6);
     let (mut store, thread) = open(&fs).expect("opens");
-    assert!(run(take(&mut store, &Step::Append(1, 1..=1))));
+    assert!(run(apply_step(&mut store, &Step::Append(1, 1..=1))));
     fs.fail(Operation::Sync, 1, ErrorKind::Failed);
-    assert!(!run(take(&mut store, &Step::Append(1, 2..=2))));
+    assert!(!run(apply_step(&mut store, &Step::Append(1, 2..=2))));
     let calls = fs.operations();
-    assert!(!run(take(&mut store, &Step::Append(1, 3..=3))), "nothing is acknowledged afterwards");
-    assert!(!run(take(&mut store, &Step::Vote(7))));
+    assert!(!run(apply_step(&mut store, &Step::Append(1, 3..=3))), "nothing is acknowledged afterwards");
+    assert!(!run(apply_step(&mut store, &Step::Vote(7))));
     assert_eq!(fs.operations(), calls, "and nothing is tried");
     drop(store);
     thread.join().expect("the thread ends");
     fs.crash(1);
     let (mut store, _thread) = open(&fs).expect("opens");
-    let held = run(holds(&mut store));
+    let held = run(read_model(&mut store));
     assert_eq!(held.entries[..1], [id(1, 1)]);
     assert_eq!(held.vote, None);
 }
@@ -342,7 +342,7 @@ fn a_full_disk_stops_the_log_and_freeing_space_lets_it_start_again() {
     let (mut store, thread) = open(&fs).expect("opens");
     fs.full_after(Some(400));
     let mut acknowledged = 0;
-    while run(take(&mut store, &Step::Append(1, acknowledged + 1..=acknowledged + 1))) {
+    while run(apply_step(&mut store, &Step::Append(1, acknowledged + 1..=acknowledged + 1))) {
         acknowledged += 1;
         assert!(acknowledged < 100);
     }
@@ -351,7 +351,7 @@ fn a_full_disk_stops_the_log_and_freeing_space_lets_it_start_again() {
     fs.full_after(None);
     fs.restart();
     let (mut store, _thread) = open(&fs).expect("opens");
-    let held = run(holds(&mut store)).entries.len() as u64;
+    let held = run(read_model(&mut store)).entries.len() as u64;
     assert!(held == acknowledged || held == acknowledged + 1, "{held} of {acknowledged}");
 }
 
@@ -359,19 +359,19 @@ fn a_full_disk_stops_the_log_and_freeing_space_lets_it_start_again() {
 fn purged_segments_are_removed_and_the_vote_outlives_them() {
     let fs = SimFs::new(8);
     let (mut store, thread) = open(&fs).expect("opens");
-    assert!(run(take(&mut store, &Step::Vote(5))));
+    assert!(run(apply_step(&mut store, &Step::Vote(5))));
     for index in 1..=60 {
-        assert!(run(take(&mut store, &Step::Append(5, index..=index))));
+        assert!(run(apply_step(&mut store, &Step::Append(5, index..=index))));
     }
     let before = segments(&fs).len();
-    assert!(run(take(&mut store, &Step::Purge(id(5, 58)))));
+    assert!(run(apply_step(&mut store, &Step::Purge(id(5, 58)))));
     let after = segments(&fs).len();
     assert!(before > 10 && after <= 2, "{before} segments, then {after}");
     drop(store);
     thread.join().expect("the thread ends");
     fs.crash(3);
     let (mut store, _thread) = open(&fs).expect("opens");
-    let held = run(holds(&mut store));
+    let held = run(read_model(&mut store));
     assert_eq!(held.vote, Some(Vote::new(5, 1)));
     assert_eq!(held.purged, Some(id(5, 58)));
     assert_eq!(held.entries, [id(5, 59), id(5, 60)]);
@@ -379,13 +379,13 @@ fn purged_segments_are_removed_and_the_vote_outlives_them() {
 }
 
 #[test]
-fn files_of_purged_segments_become_new_ones_and_nothing_that_they_held_is_read_again() {
+fn purged_segment_files_are_reused_without_exposing_old_frames() {
     let fs = SimFs::new(11);
     let (mut store, thread) = open(&fs).expect("opens");
     for index in 1..=200u64 {
-        assert!(run(take(&mut store, &Step::Append(5, index..=index))));
+        assert!(run(apply_step(&mut store, &Step::Append(5, index..=index))));
         if index % 20 == 0 {
-            assert!(run(take(&mut store, &Step::Purge(id(5, index - 5)))));
+            assert!(run(apply_step(&mut store, &Step::Purge(id(5, index - 5)))));
         }
     }
     let files = fs.read_dir(&directory()).expect("lists").len();
@@ -394,14 +394,14 @@ fn files_of_purged_segments_become_new_ones_and_nothing_that_they_held_is_read_a
     thread.join().expect("the thread ends");
     fs.crash(4);
     let (mut store, thread) = open(&fs).expect("opens");
-    let held = run(holds(&mut store));
+    let held = run(read_model(&mut store));
     assert_eq!(held.purged, Some(id(5, 195)));
     assert_eq!(held.entries, [196, 197, 198, 199, 200].map(|index| id(5, index)));
-    assert!(run(take(&mut store, &Step::Append(6, 201..=201))), "and it goes on");
+    assert!(run(apply_step(&mut store, &Step::Append(6, 201..=201))), "and it goes on");
     drop(store);
     thread.join().expect("the thread ends");
     let (mut store, _thread) = open(&fs).expect("opens again");
-    assert_eq!(run(holds(&mut store)).entries.last(), Some(&id(6, 201)));
+    assert_eq!(run(read_model(&mut store)).entries.last(), Some(&id(6, 201)));
 }
 
 const SNAPSHOTS: &str = "/state/raft/snapshot";
@@ -410,7 +410,7 @@ fn snapshot_of(index: u64) -> (SnapshotMeta, State) {
     let mut state = State::default();
     let request =
         Request { id: RequestId { client: 1, seq: 1 }, command: Command::Found { site: 1, incarnation: 1 } };
-    state.apply(index, &request, &mut Touched::default());
+    state.apply(index, &request, &mut DirtyState::default());
     let meta = SnapshotMeta { last_log_id: Some(id(1, index)), last_membership: StoredMembership::default() };
     (meta, state)
 }
@@ -432,7 +432,7 @@ fn read_back(bytes: &[u8]) -> std::io::Result<(SnapshotMeta, State)> {
 }
 
 #[test]
-fn a_snapshot_is_there_whole_or_not_at_all_wherever_the_process_is_killed() {
+fn writing_a_snapshot_is_atomic_at_every_crash_point() {
     // (L-RS4)
     let publish = |fs: &SimFs, index| {
         let (meta, state) = snapshot_of(index);
@@ -459,14 +459,14 @@ fn a_snapshot_is_there_whole_or_not_at_all_wherever_the_process_is_killed() {
 }
 
 #[test]
-fn a_snapshot_that_nobody_publishes_leaves_nothing_behind() {
+fn an_unpublished_snapshot_leaves_no_file() {
     let fs = SimFs::new(1);
     let snapshots = snapshots(&fs);
     let (meta, state) = snapshot_of(10);
     snapshots.write(&meta, &state).expect("writes");
     drop(snapshots.write(&snapshot_of(9).0, &state).expect("is older, and not needed"));
     let mut arriving = snapshots.begin().expect("begins");
-    arriving.add(b"half of it").expect("writes");
+    arriving.append(b"half of it").expect("writes");
     drop(arriving);
     assert_eq!(fs.read_dir(Path::new(SNAPSHOTS)).expect("lists").len(), 1);
     assert!(snapshots.begin_for(1 << 60).is_err(), "there is no room for it");
@@ -492,20 +492,20 @@ fn snapshots_of_earlier_versions_are_read() {
 }
 
 #[test]
-fn weights_are_in_snapshots_and_while_there_are_none_the_version_before_can_read_them() {
+fn snapshots_use_the_previous_format_until_a_weight_is_set() {
     let magic_of = |state: &State| {
         let (fs, (meta, _)) = (SimFs::new(1), snapshot_of(10));
         let snapshots = snapshots(&fs);
         snapshots.write(&meta, state).expect("writes");
         let (_, snapshot) = snapshots.newest().expect("verifies").expect("one is there");
         assert_eq!(snapshot.state().expect("reads"), (meta, state.clone()));
-        snapshot.part(0, 8).expect("reads")
+        snapshot.read_chunk(0, 8).expect("reads")
     };
     let (_, mut state) = snapshot_of(10);
     assert_eq!(magic_of(&state), b"ROOSTSN4");
     let weigh = Command::Weigh { node: NodeId(2), weight: 300 };
     let request = Request { id: RequestId { client: 1, seq: 2 }, command: weigh };
-    state.apply(11, &request, &mut Touched::default());
+    state.apply(11, &request, &mut DirtyState::default());
     assert_eq!(magic_of(&state), b"ROOSTSN5");
 }
 
@@ -520,7 +520,7 @@ fn a_changed_snapshot_is_refused() {
     let fs = SimFs::new(1);
     let (meta, state) = snapshot_of(10);
     let snapshot = snapshots(&fs).write(&meta, &state).expect("writes");
-    let bytes = snapshot.part(0, usize::MAX).expect("reads");
+    let bytes = snapshot.read_chunk(0, usize::MAX).expect("reads");
     assert_eq!(read_back(&bytes).expect("reads"), (meta, state));
     for at in (0..bytes.len()).step_by(9973).chain(0..60).chain(bytes.len() - 20..bytes.len()) {
         let mut changed = bytes.clone();

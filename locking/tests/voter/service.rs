@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt as _;
-use locking::{GrantError, Length, Locking, Options, Record, StartError, Value, WitnessError};
+use locking::{GrantError, LeaseLength, Locking, Options, Record, StartError, Value, WitnessError};
 use model::Epoch;
 use nfs_compat::sim::Operation;
 use nfs_compat::{DiskFs, ErrorKind, Fs, SimFs};
@@ -57,7 +57,7 @@ async fn a_new_service_is_founded_above_every_incarnation_of_its_volume() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_was_witnessed_is_read_back_after_a_restart_and_the_old_epoch_is_over() {
+async fn a_restart_keeps_witnesses_and_ends_the_old_epoch() {
     let fs = SimFs::new(2);
     let options = options_on(&fs);
     for killed in [false, true] {
@@ -158,7 +158,7 @@ async fn witnesses_of_many_accounts_share_few_entries() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn submitted_witnesses_of_one_account_are_carried_out_in_order() {
+async fn submitted_witnesses_of_one_account_are_applied_in_order() {
     let fs = SimFs::new(4);
     let locking = start(&options_on(&fs)).await;
     let epoch = locking.grant(7).await.expect("free");
@@ -191,7 +191,7 @@ async fn a_failed_disk_stops_the_service_and_nothing_more_is_acknowledged() {
 }
 
 #[tokio::test]
-async fn whoever_gives_up_waiting_for_the_voters_end_spoils_it_for_nobody() {
+async fn a_cancelled_shutdown_does_not_break_later_calls() {
     // OpenRaft joins its core task in the first call that finds it stopping. If that call is cancelled, all
     // later calls panic (0.10.0-alpha.37). The runtime has one thread, so the core cannot exit before the
     // call is dropped.
@@ -213,7 +213,7 @@ async fn a_process_that_was_stopped_for_longer_than_its_lease_loses_its_session(
     // L-LE1, L-LE2. The runtime has one thread, so a blocking sleep pauses the whole node.
     let fs = SimFs::new(6);
     let mut options = options_on(&fs);
-    options.lease = Length::new(Duration::from_secs(3)).expect("long enough");
+    options.lease = LeaseLength::new(Duration::from_secs(3)).expect("long enough");
     let locking = start(&options).await;
     let mut sessions = locking.sessions();
     let (session, epoch) = (locking.session(), locking.grant(7).await.expect("free"));
@@ -260,7 +260,7 @@ async fn a_snapshot_shortens_the_log_and_brings_the_state_back() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_damaged_copy_costs_nothing_but_time() {
+async fn a_damaged_sled_cache_loses_no_data() {
     let temporary = tempfile::tempdir().expect("a directory");
     let options = Options::new(temporary.path().join("state"), Arc::new(DiskFs::new()), 1, 1, 0);
     let locking = start(&options).await;
@@ -293,7 +293,7 @@ async fn no_acknowledged_witness_is_lost_and_no_epoch_given_twice_wherever_the_p
         for life in 0..3u64 {
             fs.stop_after(20 + (round * 7 + life * 13) % 60);
             if let Ok(locking) = Locking::start(options.clone()).await {
-                live(&locking, &mut acknowledged, &mut highest).await;
+                witness_until_failure(&locking, &mut acknowledged, &mut highest).await;
                 kill(&locking).await;
             }
             fs.crash(round * 3 + life);
@@ -315,7 +315,11 @@ async fn no_acknowledged_witness_is_lost_and_no_epoch_given_twice_wherever_the_p
 }
 
 /// Submits witnesses to a few buckets until a request fails.
-async fn live(locking: &Locking, acknowledged: &mut BTreeMap<u16, u64>, highest: &mut BTreeMap<u16, Epoch>) {
+async fn witness_until_failure(
+    locking: &Locking,
+    acknowledged: &mut BTreeMap<u16, u64>,
+    highest: &mut BTreeMap<u16, Epoch>,
+) {
     for turn in 0..1000u64 {
         let bucket = (turn % 3) as u16;
         let Ok(epoch) = locking.grant(bucket).await else { return };
@@ -330,31 +334,31 @@ async fn live(locking: &Locking, acknowledged: &mut BTreeMap<u16, u64>, highest:
     }
 }
 
-fn of_account(number: u16, epoch: Epoch, counter: u64) -> Record {
+fn account_record(number: u16, epoch: Epoch, counter: u64) -> Record {
     let subkey = u128::from(number).to_le_bytes();
     Record { bucket: number % 7, epoch, subkey, value: value(&format!("{number} at {counter}")), counter }
 }
 
 async fn counter(locking: &Locking, number: u16) -> Option<u64> {
-    let Record { bucket, subkey, .. } = of_account(number, Epoch::new(1, 1), 0);
+    let Record { bucket, subkey, .. } = account_record(number, Epoch::new(1, 1), 0);
     locking.read_witness(bucket, &subkey).await.expect("an answer").map(|witness| witness.counter)
 }
 
-async fn note(locking: &Locking, number: u16, counter: u64) {
-    locking.note(of_account(number, locking.grant(number % 7).await.expect("free"), counter));
+async fn witness_locally(locking: &Locking, number: u16, counter: u64) {
+    locking.witness_locally(account_record(number, locking.grant(number % 7).await.expect("free"), counter));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_note_asks_nothing_of_the_log_and_is_known_after_a_kill_and_handed_in_at_a_stop() {
+async fn a_local_witness_bypasses_the_log_survives_a_kill_and_is_flushed_at_shutdown() {
     let fs = SimFs::new(30);
     let options = options_on(&fs);
     let locking = start(&options).await;
-    locking.begin_notes().expect("room");
+    locking.enable_local_witnesses().expect("room");
     locking.grant_all().await.expect("free");
     let applied = *locking.voter().reader().applied().borrow();
     for counter in 1..=50 {
-        note(&locking, 1, counter).await;
-        note(&locking, 2, 2 * counter).await;
+        witness_locally(&locking, 1, counter).await;
+        witness_locally(&locking, 2, 2 * counter).await;
     }
     assert_eq!((counter(&locking, 1).await, locking.status().witnesses), (Some(50), 2));
     assert_eq!(*locking.voter().reader().applied().borrow(), applied);
@@ -362,7 +366,7 @@ async fn a_note_asks_nothing_of_the_log_and_is_known_after_a_kill_and_handed_in_
 
     let locking = start(&options).await;
     assert_eq!((counter(&locking, 1).await, counter(&locking, 2).await), (Some(50), Some(100)));
-    note(&locking, 3, 7).await;
+    witness_locally(&locking, 3, 7).await;
     locking.shutdown().await;
 
     fs.unlink(Path::new("/state/raft/noted")).expect("there");
@@ -374,15 +378,15 @@ async fn a_note_asks_nothing_of_the_log_and_is_known_after_a_kill_and_handed_in_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn notes_of_thousands_of_accounts_are_handed_in_and_their_room_is_used_again() {
+async fn a_full_batch_of_local_witnesses_is_flushed_and_its_slots_are_reused() {
     const MANY: u16 = 4096;
     let fs = SimFs::new(31);
     let locking = start(&options_on(&fs)).await;
-    locking.begin_notes().expect("room");
+    locking.enable_local_witnesses().expect("room");
     let file = || fs.read(Path::new("/state/raft/noted"), 1 << 30).expect("there");
     for round in 0..2 {
         for number in round * MANY..(round + 1) * MANY {
-            note(&locking, number, 5).await;
+            witness_locally(&locking, number, 5).await;
         }
         let emptied = async {
             while file().chunks(256).any(|slot| slot[4] > 0) {
@@ -397,23 +401,23 @@ async fn notes_of_thousands_of_accounts_are_handed_in_and_their_room_is_used_aga
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_note_that_is_garbled_or_old_costs_no_other_and_lowers_no_witness() {
+async fn a_corrupt_or_stale_local_witness_affects_no_other_witness() {
     let fs = SimFs::new(32);
     let (options, path) = (options_on(&fs), Path::new("/state/raft/noted"));
     let locking = start(&options).await;
-    locking.begin_notes().expect("room");
+    locking.enable_local_witnesses().expect("room");
     for number in 0..3 {
-        note(&locking, number, 5).await;
+        witness_locally(&locking, number, 5).await;
     }
     let epoch = locking.grant(2).await.expect("held");
-    locking.submit(of_account(2, epoch, 9)).answer().await.expect("witnessed");
+    locking.submit(account_record(2, epoch, 9)).answer().await.expect("witnessed");
     kill(&locking).await;
     fs.open_write(path).and_then(|file| file.write_at(b"garbage", 20)).expect("written");
 
     let locking = start(&options).await;
-    locking.hand_in_notes().await.expect("handed in");
-    locking.end_notes().expect("removed");
-    assert!(!fs.exists(path).expect("an answer") && !locking.has_notes());
+    locking.flush_local_witnesses().await.expect("handed in");
+    locking.disable_local_witnesses().expect("removed");
+    assert!(!fs.exists(path).expect("an answer") && !locking.has_local_witnesses());
     for (number, known) in [(0, None), (1, Some(5)), (2, Some(9))] {
         assert_eq!(counter(&locking, number).await, known);
     }

@@ -77,14 +77,14 @@ impl World {
             accepted_by: BTreeMap::new(),
             counter: 0,
         };
-        world.ask(Command::Found { site: 0, incarnation: 1 });
+        world.apply(Command::Found { site: 0, incarnation: 1 });
         world
     }
 
-    fn ask(&mut self, command: Command) -> Answer {
+    fn apply(&mut self, command: Command) -> Answer {
         self.index += 1;
         let id = RequestId { client: 1, seq: self.index };
-        self.state.apply(self.index, &Request { id, command }, &mut Touched::default())
+        self.state.apply(self.index, &Request { id, command }, &mut DirtyState::default())
     }
 
     /// Runs a step and checks the invariants. Returns false if the step was not applicable.
@@ -92,37 +92,37 @@ impl World {
         match step {
             Step::Open { node, replaces } => {
                 let command = Command::SessionOpen { node: NodeId(node), replaces_older: replaces };
-                let Answer::Opened(session) = self.ask(command) else { panic!("not opened") };
+                let Answer::Opened(session) = self.apply(command) else { panic!("not opened") };
                 self.sessions[usize::from(node)] = Some(session);
             }
             Step::Expire { node } => {
                 let Some(session) = self.sessions[usize::from(node)] else { return false };
-                self.ask(Command::SessionExpire { session });
+                self.apply(Command::SessionExpire { session });
             }
             Step::Grant { node } => return self.grant(usize::from(node)),
             Step::Release { node } => {
                 let Some((epoch, _)) = self.tenures[usize::from(node)].last().copied() else { return false };
-                self.ask(Command::Release { bucket: BUCKET, epoch });
+                self.apply(Command::Release { bucket: BUCKET, epoch });
             }
             Step::Drain { node } => {
                 let Some((epoch, _)) = self.tenures[usize::from(node)].last().copied() else { return false };
-                self.ask(Command::Drain { bucket: BUCKET, epoch, to: Some(NodeId(1 - node)) });
+                self.apply(Command::Drain { bucket: BUCKET, epoch, to: Some(NodeId(1 - node)) });
             }
             Step::HandOver { node } => {
                 let Some((epoch, _)) = self.tenures[usize::from(node)].last().copied() else { return false };
-                let answer = self.ask(Command::HandOver { bucket: BUCKET, epoch });
+                let answer = self.apply(Command::HandOver { bucket: BUCKET, epoch });
                 if answer == Answer::Done {
-                    self.hear(1 - usize::from(node));
+                    self.read_map(1 - usize::from(node));
                 }
             }
             Step::Assign { node } => {
-                let answer = self.ask(Command::Assign { buckets: vec![BUCKET], to: NodeId(node) });
+                let answer = self.apply(Command::Assign { buckets: vec![BUCKET], to: NodeId(node) });
                 if matches!(&answer, Answer::Granted(runs) if !runs.is_empty()) {
-                    self.hear(usize::from(node));
+                    self.read_map(usize::from(node));
                 }
             }
             Step::Empty { node, draining } => {
-                self.ask(Command::SetDraining { node: NodeId(node), draining });
+                self.apply(Command::SetDraining { node: NodeId(node), draining });
             }
             Step::Witness { node, past, counter } => return self.witness(usize::from(node), past, counter),
         }
@@ -130,15 +130,15 @@ impl World {
     }
 
     /// Lets a node learn from the map that it was granted the bucket.
-    fn hear(&mut self, node: usize) {
+    fn read_map(&mut self, node: usize) {
         let found = self.state.bucket(BUCKET);
         let Some(session) = found.session().filter(|session| self.sessions[node] == Some(*session)) else {
             return;
         };
-        self.given(node, found.epoch, session);
+        self.record_grant(node, found.epoch, session);
     }
 
-    fn given(&mut self, node: usize, epoch: Epoch, session: SessionId) {
+    fn record_grant(&mut self, node: usize, epoch: Epoch, session: SessionId) {
         if self.tenures[node].last() != Some(&(epoch, session)) {
             assert!(self.granted.last() < Some(&epoch), "epochs rise with every grant (J1)");
             self.granted.push(epoch);
@@ -148,11 +148,11 @@ impl World {
 
     fn grant(&mut self, node: usize) -> bool {
         let Some(session) = self.sessions[node] else { return false };
-        let answer = self.ask(Command::Grant { session, wanted: Wanted::These(vec![BUCKET]) });
+        let answer = self.apply(Command::Grant { session, wanted: GrantScope::These(vec![BUCKET]) });
         if let Answer::Granted(runs) = answer
             && let Some(run) = runs.first()
         {
-            self.given(node, run.epoch, session);
+            self.record_grant(node, run.epoch, session);
         }
         true
     }
@@ -169,7 +169,7 @@ impl World {
             value: Value::new(&[counter as u8]).expect("short"),
             counter,
         };
-        let answer = self.ask(Command::Witness { records: vec![record] });
+        let answer = self.apply(Command::Witness { records: vec![record] });
         let Answer::Witnessed { refused } = answer else { panic!("{answer:?}") };
         if refused.is_empty() {
             let by = *self.accepted_by.entry(epoch).or_insert(session);
@@ -223,7 +223,7 @@ fn explore(world: &World, steps: &[Step], depth: usize, seen: &mut u64) {
 }
 
 #[test]
-fn all_short_histories_keep_one_writer_an_epoch() {
+fn all_short_histories_have_one_writer_per_epoch() {
     // Start with both nodes up and one witness from node 0, then explore all histories of up to four steps.
     let mut world = World::new();
     for node in 0..2 {
@@ -254,11 +254,11 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(256))]
 
     #[test]
-    fn long_random_histories_keep_one_writer_an_epoch(steps in prop::collection::vec(any_step(), 1..80)) {
+    fn long_random_histories_have_one_writer_per_epoch(steps in prop::collection::vec(any_step(), 1..80)) {
         let mut world = World::new();
         for step in steps {
             world.step(step);
         }
-        prop_assert!(world.state.is_sound());
+        prop_assert!(world.state.is_consistent());
     }
 }

@@ -59,12 +59,12 @@ impl World {
 
     fn tell(&mut self, command: Command) -> Answer {
         let (index, request) = self.request(command);
-        self.first.apply(index, &request, &mut Touched::default())
+        self.first.apply(index, &request, &mut DirtyState::default())
     }
 
-    fn tell_group(&mut self, group: u16, command: Command) -> Answer {
+    fn apply_in_group(&mut self, group: u16, command: Command) -> Answer {
         let (index, request) = self.request(command);
-        self.groups[usize::from(group - 1)].apply(index, &request, &mut Touched::default())
+        self.groups[usize::from(group - 1)].apply(index, &request, &mut DirtyState::default())
     }
 
     fn mirror(&self, group: u16) -> Mirror {
@@ -103,7 +103,7 @@ impl World {
         let group = mirror.group;
         let live = |state: &State| state.live_sessions().map(|(id, _)| id).collect::<BTreeSet<_>>();
         let before = live(&self.groups[usize::from(group - 1)]);
-        assert_eq!(self.tell_group(group, Command::Mirror(Box::new(mirror))), Answer::Done);
+        assert_eq!(self.apply_in_group(group, Command::Mirror(Box::new(mirror))), Answer::Done);
         let after = live(&self.groups[usize::from(group - 1)]);
         self.over.extend(before.difference(&after).map(|session| (group, *session)));
         let revived = after.iter().find(|session| self.over.contains(&(group, **session)));
@@ -113,8 +113,8 @@ impl World {
     fn grant(&mut self, node: u8, bucket: Bucket) {
         let Some(session) = self.newest.get(&node).copied() else { return };
         let group = bucket % GROUPS + 1;
-        let wanted = Wanted::These(vec![bucket]);
-        let Answer::Granted(runs) = self.tell_group(group, Command::Grant { session, wanted }) else {
+        let wanted = GrantScope::These(vec![bucket]);
+        let Answer::Granted(runs) = self.apply_in_group(group, Command::Grant { session, wanted }) else {
             return;
         };
         let Some(run) = runs.first() else { return };
@@ -135,7 +135,7 @@ impl World {
         };
         let value = Value::new(b"v").expect("short");
         let records = vec![Record { bucket, epoch, subkey: SUBKEY, value, counter: 1 }];
-        let answer = self.tell_group(bucket % GROUPS + 1, Command::Witness { records });
+        let answer = self.apply_in_group(bucket % GROUPS + 1, Command::Witness { records });
         let Answer::Witnessed { refused } = answer else { panic!("{answer:?}") };
         let newest = self.grants.iter().rev().find(|(_, of, _)| *of == bucket).copied();
         if refused.is_empty() {
@@ -160,49 +160,49 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(128))]
 
     #[test]
-    fn a_session_that_is_over_neither_is_granted_nor_witnesses_whatever_order_groups_hear_of_it_in(
+    fn an_ended_session_stays_fenced_in_any_mirroring_order(
         steps in prop::collection::vec(any_step(), 1..120)
     ) {
         let mut world = World::new();
         for step in steps {
             world.step(step);
         }
-        prop_assert!(world.groups.iter().all(State::is_sound));
+        prop_assert!(world.groups.iter().all(State::is_consistent));
     }
 }
 
 #[test]
-fn a_group_that_has_not_heard_of_a_session_grants_it_nothing_and_late_words_change_nothing() {
+fn a_group_grants_only_to_mirrored_sessions_and_ignores_stale_updates() {
     let mut world = World::new();
     world.step(Step::Open(1));
     let session = world.newest[&1];
-    let grant = || Command::Grant { session, wanted: Wanted::These(vec![0]) };
-    assert_eq!(world.tell_group(1, grant()), Answer::Refused(Refusal::NotFounded));
+    let grant = || Command::Grant { session, wanted: GrantScope::These(vec![0]) };
+    assert_eq!(world.apply_in_group(1, grant()), Answer::Refused(Refusal::NotFounded));
     let early = world.mirror(1);
-    world.tell_group(1, Command::Mirror(Box::new(early.clone())));
-    assert!(matches!(world.tell_group(1, grant()), Answer::Granted(runs) if runs.len() == 1));
+    world.apply_in_group(1, Command::Mirror(Box::new(early.clone())));
+    assert!(matches!(world.apply_in_group(1, grant()), Answer::Granted(runs) if runs.len() == 1));
     world.step(Step::Expire(1));
     let late = world.mirror(1);
-    world.tell_group(1, Command::Mirror(Box::new(late)));
-    assert_eq!(world.tell_group(1, Command::Mirror(Box::new(early))), Answer::Done, "heard, and too old");
-    assert_eq!(world.tell_group(1, grant()), Answer::Refused(Refusal::NoSession));
+    world.apply_in_group(1, Command::Mirror(Box::new(late)));
+    assert_eq!(world.apply_in_group(1, Command::Mirror(Box::new(early))), Answer::Done, "heard, and too old");
+    assert_eq!(world.apply_in_group(1, grant()), Answer::Refused(Refusal::NoSession));
 }
 
 #[test]
-fn groups_keep_to_their_own_business() {
+fn a_group_refuses_commands_meant_for_another_group() {
     let mut world = World::new();
     world.step(Step::Open(1));
     let session = world.newest[&1];
-    let all = || Command::Grant { session, wanted: Wanted::AllFree };
+    let all = || Command::Grant { session, wanted: GrantScope::AllFree };
     assert_eq!(world.tell(all()), Answer::Granted(Vec::new()), "the first group keeps no buckets");
     for group in 1..=GROUPS {
         let mirror = world.mirror(group);
-        world.tell_group(group, Command::Mirror(Box::new(mirror)));
-        let Answer::Granted(runs) = world.tell_group(group, all()) else { panic!("not granted") };
+        world.apply_in_group(group, Command::Mirror(Box::new(mirror)));
+        let Answer::Granted(runs) = world.apply_in_group(group, all()) else { panic!("not granted") };
         assert_eq!(runs.len(), BUCKETS / usize::from(GROUPS));
         assert!(runs.iter().all(|run| run.first == run.last && run.first % GROUPS == group - 1));
         let open = Command::SessionOpen { node: NodeId(2), replaces_older: true };
-        assert_eq!(world.tell_group(group, open), Answer::Refused(Refusal::OtherGroup));
+        assert_eq!(world.apply_in_group(group, open), Answer::Refused(Refusal::OtherGroup));
     }
     let strangers = [
         (Mirror { group: 2, ..world.mirror(1) }, Refusal::OtherGroup),
@@ -211,7 +211,7 @@ fn groups_keep_to_their_own_business() {
         (world.mirror(0), Refusal::OtherGroup),
     ];
     for (mirror, refusal) in strangers {
-        let answer = world.tell_group(1, Command::Mirror(Box::new(mirror)));
+        let answer = world.apply_in_group(1, Command::Mirror(Box::new(mirror)));
         assert_eq!(answer, Answer::Refused(refusal));
     }
     let mirror = world.mirror(1);

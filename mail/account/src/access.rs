@@ -9,11 +9,11 @@
 
 use std::collections::BTreeMap;
 
-pub use model::rights::Change;
-use model::rights::{AccessList, Right, Rights, Who};
+pub use model::rights::RightsUpdate;
+use model::rights::{AccessList, AclPrincipal, Right, Rights};
 use model::{AccountState, MailboxId, MailboxName, Op, Stamp};
 use rpds::RedBlackTreeMapSync;
-use store::dovecot::FormerAccess;
+use store::dovecot::LegacyAcl;
 
 use crate::door::{Refused, Reply};
 use crate::owner::Owner;
@@ -29,7 +29,7 @@ pub const IDENTIFIER_BYTES_MAX: usize = 256;
 pub struct Grant {
     /// A user name, `anyone` or `$group`. A leading `-` denotes negative rights.
     pub identifier: String,
-    pub change: Change,
+    pub change: RightsUpdate,
     pub rights: Rights,
 }
 
@@ -65,8 +65,8 @@ impl AccessLists {
     }
 
     /// Whether the user has the lookup right on the mailbox, ignoring groups.
-    pub fn shows(&self, mailbox: MailboxId, user: &str) -> bool {
-        let who = Who { user: user.to_owned(), groups: Vec::new() };
+    pub fn is_visible_to(&self, mailbox: MailboxId, user: &str) -> bool {
+        let who = AclPrincipal { user: user.to_owned(), groups: Vec::new() };
         self.get(mailbox).is_some_and(|list| list.rights_of(&who).contains(Right::Lookup))
     }
 }
@@ -80,7 +80,7 @@ impl FromIterator<(MailboxId, AccessList)> for AccessLists {
 impl Owner {
     /// Applies all the grants, or none.
     pub(crate) fn grant(&mut self, now: Now, name: &MailboxName, grants: &[Grant]) -> Result<Reply, Refused> {
-        let mailbox = self.existing(name)?;
+        let mailbox = self.writable_mailbox(name)?;
         // The caller only wants a current snapshot.
         if grants.is_empty() {
             return Ok(Reply::Done);
@@ -93,9 +93,9 @@ impl Owner {
             }
             let before = known.get(identifier).copied().unwrap_or_default();
             let after = match change {
-                Change::Replace => *rights,
-                Change::Add => before | *rights,
-                Change::Remove => before.without(*rights),
+                RightsUpdate::Replace => *rights,
+                RightsUpdate::Add => before | *rights,
+                RightsUpdate::Remove => before.without(*rights),
             };
             known.insert(identifier.clone(), after);
             changed.insert(identifier, after);
@@ -125,10 +125,10 @@ impl Owner {
     }
 
     /// Adopts the ACL that a legacy server had for this mailbox.
-    pub(crate) fn adopt_access(&mut self, now: Now, mailbox: MailboxId, former: &FormerAccess) {
+    pub(crate) fn adopt_access(&mut self, now: Now, mailbox: MailboxId, former: &LegacyAcl) {
         for damage in &former.damage {
             let (file, wrong) = damage.split_once(": ").unwrap_or(("", damage));
-            self.left_out(file.as_ref(), wrong, "the rights granted by this access list");
+            self.report_skipped(file.as_ref(), wrong, "the rights granted by this access list");
         }
         let list = former.list(&self.setup.user).into_iter();
         let list: Vec<_> = list.map(|(name, rights)| (name.to_string(), rights)).collect();
@@ -136,9 +136,11 @@ impl Owner {
         let bad = bad.map(|(identifier, _)| GrantRefused::BadIdentifier(identifier.clone()));
         // Drop the whole ACL: skipping a single entry could drop negative rights and widen access.
         if let Some(why) = bad.or_else(|| (list.len() > IDENTIFIERS_MAX).then_some(GrantRefused::TooMany)) {
-            let (home, wrong) =
-                (self.setup.home.clone(), format!("the access list of {}: {why}", self.called(mailbox)));
-            return self.left_out(home.home(), wrong, "the rights granted by this access list");
+            let (home, wrong) = (
+                self.setup.home.clone(),
+                format!("the access list of {}: {why}", self.display_name(mailbox)),
+            );
+            return self.report_skipped(home.home(), wrong, "the rights granted by this access list");
         }
         let stamp = self.stamp(now);
         for (identifier, rights) in list {

@@ -5,7 +5,7 @@
 //!   the metadata in [`crate::former`], and [mod-sequences](crate::carried_over).
 //! - It changes the store in only two ways: each mailbox directory gets a file with its id, and directories
 //!   with UTF-8 names are renamed.
-//! - A partly adopted mailbox is marked in the journal ([`TAKING_OVER`]). Adoption resumes after a crash, and
+//! - A partly adopted mailbox is marked in the journal ([`ADOPTING_MAILBOX`]). Adoption resumes after a crash, and
 //!   until it completes no new message can take the UID of an existing one.
 
 use std::sync::Arc;
@@ -20,65 +20,68 @@ use crate::owner::Owner;
 use crate::setup::Now;
 
 /// Mailbox metadata key that is set until all existing messages are in the journal.
-const TAKING_OVER: &str = "/private/vendor/roost/taking-over";
+const ADOPTING_MAILBOX: &str = "/private/vendor/roost/taking-over";
 
 /// The mailbox whose adoption this operation completes, if any.
-pub(crate) fn taken_over(op: &Op) -> Option<MailboxId> {
+pub(crate) fn completed_adoption(op: &Op) -> Option<MailboxId> {
     let Op::Metadata { mailbox, key, value: None } = op else { return None };
-    mailbox.filter(|_| key == TAKING_OVER)
+    mailbox.filter(|_| key == ADOPTING_MAILBOX)
 }
 
 impl Owner {
-    pub(crate) fn is_taking_over(&self, id: MailboxId) -> bool {
+    pub(crate) fn is_adopting(&self, id: MailboxId) -> bool {
         let known = self.image.state.mailbox(id);
-        known.is_some_and(|known| known.metadata().any(|(key, _)| key == TAKING_OVER))
+        known.is_some_and(|known| known.metadata().any(|(key, _)| key == ADOPTING_MAILBOX))
     }
 
     /// Whether adoption must stop at this error and resume later. That is the case for volume errors, because
     /// a file that is read later would not get the UID that clients know. A fault in the file itself only
     /// skips that file.
-    pub(crate) fn has_to_wait_for(&self, id: MailboxId, error: &nfs_compat::Error) -> bool {
+    pub(crate) fn must_defer_adoption(&self, id: MailboxId, error: &nfs_compat::Error) -> bool {
         let is_volume = error.source.raw_os_error().is_some() && error.kind != ErrorKind::NotPermitted;
-        is_volume && !error.is_not_found() && self.is_taking_over(id) && !self.lost_state
+        is_volume && !error.is_not_found() && self.is_adopting(id) && !self.lost_state
     }
 
-    fn note_taking_over(&mut self, now: Now, id: MailboxId, on: bool) {
+    fn set_adopting(&mut self, now: Now, id: MailboxId, on: bool) {
         let stamp = self.stamp(now);
-        let (key, value) = (TAKING_OVER.to_owned(), on.then(Vec::new));
+        let (key, value) = (ADOPTING_MAILBOX.to_owned(), on.then(Vec::new));
         self.issue(stamp, Op::Metadata { mailbox: Some(id), key, value });
     }
 
     /// Adopts one mailbox directory and its messages.
     pub(crate) fn adopt_mailbox(&mut self, now: Now, found: &FoundMailbox) -> Result<(), Refused> {
-        let status = self.setup.format.former_status(&found.name).unwrap_or_else(|error| {
+        let status = self.setup.format.legacy_status(&found.name).unwrap_or_else(|error| {
             // Continue without it. The clock is normally ahead of the legacy mod-sequences, and adopting the
             // UIDVALIDITY must not be delayed.
-            self.report("cannot read the legacy mailbox status; its mod-sequences are not preserved", &error.to_string());
+            self.log_failure(
+                "cannot read the legacy mailbox status; its mod-sequences are not preserved",
+                &error.to_string(),
+            );
             None
         });
-        self.carrying_over(now, &found.name, status, |owner| owner.take_over_directory(now, found))
+        self.with_legacy_modseqs(now, &found.name, status, |owner| owner.adopt_directory(now, found))
     }
 
-    fn take_over_directory(&mut self, now: Now, found: &FoundMailbox) -> Result<(), Refused> {
+    fn adopt_directory(&mut self, now: Now, found: &FoundMailbox) -> Result<(), Refused> {
         let format = Arc::clone(&self.setup.format);
-        let mut former = format.former_lists(&found.name).map_err(|error| refused_by_disk(&error))?;
+        let mut former = format.legacy_lists(&found.name).map_err(|error| refused_by_disk(&error))?;
         // The index may still have a UIDVALIDITY that the UID list has lost.
         if former.uid_validity.is_none() && !self.lost_state {
-            let known = format.former_knowledge(&found.name).map_err(|error| refused_by_disk(&error))?;
+            let known = format.legacy_metadata(&found.name).map_err(|error| refused_by_disk(&error))?;
             (former.uid_validity, former.uid_next) = (known.uid_validity, known.uid_next);
         }
         let id = self.claim_found(now, found, former.uid_validity.and_then(UidValidity::new))?;
-        self.finish_turn(now, Vec::new());
-        self.check_sound()?;
+        self.finish_batch(now, Vec::new());
+        self.check_healthy()?;
         format.adopt(&found.name, id).map_err(|error| refused_by_disk(&error))?;
         // After a journal loss the legacy ACL is ignored: rights may have been granted or revoked since it
         // was written.
-        if self.is_taking_over(id) && !self.lost_state {
-            let access = format.former_access(&found.name).map_err(|error| refused_by_disk(&error))?;
+        if self.is_adopting(id) && !self.lost_state {
+            let access = format.legacy_acl(&found.name).map_err(|error| refused_by_disk(&error))?;
             self.adopt_access(now, id, &access);
-            self.note_guid(now, id, former.guid)?;
+            self.record_guid(now, id, former.guid)?;
         }
-        self.observe_mailbox(now, id, true)?;
+        self.rescan_mailbox(now, id, true)?;
         let same = self.uid_validity(id).ok().map(UidValidity::get) == former.uid_validity;
         if same {
             self.raise_uid_next(now, id, former.uid_next.unwrap_or(0));
@@ -86,18 +89,18 @@ impl Owner {
         if self.lost_state {
             self.skip_uids(now, id);
         }
-        self.end_taking_over(now, id);
-        self.finish_turn(now, Vec::new());
-        self.check_sound()
+        self.finish_adoption(now, id);
+        self.finish_batch(now, Vec::new());
+        self.check_healthy()
     }
 
     /// Handles the configured mailboxes when some mailboxes on disk could not be adopted.
     ///
     /// A mailbox created now could take the place of an unadopted one, whose messages would then get new
     /// UIDs. Creation therefore waits for the next open. If INBOX is unadopted, the account is not served.
-    pub(crate) fn create_beside_untaken(&mut self, now: Now) -> Result<(), Refused> {
+    pub(crate) fn ensure_inbox(&mut self, now: Now) -> Result<(), Refused> {
         let inbox = self.image.state.inbox();
-        if self.uid_validity(inbox).is_ok() && (self.lost_state || !self.is_taking_over(inbox)) {
+        if self.uid_validity(inbox).is_ok() && (self.lost_state || !self.is_adopting(inbox)) {
             return Ok(());
         }
         let found = self.setup.format.mailboxes(now.unix_us).map_err(|error| refused_by_disk(&error))?;
@@ -110,32 +113,32 @@ impl Owner {
     }
 
     /// Adopts the legacy server's subscription list, unless the account already has subscriptions of its own.
-    pub(crate) fn look_for_subscriptions(&mut self, now: Now) {
+    pub(crate) fn try_adopt_subscriptions(&mut self, now: Now) {
         let is_former = self.image.state.subscriptions().next().is_none() && !self.image.dues.subscriptions;
         let trouble = is_former.then(|| self.adopt_subscriptions(now).err()).flatten();
         if let Some(trouble) = trouble.as_ref().filter(|_| !self.lacks_subscriptions) {
-            self.report("cannot adopt the subscription list; will retry", &trouble.to_string());
+            self.log_failure("cannot adopt the subscription list; will retry", &trouble.to_string());
         }
         self.lacks_subscriptions = trouble.is_some();
     }
 
     /// Reports directories that are skipped because their names are not valid mailbox names.
-    pub(crate) fn tell_unnamed(&mut self) -> nfs_compat::Result<()> {
-        for directory in self.setup.format.unnamed()? {
+    pub(crate) fn report_invalid_names(&mut self) -> nfs_compat::Result<()> {
+        for directory in self.setup.format.unmapped_directories()? {
             let wrong =
                 "its name is not a valid mailbox name: rename it, in modified UTF-7 and without empty levels";
-            self.left_out(&directory, wrong, "this mailbox, until it is renamed");
+            self.report_skipped(&directory, wrong, "this mailbox, until it is renamed");
         }
         Ok(())
     }
 
     /// Records that all existing messages of the mailbox are in the journal.
-    pub(crate) fn end_taking_over(&mut self, now: Now, id: MailboxId) {
-        if self.is_taking_over(id) {
-            self.count_carried_over(id);
+    pub(crate) fn finish_adoption(&mut self, now: Now, id: MailboxId) {
+        if self.is_adopting(id) {
+            self.check_adopted_count(id);
             let stamp = self.stamp(now);
             self.declare_home(stamp, id);
-            self.note_taking_over(now, id, false);
+            self.set_adopting(now, id, false);
         }
     }
 
@@ -152,7 +155,7 @@ impl Owner {
         }
         let uid_validity = match former {
             Some(former) => former,
-            None if self.lost_state => self.found_uid_validity(now)?,
+            None if self.lost_state => self.recovered_uid_validity(now)?,
             None => {
                 // A peer site may have found the same directory.
                 self.setup.past.require_agreement();
@@ -171,7 +174,7 @@ impl Owner {
             }
             None => self.claim_new(stamp, stamp.into(), &found.name, uid_validity, None)?,
         };
-        self.note_taking_over(now, id, true);
+        self.set_adopting(now, id, true);
         Ok(id)
     }
 
@@ -183,7 +186,7 @@ impl Owner {
         if let Err(refused) =
             self.claim_as(Stamp::ZERO, modseq, &MailboxName::inbox(), id, uid_validity, None)
         {
-            self.report("cannot create INBOX", &refused.to_string());
+            self.log_failure("cannot create INBOX", &refused.to_string());
         }
     }
 
@@ -205,7 +208,7 @@ impl Owner {
 
     /// Subscribes to every name in the legacy server's list.
     pub(crate) fn adopt_subscriptions(&mut self, now: Now) -> Result<(), Refused> {
-        let names = self.setup.format.former_subscriptions().map_err(|error| refused_by_disk(&error))?;
+        let names = self.setup.format.legacy_subscriptions().map_err(|error| refused_by_disk(&error))?;
         for name in names {
             self.subscribe(now, &name, true)?;
         }

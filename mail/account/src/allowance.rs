@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - A new limit applies from the next message on, because the owner, its snapshots and their readers share
-//!   one [`Allowance`].
+//!   one [`QuotaLimits`].
 //! - An exempt mailbox is never full and adds nothing to the usage.
 //! - Limits are checked before mail is added. They never affect stored mail.
 
@@ -16,7 +16,7 @@ use crate::snapshot::Snapshot;
 
 /// A number of messages and their total size as clients see it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Amount {
+pub struct QuotaAmount {
     pub bytes: u64,
     pub messages: u64,
 }
@@ -29,14 +29,14 @@ pub struct Quota {
     /// How far a delivery may exceed `bytes`, if the account was below the limit when it arrived.
     pub grace_bytes: u64,
     /// Mailboxes with their own rules.
-    pub mailboxes: BTreeMap<MailboxName, Share>,
+    pub mailboxes: BTreeMap<MailboxName, MailboxAllowance>,
 }
 
 /// How the account's limits apply to one mailbox.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Share {
+pub enum MailboxAllowance {
     /// The mailbox accepts this much beyond the account's limits.
-    More(Amount),
+    More(QuotaAmount),
     Uncounted,
 }
 
@@ -46,32 +46,35 @@ impl Quota {
     }
 
     /// The account's usage, excluding exempt mailboxes.
-    pub fn used(&self, snapshot: &Snapshot) -> Amount {
-        let all = Amount { bytes: snapshot.used_bytes, messages: snapshot.messages };
-        let all = snapshot.unnumbered_room.values().fold(all, |all, room| all.with(*room));
-        let views = self.uncounted().filter_map(|name| snapshot.by_name(name)?.view.as_ref());
+    pub fn used(&self, snapshot: &Snapshot) -> QuotaAmount {
+        let all = QuotaAmount { bytes: snapshot.used_bytes, messages: snapshot.messages };
+        let all = snapshot.unnumbered_room.values().fold(all, |all, room| all.plus(*room));
+        let views = self.exempt_mailboxes().filter_map(|name| snapshot.by_name(name)?.view.as_ref());
         views.fold(all, |all, view| {
             let room = snapshot.unnumbered_room.get(&view.id).copied().unwrap_or_default();
-            all.without(view.size_bytes, u64::from(view.len())).without(room.bytes, room.messages)
+            all.minus(view.size_bytes, u64::from(view.len())).minus(room.bytes, room.messages)
         })
     }
 
-    pub(crate) fn uncounted(&self) -> impl Iterator<Item = &MailboxName> {
-        self.mailboxes.iter().filter(|(_, share)| **share == Share::Uncounted).map(|(name, _)| name)
+    pub(crate) fn exempt_mailboxes(&self) -> impl Iterator<Item = &MailboxName> {
+        self.mailboxes
+            .iter()
+            .filter(|(_, share)| **share == MailboxAllowance::Uncounted)
+            .map(|(name, _)| name)
     }
 
     /// Checks that `more` may be added to the mailbox `to`.
     pub(crate) fn check(
         &self,
         to: Option<&MailboxName>,
-        used: Amount,
-        more: Amount,
+        used: QuotaAmount,
+        more: QuotaAmount,
         is_delivered: bool,
     ) -> Result<(), Refused> {
         let extra = match to.and_then(|to| self.mailboxes.get(to)) {
-            Some(Share::Uncounted) => return Ok(()),
-            Some(Share::More(extra)) => *extra,
-            None => Amount::default(),
+            Some(MailboxAllowance::Uncounted) => return Ok(()),
+            Some(MailboxAllowance::More(extra)) => *extra,
+            None => QuotaAmount::default(),
         };
         let check = |what, used: u64, more: u64, limit: Option<u64>, extra: u64, grace: u64| {
             let Some(limit) = limit.map(|limit| limit.saturating_add(extra)) else { return Ok(()) };
@@ -87,23 +90,23 @@ impl Quota {
     }
 }
 
-impl Amount {
-    pub(crate) fn with(self, more: Self) -> Self {
+impl QuotaAmount {
+    pub(crate) fn plus(self, more: Self) -> Self {
         let Self { bytes, messages } = self;
         Self { bytes: bytes.saturating_add(more.bytes), messages: messages.saturating_add(more.messages) }
     }
 
-    pub(crate) fn without(self, bytes: u64, messages: u64) -> Self {
+    pub(crate) fn minus(self, bytes: u64, messages: u64) -> Self {
         Self { bytes: self.bytes.saturating_sub(bytes), messages: self.messages.saturating_sub(messages) }
     }
 }
 
 /// Shared, updatable handle to an account's current quota.
 #[derive(Debug, Default)]
-pub struct Allowance(RwLock<Arc<Quota>>);
+pub struct QuotaLimits(RwLock<Arc<Quota>>);
 
-impl Allowance {
-    pub fn now(&self) -> Arc<Quota> {
+impl QuotaLimits {
+    pub fn current(&self) -> Arc<Quota> {
         Arc::clone(&self.0.read().unwrap_or_else(PoisonError::into_inner))
     }
 

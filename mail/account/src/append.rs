@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use model::op::{self, Header, NumberedUid};
+use model::op::{self, EntryHeader, QualifiedUid};
 use model::{DeliveryKey, EntryId, Flag, MailboxId, MailboxName, MessageId, Op, Uid, UidValidity};
-use store::format::{New, Source};
+use store::format::{NewBody, Source};
 
-use crate::allowance::Amount;
-use crate::door::{Append, Expunge, NewMessage, Numbered, Refused, Reply};
+use crate::allowance::QuotaAmount;
+use crate::door::{Append, Expunge, MailboxRef, NewMessage, Refused, Reply};
 use crate::owner::Owner;
 use crate::setup::Now;
 use crate::snapshot::MessageView;
@@ -20,7 +20,7 @@ struct Staged {
 
 impl Owner {
     pub(crate) fn append(&mut self, now: Now, append: Append) -> Result<Reply, Refused> {
-        let mailbox = self.existing(&append.mailbox)?;
+        let mailbox = self.writable_mailbox(&append.mailbox)?;
         if let Some(reply) = self.delivered_before(mailbox, &append) {
             return Ok(reply);
         }
@@ -32,11 +32,11 @@ impl Owner {
     pub(crate) fn replace(
         &mut self,
         now: Now,
-        from: Numbered,
+        from: MailboxRef,
         uid: Uid,
         append: Append,
     ) -> Result<Reply, Refused> {
-        let mailbox = self.existing(&append.mailbox)?;
+        let mailbox = self.writable_mailbox(&append.mailbox)?;
         let Some(replaced) = self.messages(from, &[uid])?.pop() else {
             return Err(Refused::CannotDo { name: append.mailbox, why: "the message to replace is gone" });
         };
@@ -51,8 +51,8 @@ impl Owner {
         let staged = self.stage_all(now, mailbox, &append)?;
         let stamp = self.stamp(now);
         let entries = staged.iter().map(|staged| staged.entry).collect();
-        for ((message, staged), uid) in append.messages.iter().zip(staged).zip(uids.numbered()) {
-            let header = Header {
+        for ((message, staged), uid) in append.messages.iter().zip(staged).zip(uids.with_validity()) {
+            let header = EntryHeader {
                 message: new_message_id(staged.entry),
                 content: message.body.content,
                 size: message.body.size,
@@ -72,10 +72,10 @@ impl Owner {
     }
 
     /// Looks up a mailbox that exists and is fully adopted, so that messages may be added to it.
-    pub(crate) fn existing(&mut self, name: &MailboxName) -> Result<MailboxId, Refused> {
+    pub(crate) fn writable_mailbox(&mut self, name: &MailboxName) -> Result<MailboxId, Refused> {
         let named = self.image.building.named(&self.image.state, name).filter(|named| named.exists);
         let id = named.map(|named| named.id).ok_or_else(|| Refused::NoMailbox(name.clone()))?;
-        if self.is_taking_over(id) {
+        if self.is_adopting(id) {
             return Err(Refused::Unavailable(format!(
                 "mailbox {name} is still being adopted from the previous server"
             )));
@@ -92,7 +92,7 @@ impl Owner {
     /// expunged is not stored again.
     fn delivered_before(&mut self, mailbox: MailboxId, append: &Append) -> Option<Reply> {
         let key = append.delivery?;
-        let (mut found, mut entries): (Vec<NumberedUid>, _) = (Vec::new(), Vec::new());
+        let (mut found, mut entries): (Vec<QualifiedUid>, _) = (Vec::new(), Vec::new());
         let mut holder = mailbox;
         for message in &append.messages {
             // The first attempt may have come through, or been stored by, a node that adds no header fields or binds no keys.
@@ -123,19 +123,19 @@ impl Owner {
             self.check_keywords(&message.flags)?;
         }
         let in_place = replaced.is_some_and(|(from, _)| from == mailbox);
-        self.check_room(mailbox, messages.len().saturating_sub(usize::from(in_place)))?;
+        self.check_message_limit(mailbox, messages.len().saturating_sub(usize::from(in_place)))?;
         let bytes = messages.iter().map(|message| message.body.wire_size).sum();
-        let added = Amount { bytes, messages: messages.len() as u64 };
-        let replaced = replaced.filter(|(from, _)| !self.is_uncounted(*from));
-        let more = replaced.map_or(added, |(_, replaced)| added.without(replaced.wire_size, 1));
+        let added = QuotaAmount { bytes, messages: messages.len() as u64 };
+        let replaced = replaced.filter(|(from, _)| !self.is_quota_exempt(*from));
+        let more = replaced.map_or(added, |(_, replaced)| added.minus(replaced.wire_size, 1));
         // Mail from an MTA always has a delivery key, because every MTA writes a queue id.
         self.check_quota(mailbox, more, append.delivery.is_some())?;
         self.check_space()
     }
 
     /// The values from which the store derives the base name of a new body.
-    pub(crate) fn new_bytes(&self, now: Now, entry: EntryId, size: u64, wire_size: u64) -> New {
-        New { entry, epoch: self.setup.tenure.epoch, unix_us: now.unix_us, size, wire_size }
+    pub(crate) fn new_body(&self, now: Now, entry: EntryId, size: u64, wire_size: u64) -> NewBody {
+        NewBody { entry, epoch: self.setup.tenure.epoch, unix_us: now.unix_us, size, wire_size }
     }
 
     /// Stages all the bodies, or none.
@@ -144,14 +144,14 @@ impl Owner {
         for (message, ahead) in append.messages.iter().zip(0..) {
             let entry = self.new_entry(ahead)?;
             let entry = stored_key(append, message).map_or(entry, |key| entry.with_delivery(key));
-            let new = self.new_bytes(now, entry, message.body.size, message.body.wire_size);
+            let new = self.new_body(now, entry, message.body.size, message.body.wire_size);
             let format = &self.setup.format;
             let bytes = Source::Spooled { message: &message.body, date: message.internal_date };
             match format.stage_new(mailbox, new, bytes) {
                 Ok(base) => staged.push(Staged { entry, base }),
                 Err(error) => {
                     staged.iter().for_each(|staged| format.unstage(mailbox, &staged.base));
-                    self.note_missing(&error);
+                    self.note_io_error(&error);
                     return Err(refused_by_disk(&error));
                 }
             }

@@ -13,7 +13,7 @@
 //!   indefinitely.
 //! - A file named by Roost whose entry was removed never becomes a message again, wherever it reappears.
 //!   Restoring the message requires a new name (L-UN: names are never reused).
-//! - Flags in a file name that the journal held within [`LATE_US`] are not treated as an external change
+//! - Flags in a file name that the journal held within [`STALE_WRITE_US`] are not treated as an external change
 //!   (L-OB1).
 //! - An owner unlinks or retires only files that it knows to be removed. Even a stale owner knows a prefix of
 //!   the committed journal, and removal is final.
@@ -23,12 +23,12 @@ use std::sync::Arc;
 
 use model::state::Mailbox;
 use model::{EntryId, MailboxId};
-use store::format::maildir::{directory_of, made_under};
+use store::format::maildir::{base_epoch, directory_of};
 use store::format::{FoundMailbox, ObservedFile};
 
 use crate::append::refused_by_disk;
 use crate::door::Refused;
-use crate::dues::{Departed, Placing};
+use crate::dues::{FileInMailbox, PendingPlacement};
 use crate::observe::entry_in;
 use crate::owner::Owner;
 use crate::setup::Now;
@@ -37,19 +37,19 @@ use crate::tenure::Volume;
 
 /// How late a stale owner's write can arrive without being mistaken for an external change. An owner starts
 /// no call after its lease ends, so this bounds the duration of one call, including a suspended machine.
-pub(crate) const LATE_US: u64 = 24 * 60 * 60 * 1_000_000;
+pub(crate) const STALE_WRITE_US: u64 = 24 * 60 * 60 * 1_000_000;
 
 /// Longer than the 60 seconds for which an NFS client caches a directory.
 pub(crate) const STALE_VIEW_US: u64 = 65_000_000;
 
 /// Maps base names to their entries and mailboxes.
-pub(crate) type Homes = HashMap<Arc<str>, (EntryId, MailboxId)>;
+pub(crate) type EntriesByBase = HashMap<Arc<str>, (EntryId, MailboxId)>;
 
 /// Missing files.
 impl Owner {
     /// On a shared volume, keeps only the messages that have been missing for longer than a listing can be
     /// stale.
-    pub(crate) fn keep_long_missed(&mut self, now: Now, id: MailboxId, missing: &mut Vec<MessageView>) {
+    pub(crate) fn retain_long_missing(&mut self, now: Now, id: MailboxId, missing: &mut Vec<MessageView>) {
         if !self.is_shared() {
             return;
         }
@@ -62,13 +62,13 @@ impl Owner {
     }
 
     /// Rechecks the files that the last scan missed, when the directory has not changed since.
-    pub(crate) fn miss_again(&mut self, now: Now, id: MailboxId) -> Result<(), Refused> {
+    pub(crate) fn recheck_missing(&mut self, now: Now, id: MailboxId) -> Result<(), Refused> {
         let is_here = |(_, (mailbox, _)): &(&EntryId, &(MailboxId, u64))| *mailbox == id;
         let here: HashSet<_> = self.missed.iter().filter(is_here).map(|(entry, _)| *entry).collect();
         let view = self.image.building.view(&self.image.state, id).filter(|_| !here.is_empty());
         let Some(view) = view else { return Ok(()) };
         let missing = view.iter().filter(|message| here.contains(&message.entry)).collect();
-        self.observe_missing(now, id, missing)
+        self.handle_missing_files(now, id, missing)
     }
 }
 
@@ -79,23 +79,23 @@ impl Owner {
 
     /// Schedules a directory repair after a not-found error, because a stale owner may have moved the
     /// directory.
-    pub(crate) fn note_missing(&mut self, error: &nfs_compat::Error) {
+    pub(crate) fn note_io_error(&mut self, error: &nfs_compat::Error) {
         if self.is_shared() && error.is_not_found() {
             self.image.dues.arrange = true;
         }
     }
 
     /// Passes the account's keywords to the store, so that all owners assign them the same Maildir letters.
-    pub(crate) fn tell_keywords(&mut self) {
+    pub(crate) fn sync_keywords(&mut self) {
         let known = self.image.state.known_keywords().count();
         if self.is_shared() && known != self.keywords_told {
             self.keywords_told = known;
-            self.setup.format.know_keywords(self.image.state.known_keywords().cloned().collect());
+            self.setup.format.set_keyword_order(self.image.state.known_keywords().cloned().collect());
         }
     }
 
     /// Moves mailbox directories back to the names that they have in the journal.
-    pub(crate) fn straighten(&mut self, now: Now) -> Result<(), Refused> {
+    pub(crate) fn repair_directories(&mut self, now: Now) -> Result<(), Refused> {
         if !self.is_shared() || self.has_pending() {
             return Ok(());
         }
@@ -114,71 +114,71 @@ impl Owner {
         };
         if !found.iter().all(is_right) || in_place.len() < names.existing() {
             self.image.dues.arrange = true;
-            self.carry_out(now);
+            self.apply_writeback(now);
         }
         Ok(())
     }
 
     /// Whether the journal says that this mailbox was deleted.
-    pub(crate) fn is_gone(&self, id: MailboxId) -> bool {
+    pub(crate) fn is_mailbox_deleted(&self, id: MailboxId) -> bool {
         self.image.state.mailbox(id).is_some_and(|mailbox| !mailbox.is_live())
     }
 
     /// Moves back or retires a file that belongs to another mailbox or to a removed message. Returns false if
     /// the file is neither, and so may be a new message.
-    pub(crate) fn is_astray(
+    pub(crate) fn repair_if_misplaced(
         &mut self,
         now: Now,
         id: MailboxId,
         base: &Arc<str>,
         own: Option<EntryId>,
-        homes: &Homes,
+        homes: &EntriesByBase,
     ) -> Result<bool, Refused> {
         if !self.is_shared() {
             return Ok(false);
         }
-        if let Some((entry, home)) = self.home_of(id, base, own, homes) {
+        if let Some((entry, home)) = self.find_elsewhere(id, base, own, homes) {
             let has = self.setup.format.has(home, base).map_err(|error| refused_by_disk(&error))?;
             if !has {
-                self.bring_back(entry, home, base, vec![id]);
+                self.queue_move_back(entry, home, base, vec![id]);
             }
             return Ok(!has);
         }
         // A file from a later epoch is unknown to this owner, which must then be the stale one.
-        let is_known = made_under(base).is_none_or(|epoch| epoch <= self.setup.tenure.epoch);
+        let is_known = base_epoch(base).is_none_or(|epoch| epoch <= self.setup.tenure.epoch);
         let is_removed = |entry: EntryId| {
             let state = &self.image.state;
             is_known && state.place_of(entry).is_none() && state.version().covers(entry.creation())
         };
         if own.is_some_and(is_removed) {
-            self.retire_again(now, Departed { mailbox: id, base: Arc::clone(base) });
+            self.retire_again(now, FileInMailbox { mailbox: id, base: Arc::clone(base) });
             return Ok(true);
         }
         Ok(false)
     }
 
     /// Finds the message with this base name in a mailbox other than `not`.
-    fn home_of(
+    fn find_elsewhere(
         &self,
         not: MailboxId,
         base: &Arc<str>,
         own: Option<EntryId>,
-        homes: &Homes,
+        homes: &EntriesByBase,
     ) -> Option<(EntryId, MailboxId)> {
         let Some(entry) = own else { return homes.get(base).copied() };
-        let (home, message) = self.image.shown(entry)?;
+        let (home, message) = self.image.visible(entry)?;
         (home != not && *message.base == **base).then_some((entry, home))
     }
 
     /// For the files in mailbox `not` that other programs named, finds messages with the same base name in
     /// other mailboxes.
-    pub(crate) fn homes_of(&self, not: MailboxId, files: &[ObservedFile]) -> Homes {
+    pub(crate) fn find_foreign_bases(&self, not: MailboxId, files: &[ObservedFile]) -> EntriesByBase {
         let foreign: HashSet<&str> =
             files.iter().map(|file| &*file.base).filter(|base| entry_in(base).is_none()).collect();
         // No owner moves a message into a mailbox that is still being adopted.
-        let is_new = self.is_taking_over(not) && !self.lost_state;
+        let is_new = self.is_adopting(not) && !self.lost_state;
         if !self.is_shared() || foreign.is_empty() || is_new {
-            return Homes::new();
+            return EntriesByBase::new();
         }
         let others = self.image.building.views().filter(|(id, _)| *id != not);
         let messages = others.flat_map(|(id, view)| view.iter().map(move |message| (id, message)));
@@ -186,14 +186,14 @@ impl Owner {
         known.map(|(id, message)| (message.base.shared(), (message.entry, id))).collect()
     }
 
-    fn bring_back(&mut self, entry: EntryId, mailbox: MailboxId, base: &Arc<str>, from: Vec<MailboxId>) {
+    fn queue_move_back(&mut self, entry: EntryId, mailbox: MailboxId, base: &Arc<str>, from: Vec<MailboxId>) {
         tracing::info!(account = %self.setup.account, %base, "message file is in the wrong mailbox; moving it back");
         let base = Arc::clone(base);
-        self.image.dues.place.insert(entry, Placing { mailbox, base, from, attempts: 0 });
+        self.image.dues.place.insert(entry, PendingPlacement { mailbox, base, from, attempts: 0 });
     }
 
     /// Retires the file of a removed message that has reappeared.
-    pub(crate) fn retire_again(&mut self, now: Now, departed: Departed) {
+    pub(crate) fn retire_again(&mut self, now: Now, departed: FileInMailbox) {
         self.image.dues.unsynced.insert(departed.mailbox);
         if let Err(error) = self.setup.format.retire(departed.mailbox, &departed.base, now.unix_s()) {
             tracing::warn!(account = %self.setup.account, %error, "cannot retire the reappeared file of a removed message; will retry");
@@ -203,7 +203,7 @@ impl Owner {
 
     /// Searches the other mailboxes for missing messages. Those found are queued to move back and dropped
     /// from `missing`.
-    pub(crate) fn bring_back_strays(
+    pub(crate) fn recover_misplaced(
         &mut self,
         id: MailboxId,
         missing: &mut Vec<MessageView>,
@@ -212,7 +212,7 @@ impl Owner {
             return Ok(());
         }
         let format = Arc::clone(&self.setup.format);
-        for (other, _) in self.wanted() {
+        for (other, _) in self.existing_mailboxes() {
             if missing.is_empty() {
                 break;
             }
@@ -228,7 +228,7 @@ impl Owner {
                 if theirs.is_some_and(|view| view.iter().any(|their| their.base == message.base)) {
                     continue;
                 }
-                self.bring_back(message.entry, id, &message.base.shared(), vec![other]);
+                self.queue_move_back(message.entry, id, &message.base.shared(), vec![other]);
                 missing.retain(|other| other.entry != message.entry);
             }
         }

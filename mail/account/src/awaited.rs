@@ -11,21 +11,21 @@ use std::collections::BTreeSet;
 use model::state::Effects;
 use model::{AccountState, EntryId, MailboxId, Uid, UidValidity};
 
-use crate::unnumbered::Unnumbered;
+use crate::unnumbered::PendingUids;
 
 #[derive(Debug, Default)]
-pub(crate) struct Awaited {
+pub(crate) struct PendingMessages {
     /// Entries whose body is pending. Includes removed entries, which a peer site may have moved
     /// concurrently.
     pub(crate) hollow: BTreeSet<EntryId>,
     /// Entries whose body was here and is now missing. They stay visible ([`crate::lost`]).
     pub(crate) lost: BTreeSet<EntryId>,
     /// Entries that wait for a UID.
-    pub(crate) unnumbered: Unnumbered,
+    pub(crate) unnumbered: PendingUids,
     /// Entries that need a new UID, until the owner takes the list. Their UID is below one that clients have
     /// seen, or another message has it, because a site that lost its state can assign a UID twice (I3). The
     /// message that arrived first stays visible.
-    pub(crate) late: Vec<Late>,
+    pub(crate) late: Vec<LateUid>,
     /// Entries that were removed here, alone or with their mailbox, and were revived by a concurrent move or
     /// rename at a peer site. Their bodies may be gone.
     pub(crate) returned: Vec<EntryId>,
@@ -47,30 +47,30 @@ pub(crate) struct Awaited {
 
 /// A message that arrived after messages with higher UIDs.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Late {
+pub(crate) struct LateUid {
     pub(crate) entry: EntryId,
     pub(crate) mailbox: MailboxId,
     pub(crate) uid: Uid,
 }
 
-impl Awaited {
+impl PendingMessages {
     /// Whether the message's body is believed to be at this site.
-    pub(crate) fn has_bytes(&self, entry: EntryId) -> bool {
+    pub(crate) fn has_body(&self, entry: EntryId) -> bool {
         !self.hollow.contains(&entry) && !self.lost.contains(&entry)
     }
 
     /// Entries that are in a mailbox but wait for a UID or for earlier messages.
-    pub(crate) fn unshown(&self) -> impl Iterator<Item = EntryId> {
+    pub(crate) fn withheld(&self) -> impl Iterator<Item = EntryId> {
         self.unnumbered.iter().chain(&self.early).copied()
     }
 
     /// Whether no message in any mailbox waits for its body.
-    pub(crate) fn is_whole(&self, state: &AccountState) -> bool {
+    pub(crate) fn is_complete(&self, state: &AccountState) -> bool {
         !self.hollow.iter().any(|entry| state.place_of(*entry).is_some())
     }
 
     /// The lowest UID in the mailbox whose body is pending.
-    pub(crate) fn lowest(
+    pub(crate) fn lowest_pending_uid(
         &self,
         state: &AccountState,
         mailbox: MailboxId,
@@ -91,7 +91,7 @@ impl Awaited {
     }
 
     /// Records that the entry's body has arrived.
-    pub(crate) fn fill(&mut self, entry: EntryId) {
+    pub(crate) fn body_arrived(&mut self, entry: EntryId) {
         if self.hollow.remove(&entry) {
             self.numbers = None;
         }
@@ -99,7 +99,7 @@ impl Awaited {
 
     /// Returns whether the message must wait for the body of one with a lower UID, and if so adds it to
     /// `early`. UIDs below `exposed_next` are ignored, because they will be reassigned anyway.
-    pub(crate) fn waits(
+    pub(crate) fn must_wait(
         &mut self,
         state: &AccountState,
         entry: EntryId,
@@ -124,13 +124,13 @@ impl Awaited {
 
     /// Returns the mailbox and UID under which the entry is visible (V1 to V3, V7), and records what it
     /// lacks. `was_shown` is true if it was visible until now.
-    pub(crate) fn look(
+    pub(crate) fn classify(
         &mut self,
         state: &AccountState,
         entry: EntryId,
         was_shown: bool,
     ) -> Option<(MailboxId, Uid)> {
-        let place = state.place_of(entry).filter(|_| state.twin_shown(entry).is_none());
+        let place = state.place_of(entry).filter(|_| state.shown_duplicate(entry).is_none());
         let shown = place.and_then(|place| Some((place.mailbox, place.uid?.1)));
         let was_there = was_shown
             || self.unnumbered.contains(entry)

@@ -15,14 +15,14 @@ use model::{MailboxId, Uid};
 use crate::snapshot::MailboxView;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Bookmark {
+pub struct VerifyProgress {
     /// When the verification first started.
     pub began_unix_s: i64,
     /// For each mailbox, its UIDVALIDITY and the UID up to which it is verified.
     sound: BTreeMap<MailboxId, (u32, u32)>,
 }
 
-impl Bookmark {
+impl VerifyProgress {
     pub(crate) fn new(began_unix_s: i64) -> Self {
         Self { began_unix_s, sound: BTreeMap::new() }
     }
@@ -51,7 +51,7 @@ impl Bookmark {
     }
 }
 
-impl fmt::Display for Bookmark {
+impl fmt::Display for VerifyProgress {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(out, "{}", self.began_unix_s)?;
         self.sound.iter().try_for_each(|(id, (uid_validity, uid))| writeln!(out, "{id} {uid_validity} {uid}"))

@@ -1,7 +1,7 @@
 //! Builds the mailbox views of the next snapshot incrementally, as records are applied.
 //!
 //! Invariants:
-//! - The views match [`AccountState`]. [`Building::join`] is called for every record, and [`Building::load`]
+//! - The views match [`AccountState`]. [`ViewBuilder::apply`] is called for every record, and [`ViewBuilder::load`]
 //!   gives the same result from a full state.
 //! - The cost of a record is proportional to what it touches. Code that changes a draft adds it to
 //!   `unpublished`.
@@ -16,36 +16,36 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use model::state::{Effects, Touched};
+use model::state::{DirtyEntries, Effects};
 use model::{AccountId, AccountState, EntryId, Keyword, MailboxId, MailboxName, ModSeq, Uid, UidValidity};
 use serde::{Deserialize, Serialize};
 
-use crate::allowance::{Allowance, Amount};
-use crate::awaited::{Awaited, Late};
-use crate::chunks::{Edits, Messages, is_unseen};
-use crate::dues::{Departed, Dues};
-use crate::roaming::Numbered;
+use crate::allowance::{QuotaAmount, QuotaLimits};
+use crate::awaited::{LateUid, PendingMessages};
+use crate::chunks::{Edits, MessageList, is_unseen};
+use crate::dues::{FileInMailbox, WritebackQueue};
+use crate::roaming::EntryUid;
 use crate::snapshot::{MailboxView, Mailboxes, MessageView, Vanished};
-pub(crate) use names::Named;
-use names::Names;
-use paged::Places;
-pub(crate) use paged::Spilled;
-use publish::Notes;
+use names::MailboxIndex;
+pub(crate) use names::NamedMailbox;
+pub(crate) use paged::SpilledViews;
+use paged::VisibleIndex;
+use publish::AuxiliaryData;
 
 /// In accounts with fewer mailboxes, tests compare each incremental update with a full computation.
 #[cfg(test)]
 const CHECKED_MAILBOXES_MAX: usize = 50;
 
 /// The mutable state from which snapshots are published.
-pub(crate) struct Building {
+pub(crate) struct ViewBuilder {
     account: AccountId,
     drafts: BTreeMap<MailboxId, Draft>,
-    shown: Places,
+    shown: VisibleIndex,
     /// Entries that are hidden because another message has their UID.
     displaced: BTreeSet<EntryId>,
     /// Entries that got a new modseq since the last checkpoint.
-    touched: Touched,
-    names: Names,
+    touched: DirtyEntries,
+    names: MailboxIndex,
     /// A listing of the store that agreed with the journal. LIST skips the comparison until the listing or a mailbox changes.
     pub(crate) checked_listing: Option<Arc<[store::format::FoundMailbox]>>,
     /// The mailboxes of the last snapshot.
@@ -55,16 +55,16 @@ pub(crate) struct Building {
     /// `None` until they are read from the state.
     subscriptions: Option<Arc<BTreeSet<MailboxName>>>,
     /// Metadata, scripts and access lists; `None` until they are read from the state.
-    notes: Option<Notes>,
+    notes: Option<AuxiliaryData>,
     /// Mailboxes whose `notes` a record has changed. `None` stands for the account itself.
     stale_notes: BTreeSet<Option<MailboxId>>,
     /// Interned keyword sets.
     keyword_sets: HashSet<Arc<[Keyword]>>,
     used_bytes: u64,
     messages: u64,
-    pub(crate) awaited: Awaited,
+    pub(crate) awaited: PendingMessages,
     /// Passed on to each snapshot.
-    pub(crate) quota: Arc<Allowance>,
+    pub(crate) quota: Arc<QuotaLimits>,
 }
 
 /// A mailbox view and its pending edits.
@@ -84,7 +84,7 @@ type KeywordUses = BTreeMap<Keyword, u32>;
 
 /// The parts of a view that a checkpoint stores in addition to the state.
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct KeptView {
+pub(crate) struct SavedView {
     highest_modseq: ModSeq,
     recent: u32,
     forgotten_to: ModSeq,
@@ -93,23 +93,23 @@ pub(crate) struct KeptView {
     modseqs: Vec<(Uid, ModSeq)>,
 }
 
-impl KeptView {
+impl SavedView {
     /// Uses the older view's modseqs for messages that this one omits.
-    pub(crate) fn lay_over(&mut self, mut older: Self) {
+    pub(crate) fn overlay(&mut self, mut older: Self) {
         older.modseqs.append(&mut self.modseqs);
         self.modseqs = older.modseqs;
     }
 }
 
-impl Building {
+impl ViewBuilder {
     pub(crate) fn new(account: AccountId) -> Self {
         Self {
             account,
             drafts: BTreeMap::new(),
-            shown: Places::default(),
+            shown: VisibleIndex::default(),
             displaced: BTreeSet::new(),
-            touched: Touched::default(),
-            names: Names::new(MailboxId::derive(account, None, "INBOX", 0)),
+            touched: DirtyEntries::default(),
+            names: MailboxIndex::new(MailboxId::derive(account, None, "INBOX", 0)),
             checked_listing: None,
             published: Mailboxes::default(),
             unpublished: BTreeSet::new(),
@@ -119,7 +119,7 @@ impl Building {
             keyword_sets: HashSet::new(),
             used_bytes: 0,
             messages: 0,
-            awaited: Awaited::default(),
+            awaited: PendingMessages::default(),
             quota: Arc::default(),
         }
     }
@@ -128,7 +128,7 @@ impl Building {
     /// announced UIDNEXT values.
     pub(crate) fn load(
         state: &AccountState,
-        mut kept: BTreeMap<MailboxId, KeptView>,
+        mut kept: BTreeMap<MailboxId, SavedView>,
         hollow: BTreeSet<EntryId>,
         told: Option<&BTreeMap<MailboxId, Uid>>,
     ) -> Self {
@@ -148,7 +148,7 @@ impl Building {
     }
 
     /// The UIDNEXT announced to clients for each mailbox.
-    pub(crate) fn told(&self) -> BTreeMap<MailboxId, Uid> {
+    pub(crate) fn announced_uid_next(&self) -> BTreeMap<MailboxId, Uid> {
         self.drafts.iter().map(|(id, draft)| (*id, draft.view.uid_next)).collect()
     }
 
@@ -156,7 +156,7 @@ impl Building {
     fn load_mailbox(
         &mut self,
         state: &AccountState,
-        (id, kept): (MailboxId, KeptView),
+        (id, kept): (MailboxId, SavedView),
         told: Option<Uid>,
         shown_as: &mut Vec<(EntryId, (MailboxId, Uid))>,
     ) {
@@ -165,9 +165,9 @@ impl Building {
         modseqs.sort_by_key(|(uid, _)| *uid);
         let awaited = &mut self.awaited;
         let mut shown = |entry| {
-            let shown = awaited.look(state, entry, false).map(|(_, uid)| uid).filter(|uid| {
+            let shown = awaited.classify(state, entry, false).map(|(_, uid)| uid).filter(|uid| {
                 let is_new = told.filter(|told| uid >= told);
-                !is_new.is_some_and(|told| awaited.waits(state, entry, (id, *uid), told.get()))
+                !is_new.is_some_and(|told| awaited.must_wait(state, entry, (id, *uid), told.get()))
             });
             if shown.is_none() && !awaited.hollow.contains(&entry) {
                 awaited.hidden.push((entry, id));
@@ -179,7 +179,7 @@ impl Building {
         let (mut placed, mut last): (Vec<_>, _) = (placed.collect(), None);
         placed.sort_unstable_by_key(|(entry, uid, _)| (*uid, *entry));
         for (entry, uid, _) in placed.extract_if(.., |(_, uid, _)| last.replace(*uid) == Some(*uid)) {
-            self.awaited.late.push(Late { entry, mailbox: id, uid });
+            self.awaited.late.push(LateUid { entry, mailbox: id, uid });
             self.displaced.insert(entry);
         }
         let (mut view, mut modseqs) =
@@ -214,10 +214,10 @@ impl Building {
 
     /// Rebuilds the views after the history before `modseq` was lost. Every message gets that modseq, and
     /// clients see every absent UID as vanished. No edits may be pending.
-    pub(crate) fn renewed(&self, state: &AccountState, modseq: ModSeq) -> Self {
-        let renewed = |(id, kept): (MailboxId, KeptView)| {
+    pub(crate) fn with_history_reset(&self, state: &AccountState, modseq: ModSeq) -> Self {
+        let renewed = |(id, kept): (MailboxId, SavedView)| {
             let modseqs = kept.modseqs.into_iter().map(|(uid, _)| (uid, modseq)).collect();
-            let view = KeptView {
+            let view = SavedView {
                 highest_modseq: modseq,
                 forgotten_to: modseq,
                 recent: kept.recent,
@@ -227,8 +227,8 @@ impl Building {
             (id, view)
         };
         let hollow = self.awaited.hollow.clone();
-        let kept = self.keep().into_iter().map(renewed).collect();
-        let mut renewed = Self::load(state, kept, hollow, Some(&self.told()));
+        let kept = self.save().into_iter().map(renewed).collect();
+        let mut renewed = Self::load(state, kept, hollow, Some(&self.announced_uid_next()));
         renewed.quota = Arc::clone(&self.quota);
         renewed.awaited.lost = self.awaited.lost.clone();
         renewed
@@ -251,39 +251,39 @@ impl Building {
     }
 
     /// The view data for a full checkpoint. No edits may be pending.
-    pub(crate) fn keep(&self) -> BTreeMap<MailboxId, KeptView> {
+    pub(crate) fn save(&self) -> BTreeMap<MailboxId, SavedView> {
         let modseqs =
-            |draft: &Draft| draft.view.marks_from(0).map(|marks| (marks.uid, marks.modseq)).collect();
-        self.drafts.iter().map(|(id, draft)| (*id, draft.keep(modseqs(draft)))).collect()
+            |draft: &Draft| draft.view.flags_from(0).map(|marks| (marks.uid, marks.modseq)).collect();
+        self.drafts.iter().map(|(id, draft)| (*id, draft.save(modseqs(draft)))).collect()
     }
 
     /// The view data for an incremental checkpoint that covers only `entries`.
-    pub(crate) fn keep_some(&self, entries: &BTreeSet<EntryId>) -> BTreeMap<MailboxId, KeptView> {
+    pub(crate) fn save_entries(&self, entries: &BTreeSet<EntryId>) -> BTreeMap<MailboxId, SavedView> {
         let mut kept: BTreeMap<_, _> =
-            self.drafts.iter().map(|(id, draft)| (*id, draft.keep(Vec::new()))).collect();
-        for (mailbox, message) in entries.iter().filter_map(|entry| self.shown(*entry)) {
+            self.drafts.iter().map(|(id, draft)| (*id, draft.save(Vec::new()))).collect();
+        for (mailbox, message) in entries.iter().filter_map(|entry| self.visible(*entry)) {
             kept.entry(mailbox).or_default().modseqs.push((message.uid, message.modseq));
         }
         kept
     }
 
     /// Messages that got a modseq since the last call, or since the views were loaded.
-    pub(crate) fn take_touched(&mut self) -> Touched {
+    pub(crate) fn take_touched(&mut self) -> DirtyEntries {
         std::mem::take(&mut self.touched)
     }
 }
 
 /// Applying records.
-impl Building {
+impl ViewBuilder {
     /// Updates the views with a record's effects, and queues the resulting file operations. `can_be_late` is
-    /// true if messages may arrive out of UID order ([`Awaited`]).
-    pub(crate) fn join(
+    /// true if messages may arrive out of UID order ([`PendingMessages`]).
+    pub(crate) fn apply(
         &mut self,
         state: &AccountState,
         effects: &Effects,
         modseq: ModSeq,
         can_be_late: bool,
-        dues: &mut Dues,
+        dues: &mut WritebackQueue,
     ) {
         self.names.invalidate(&effects.mailboxes);
         if !effects.mailboxes.is_empty() {
@@ -291,16 +291,16 @@ impl Building {
         }
         let may_end_waiting = self.awaited.touch(effects);
         for id in &effects.mailboxes {
-            self.join_mailbox(state, *id, modseq, dues);
+            self.apply_mailbox(state, *id, modseq, dues);
         }
         let mut shown_in = BTreeSet::new();
         for entry in &effects.entries {
-            shown_in.extend(self.join_entry(state, *entry, modseq, can_be_late, dues));
+            shown_in.extend(self.apply_entry(state, *entry, modseq, can_be_late, dues));
         }
         if may_end_waiting {
             let early: Vec<_> = self.awaited.early.iter().copied().collect();
             for entry in early {
-                shown_in.extend(self.join_entry(state, entry, modseq, true, dues));
+                shown_in.extend(self.apply_entry(state, entry, modseq, true, dues));
             }
         }
         for mailbox in shown_in {
@@ -312,7 +312,13 @@ impl Building {
 
     /// Updates one mailbox. If its UIDVALIDITY rose, clients treat it as a different mailbox, so its view is
     /// rebuilt.
-    fn join_mailbox(&mut self, state: &AccountState, id: MailboxId, modseq: ModSeq, dues: &mut Dues) {
+    fn apply_mailbox(
+        &mut self,
+        state: &AccountState,
+        id: MailboxId,
+        modseq: ModSeq,
+        dues: &mut WritebackQueue,
+    ) {
         let Some(uid_validity) = state.mailbox(id).and_then(|mailbox| mailbox.uid_validity()) else { return };
         let known = self.drafts.get(&id).map(|draft| draft.view.uid_validity);
         if known == Some(uid_validity) {
@@ -327,7 +333,7 @@ impl Building {
             self.messages -= u64::from(view.len());
             for message in view.iter() {
                 self.shown.set(message.entry, None);
-                dues.hide([(message.entry, Departed { mailbox: id, base: message.base.shared() })]);
+                dues.hide([(message.entry, FileInMailbox { mailbox: id, base: message.base.shared() })]);
             }
         }
         let mut view = MailboxView::empty(id, uid_validity, 0);
@@ -338,7 +344,7 @@ impl Building {
         let entries: Vec<_> = state.entries_in(id).map(|(entry, ..)| entry).collect();
         for entry in entries {
             // No client has seen the new view, so no UID can be late.
-            self.join_entry(state, entry, modseq, false, dues);
+            self.apply_entry(state, entry, modseq, false, dues);
         }
         self.awaited.returned.retain(|entry| !before.contains(entry));
         if let Some(draft) = self.drafts.get_mut(&id) {
@@ -347,21 +353,21 @@ impl Building {
     }
 
     /// Updates one entry. Returns its mailbox if it was inserted or reinserted there.
-    fn join_entry(
+    fn apply_entry(
         &mut self,
         state: &AccountState,
         entry: EntryId,
         modseq: ModSeq,
         can_be_late: bool,
-        dues: &mut Dues,
+        dues: &mut WritebackQueue,
     ) -> Option<MailboxId> {
         self.displaced.remove(&entry);
         let before = self.shown.get(entry);
         let old = before.and_then(|(mailbox, uid)| self.message(mailbox, uid));
-        let after = self.awaited.look(state, entry, before.is_some());
-        let after = self.in_turn(state, entry, [before, after], can_be_late);
+        let after = self.awaited.classify(state, entry, before.is_some());
+        let after = self.unless_waiting(state, entry, [before, after], can_be_late);
         if self.awaited.tells {
-            self.miss_others(state, entry, [before, after], modseq);
+            self.mark_others_vanished(state, entry, [before, after], modseq);
         }
         let new = after.and_then(|place| self.message_view(state, entry, place, modseq));
         if let (Some(old), Some(new)) = (&old, &new)
@@ -370,7 +376,7 @@ impl Building {
             if old.flags != new.flags || old.keywords != new.keywords {
                 dues.flags_changed(entry, old, modseq);
             } else if old.base == new.base && old.uidl == new.uidl && !self.awaited.tells {
-                self.describe_anew(before?.0, old, new);
+                self.update_silently(before?.0, old, new);
                 return None;
             }
         }
@@ -393,7 +399,7 @@ impl Building {
         let is_taken = self.message(mailbox, uid).is_some_and(|held| held.entry != entry);
         if is_taken || can_be_late && before != after && self.drafts.get(&mailbox)?.exposed_next.0 > uid.get()
         {
-            self.awaited.late.push(Late { entry, mailbox, uid });
+            self.awaited.late.push(LateUid { entry, mailbox, uid });
         }
         if is_taken {
             self.displaced.insert(entry);
@@ -405,7 +411,7 @@ impl Building {
 
     /// Updates a message without a new modseq, so clients are not notified. A message that was recovered
     /// after a loss, or imported at two sites, takes the dates and id of its earliest append.
-    fn describe_anew(&mut self, mailbox: MailboxId, old: &MessageView, new: &MessageView) {
+    fn update_silently(&mut self, mailbox: MailboxId, old: &MessageView, new: &MessageView) {
         let new = MessageView { modseq: old.modseq, ..new.clone() };
         if let Some(draft) = self.drafts.get_mut(&mailbox).filter(|_| new != *old) {
             self.unpublished.insert(mailbox);
@@ -414,8 +420,8 @@ impl Building {
         }
     }
 
-    /// Returns `after`, unless the entry must wait for messages with lower UIDs ([`Awaited`]).
-    fn in_turn(
+    /// Returns `after`, unless the entry must wait for messages with lower UIDs ([`PendingMessages`]).
+    fn unless_waiting(
         &mut self,
         state: &AccountState,
         entry: EntryId,
@@ -428,7 +434,7 @@ impl Building {
             return after;
         }
         let exposed_next = self.drafts.get(&place.0).map_or(1, |draft| draft.exposed_next.0);
-        (!self.awaited.waits(state, entry, place, exposed_next)).then_some(place)
+        (!self.awaited.must_wait(state, entry, place, exposed_next)).then_some(place)
     }
 
     fn remove(&mut self, mailbox: MailboxId, uid: Uid, old: &MessageView, modseq: ModSeq, vanishes: bool) {
@@ -450,7 +456,7 @@ impl Building {
         self.used_bytes += new.wire_size;
         self.messages += 1;
         self.shown.set(new.entry, Some((mailbox, new.uid)));
-        self.touched.note(new.entry, self.shown.len());
+        self.touched.mark(new.entry, self.shown.len());
         draft.touched = draft.touched.max(modseq);
         draft.exposed_next.1 = draft.exposed_next.1.max(new.uid.get().saturating_add(1));
         draft.edits.insert(new.uid, Some(new));
@@ -464,7 +470,7 @@ impl Building {
 
     /// Records the UID as vanished, unless the message is visible under it. Clients of a peer site may have
     /// seen that UID.
-    pub(crate) fn miss(&mut self, (entry, mailbox, uid): Numbered, modseq: ModSeq) {
+    pub(crate) fn mark_vanished(&mut self, (entry, mailbox, uid): EntryUid, modseq: ModSeq) {
         let (uid_validity, uid) = uid;
         if let Some(draft) = self.drafts.get_mut(&mailbox)
             && draft.view.uid_validity == uid_validity
@@ -476,16 +482,16 @@ impl Building {
     }
 
     /// Records all UIDs of a message as vanished, except those under which it is or was just visible.
-    fn miss_others(
+    fn mark_others_vanished(
         &mut self,
         state: &AccountState,
         entry: EntryId,
         shown: [Option<(MailboxId, Uid)>; 2],
         modseq: ModSeq,
     ) {
-        for (mailbox, uid) in state.numbers_of(entry) {
+        for (mailbox, uid) in state.uids_of(entry) {
             if !shown.contains(&Some((mailbox, uid.1))) {
-                self.miss((entry, mailbox, uid), modseq);
+                self.mark_vanished((entry, mailbox, uid), modseq);
             }
         }
     }
@@ -504,7 +510,7 @@ impl Building {
             flags: known.system_flags(),
             keywords: self.keyword_set(state.keywords_of(&known)),
             save_date: moved.unwrap_or(header.save_date),
-            ..MessageView::bare(entry, header, uid, modseq)
+            ..MessageView::from_header(entry, header, uid, modseq)
         })
     }
 
@@ -522,7 +528,7 @@ impl Building {
 }
 
 /// Lookups that include pending edits.
-impl Building {
+impl ViewBuilder {
     pub(crate) fn message(&self, mailbox: MailboxId, uid: Uid) -> Option<MessageView> {
         let draft = self.drafts.get(&mailbox)?;
         match draft.edits.get(&uid) {
@@ -532,7 +538,7 @@ impl Building {
     }
 
     /// The mailbox and view of an entry, if it is visible.
-    pub(crate) fn shown(&self, entry: EntryId) -> Option<(MailboxId, MessageView)> {
+    pub(crate) fn visible(&self, entry: EntryId) -> Option<(MailboxId, MessageView)> {
         let (mailbox, uid) = self.shown.get(entry)?;
         Some((mailbox, self.message(mailbox, uid)?))
     }
@@ -544,13 +550,13 @@ impl Building {
         Some(Arc::clone(&draft.view))
     }
 
-    pub(crate) fn names(&mut self, state: &AccountState) -> &Names {
+    pub(crate) fn names(&mut self, state: &AccountState) -> &MailboxIndex {
         self.names.update(state);
         &self.names
     }
 
     /// Looks a name up, under any equivalent spelling.
-    pub(crate) fn named(&mut self, state: &AccountState, name: &MailboxName) -> Option<Named> {
+    pub(crate) fn named(&mut self, state: &AccountState, name: &MailboxName) -> Option<NamedMailbox> {
         let names = self.names(state);
         names.get(&names.spelling(name))
     }
@@ -595,15 +601,15 @@ impl Building {
     }
 
     /// Total usage, including messages that wait for a UID.
-    pub(crate) fn used(&self) -> Amount {
-        Amount { bytes: self.used_bytes, messages: self.messages }.with(self.awaited.unnumbered.all())
+    pub(crate) fn used(&self) -> QuotaAmount {
+        QuotaAmount { bytes: self.used_bytes, messages: self.messages }.plus(self.awaited.unnumbered.total())
     }
 
     /// One mailbox's usage, including messages that wait for a UID.
-    pub(crate) fn used_in(&mut self, state: &AccountState, mailbox: MailboxId) -> Amount {
+    pub(crate) fn used_in(&mut self, state: &AccountState, mailbox: MailboxId) -> QuotaAmount {
         let shown = self.view(state, mailbox);
-        let shown = shown.map(|view| Amount { bytes: view.size_bytes, messages: u64::from(view.len()) });
-        shown.unwrap_or_default().with(self.awaited.unnumbered.of(mailbox))
+        let shown = shown.map(|view| QuotaAmount { bytes: view.size_bytes, messages: u64::from(view.len()) });
+        shown.unwrap_or_default().plus(self.awaited.unnumbered.in_mailbox(mailbox))
     }
 }
 
@@ -620,8 +626,8 @@ impl Draft {
         }
     }
 
-    fn keep(&self, modseqs: Vec<(Uid, ModSeq)>) -> KeptView {
-        KeptView {
+    fn save(&self, modseqs: Vec<(Uid, ModSeq)>) -> SavedView {
+        SavedView {
             highest_modseq: self.view.highest_modseq,
             recent: self.view.recent.load(Ordering::Acquire),
             forgotten_to: self.view.vanished.forgotten_to,
@@ -630,13 +636,13 @@ impl Draft {
         }
     }
 
-    fn finished(mut self, state: &AccountState, awaited: &Awaited) -> Arc<MailboxView> {
+    fn finished(mut self, state: &AccountState, awaited: &PendingMessages) -> Arc<MailboxView> {
         self.finish(state, awaited);
         self.view
     }
 
     /// Applies the pending edits to a copy of the view.
-    fn finish(&mut self, state: &AccountState, awaited: &Awaited) {
+    fn finish(&mut self, state: &AccountState, awaited: &PendingMessages) {
         let mailbox = (self.view.id, self.view.uid_validity);
         let uid_next = uid_next(state, awaited, mailbox, Some(self.view.uid_next));
         let is_same = self.edits.is_empty() && self.vanished.is_empty() && uid_next <= self.view.uid_next;
@@ -644,7 +650,7 @@ impl Draft {
             return;
         }
         let (keywords, recent) = (Arc::clone(&self.view.keywords), Arc::clone(&self.view.recent));
-        let (messages, vanished) = (Messages::default(), self.view.vanished.clone());
+        let (messages, vanished) = (MessageList::default(), self.view.vanished.clone());
         let mut view = MailboxView { keywords, recent, messages, vanished, ..*self.view };
         let mut unused = Vec::new();
         for (uid, edit) in &self.edits {
@@ -692,12 +698,12 @@ fn count_keywords(uses: &mut KeywordUses, message: &MessageView) {
 /// can keep the UIDs that they have at peer sites. It never falls below the value already announced.
 fn uid_next(
     state: &AccountState,
-    awaited: &Awaited,
+    awaited: &PendingMessages,
     (mailbox, uid_validity): (MailboxId, UidValidity),
     told: Option<Uid>,
 ) -> Uid {
     let greatest = state.mailbox(mailbox).map_or(0, |mailbox| mailbox.greatest_uid(uid_validity));
     let next = Uid::new(greatest.saturating_add(1)).unwrap_or(Uid::FIRST);
     let Some(told) = told.filter(|told| *told < next) else { return next };
-    awaited.lowest(state, mailbox, uid_validity).map_or(next, |lowest| lowest.min(next)).max(told)
+    awaited.lowest_pending_uid(state, mailbox, uid_validity).map_or(next, |lowest| lowest.min(next)).max(told)
 }

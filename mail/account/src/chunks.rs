@@ -12,12 +12,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use model::spill::{Extent, Pageable, Rows, Spill, Sweep};
+use model::spill::{EvictionSweep, Extent, PageRows, Pageable, Spill};
 use model::{ModSeq, SystemFlag, Uid};
 use serde::{Deserialize, Serialize};
 
-use crate::columns::{self, Columns, Loaded};
-use crate::snapshot::{Marks, MessageView, Vanished};
+use crate::columns::{self, Columns, LoadedColumns};
+use crate::snapshot::{MessageFlags, MessageView, Vanished};
 
 pub(crate) const CHUNK_MESSAGES_MAX: usize = columns::ROWS_MAX;
 /// With this limit, a mailbox of 200,000 messages has about fifty groups.
@@ -36,7 +36,7 @@ pub(crate) type Edits = BTreeMap<Uid, Option<MessageView>>;
 
 /// All messages of a mailbox, ascending by UID. Cloning is linear in the number of groups.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Messages {
+pub(crate) struct MessageList {
     groups: Vec<Group>,
     count: u32,
 }
@@ -54,14 +54,14 @@ struct Group {
 #[derive(Clone, Debug)]
 struct Chunk {
     columns: Columns,
-    summary: Summary,
+    summary: ChunkSummary,
     /// The rank of the chunk's first message within its group.
     rank: u32,
 }
 
 /// Aggregate values of a range of messages, available without loading them.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(crate) struct Summary {
+pub(crate) struct ChunkSummary {
     first: Uid,
     last: Uid,
     pub(crate) has_unseen: bool,
@@ -70,14 +70,14 @@ pub(crate) struct Summary {
     pub(crate) modseq: ModSeq,
 }
 
-impl Summary {
-    fn of(marks: &Marks) -> Self {
+impl ChunkSummary {
+    fn of(marks: &MessageFlags) -> Self {
         let (has_unseen, has_deleted) =
             (!marks.flags.contains(SystemFlag::Seen), marks.flags.contains(SystemFlag::Deleted));
         Self { first: marks.uid, last: marks.uid, has_unseen, has_deleted, modseq: marks.modseq }
     }
 
-    fn and(self, next: Self) -> Self {
+    fn combine(self, next: Self) -> Self {
         let (has_unseen, has_deleted) =
             (self.has_unseen || next.has_unseen, self.has_deleted || next.has_deleted);
         Self {
@@ -92,17 +92,18 @@ impl Summary {
 
 /// The location of a mailbox's messages in a spill file: the count, summary and pages of each chunk.
 #[derive(Serialize, Deserialize)]
-pub(crate) struct Spilled(Vec<(u8, Summary, [Extent; 3])>);
+pub(crate) struct SpilledChunks(Vec<(u8, ChunkSummary, [Extent; 3])>);
 
 impl Chunk {
     /// Returns `None` if `messages` is empty.
     fn of(messages: &[MessageView]) -> Option<Self> {
-        Self::around(Columns::of(messages))
+        Self::from_columns(Columns::of(messages))
     }
 
-    fn around(columns: Columns) -> Option<Self> {
-        let marks = columns.marks();
-        let summary = (0..columns.len()).map(|at| Summary::of(&marks.at(at))).reduce(Summary::and)?;
+    fn from_columns(columns: Columns) -> Option<Self> {
+        let marks = columns.flag_columns();
+        let summary =
+            (0..columns.len()).map(|at| ChunkSummary::of(&marks.at(at))).reduce(ChunkSummary::combine)?;
         Some(Self { columns, summary, rank: 0 })
     }
 
@@ -119,32 +120,32 @@ impl Chunk {
         (first..self.len()).map(move |at| loaded.message(at))
     }
 
-    fn marks_from(&self, first: usize) -> impl Iterator<Item = Marks> + use<> {
-        let marks = self.columns.marks();
+    fn marks_from(&self, first: usize) -> impl Iterator<Item = MessageFlags> + use<> {
+        let marks = self.columns.flag_columns();
         (first..self.len()).map(move |at| marks.at(at))
     }
 
     /// Finds the index of `uid`, which must not exceed the chunk's last UID. Loads no page if the chunk's
     /// UIDs are contiguous.
     fn find(&self, uid: Uid) -> Result<usize, usize> {
-        let Summary { first, last, .. } = self.summary;
+        let ChunkSummary { first, last, .. } = self.summary;
         match uid.get().checked_sub(first.get()) {
             None => Err(0),
             Some(at) if (last.get() - first.get()) as usize + 1 == self.len() => Ok(at as usize),
-            Some(_) => self.columns.marks().find(uid),
+            Some(_) => self.columns.flag_columns().find(uid),
         }
     }
 
     /// Applies the edits if they change only flags and modseqs of existing messages. Otherwise returns
     /// `None`.
-    fn marked(&self, edits: &[(Uid, Option<MessageView>)]) -> Option<Self> {
-        let marks = self.columns.marks();
+    fn with_flag_edits(&self, edits: &[(Uid, Option<MessageView>)]) -> Option<Self> {
+        let marks = self.columns.flag_columns();
         let rows = edits.iter().map(|(uid, message)| Some((marks.find(*uid).ok()?, message.as_ref()?)));
-        Self::around(self.columns.marked(&rows.collect::<Option<Vec<_>>>()?)?)
+        Self::from_columns(self.columns.with_flag_edits(&rows.collect::<Option<Vec<_>>>()?)?)
     }
 }
 
-impl Messages {
+impl MessageList {
     /// Builds the list from messages in ascending UID order.
     pub(crate) fn from_ascending(mut messages: impl Iterator<Item = MessageView>) -> Self {
         let (mut all, mut some) = (Self::default(), Vec::new());
@@ -178,21 +179,24 @@ impl Messages {
         self.chunks_from(rank).flat_map(|(chunk, first)| chunk.messages_from(first))
     }
 
-    pub(crate) fn marks_from(&self, rank: u32) -> impl Iterator<Item = Marks> {
+    pub(crate) fn marks_from(&self, rank: u32) -> impl Iterator<Item = MessageFlags> {
         self.chunks_from(rank).flat_map(|(chunk, first)| chunk.marks_from(first))
     }
 
     /// The UIDs of the messages that match a predicate, ascending. The predicate must match a chunk's summary
     /// whenever it matches one of its messages.
-    pub(crate) fn such(&self, is_so: impl Fn(Summary) -> bool + Copy) -> impl Iterator<Item = Uid> {
+    pub(crate) fn matching_uids(
+        &self,
+        is_so: impl Fn(ChunkSummary) -> bool + Copy,
+    ) -> impl Iterator<Item = Uid> {
         let marks =
             self.chunks().filter(move |chunk| is_so(chunk.summary)).flat_map(|chunk| chunk.marks_from(0));
-        marks.filter(move |marks| is_so(Summary::of(marks))).map(|marks| marks.uid)
+        marks.filter(move |marks| is_so(ChunkSummary::of(marks))).map(|marks| marks.uid)
     }
 
     /// The chunks from `rank` on, each with the index of its first message in that range.
     fn chunks_from(&self, rank: u32) -> impl Iterator<Item = (&Chunk, usize)> {
-        let (group, chunk) = self.holder(rank);
+        let (group, chunk) = self.locate_rank(rank);
         let (first, others) = self.groups.get(group..).and_then(<[_]>::split_first).unzip();
         let chunks = first.and_then(|first| first.chunks.get(chunk..)).unwrap_or_default();
         let before = first.zip(chunks.first()).map_or(0, |(group, chunk)| group.rank + chunk.rank);
@@ -206,7 +210,7 @@ impl Messages {
     }
 
     /// The indexes of the last group, and of the last chunk in it, that start at or before `rank`.
-    fn holder(&self, rank: u32) -> (usize, usize) {
+    fn locate_rank(&self, rank: u32) -> (usize, usize) {
         let at = self.groups.partition_point(|group| group.rank <= rank).saturating_sub(1);
         let chunk = self.groups.get(at).map_or(0, |group| {
             group.chunks.partition_point(|chunk| group.rank + chunk.rank <= rank).saturating_sub(1)
@@ -215,7 +219,7 @@ impl Messages {
     }
 
     /// The first group and chunk whose last UID is at least `uid`.
-    fn around(&self, uid: Uid) -> Option<(&Group, &Chunk)> {
+    fn locate_uid(&self, uid: Uid) -> Option<(&Group, &Chunk)> {
         let group = self.groups.get(self.groups.partition_point(|group| group.last < uid))?;
         let chunk = group.chunks.get(group.chunks.partition_point(|chunk| chunk.summary.last < uid))?;
         Some((group, chunk))
@@ -226,30 +230,30 @@ impl Messages {
     }
 
     pub(crate) fn finder(&self) -> impl FnMut(Uid) -> Option<MessageView> {
-        let mut last: Option<(Summary, Loaded)> = None;
+        let mut last: Option<(ChunkSummary, LoadedColumns)> = None;
         move |uid| {
             if last.as_ref().is_none_or(|(summary, _)| !(summary.first..=summary.last).contains(&uid)) {
-                let (_, chunk) = self.around(uid)?;
+                let (_, chunk) = self.locate_uid(uid)?;
                 last = Some((chunk.summary, chunk.columns.load()));
             }
             last.as_ref()?.1.find(uid)
         }
     }
 
-    pub(crate) fn marks_of(&self, uid: Uid) -> Option<Marks> {
-        let marks = self.around(uid)?.1.columns.marks();
+    pub(crate) fn marks_of(&self, uid: Uid) -> Option<MessageFlags> {
+        let marks = self.locate_uid(uid)?.1.columns.flag_columns();
         Some(marks.at(marks.find(uid).ok()?))
     }
 
     /// Rank of the message with this UID, or of the first with a greater one.
     pub(crate) fn rank_of(&self, uid: Uid) -> Result<u32, u32> {
-        let Some((group, chunk)) = self.around(uid) else { return Err(self.count) };
+        let Some((group, chunk)) = self.locate_uid(uid) else { return Err(self.count) };
         let rank = |within: usize| group.rank + chunk.rank + within as u32;
         chunk.find(uid).map(rank).map_err(rank)
     }
 
     /// The messages of `old` and of `self`, excluding the leading and trailing chunks that both share.
-    pub(crate) fn unshared<'a>(&'a self, old: &'a Self) -> [impl Iterator<Item = Marks>; 2] {
+    pub(crate) fn unshared<'a>(&'a self, old: &'a Self) -> [impl Iterator<Item = MessageFlags>; 2] {
         let groups = differing(&old.groups, &self.groups, |a, b| Arc::ptr_eq(&a.chunks, &b.chunks));
         let [old, new] =
             groups.map(|groups| groups.iter().flat_map(|group| group.chunks.iter()).collect::<Vec<_>>());
@@ -275,7 +279,7 @@ impl Messages {
                 }
                 let mine: Vec<_> =
                     std::iter::from_fn(|| edits.next_if(|(uid, _)| *uid <= chunk.summary.last)).collect();
-                match chunk.marked(&mine) {
+                match chunk.with_flag_edits(&mine) {
                     Some(marked) => chunks.push(marked),
                     None => push_chunk(&mut chunks, merge(chunk, mine)),
                 }
@@ -309,7 +313,7 @@ impl Messages {
         {
             chunks.splice(..0, before.chunks.iter().cloned());
         }
-        for piece in evenly(&mut chunks, GROUP_CHUNKS_MAX) {
+        for piece in split_evenly(&mut chunks, GROUP_CHUNKS_MAX) {
             let mut rank = 0;
             for chunk in piece.iter_mut() {
                 chunk.rank = rank;
@@ -335,17 +339,17 @@ impl Messages {
 }
 
 /// Paging.
-impl Messages {
+impl MessageList {
     /// Writes any pages that the spill file lacks. Returns `None` if it is full.
-    pub(crate) fn copy_to(&self, spill: &Arc<dyn Spill>) -> Option<Spilled> {
+    pub(crate) fn copy_to(&self, spill: &Arc<dyn Spill>) -> Option<SpilledChunks> {
         let copy = |chunk: &Chunk| Some((chunk.len() as u8, chunk.summary, chunk.columns.copy_to(spill)?));
-        self.chunks().map(copy).collect::<Option<_>>().map(Spilled)
+        self.chunks().map(copy).collect::<Option<_>>().map(SpilledChunks)
     }
 
     /// Restores the list from a spill file without loading any page.
-    pub(crate) fn at(spill: &Arc<dyn Spill>, Spilled(chunks): Spilled) -> Self {
-        let chunk = |(count, summary, pages): (u8, Summary, _)| Chunk {
-            columns: Columns::at(spill, pages, summary.last, count),
+    pub(crate) fn from_spill(spill: &Arc<dyn Spill>, SpilledChunks(chunks): SpilledChunks) -> Self {
+        let chunk = |(count, summary, pages): (u8, ChunkSummary, _)| Chunk {
+            columns: Columns::from_spill(spill, pages, summary.last, count),
             summary,
             rank: 0,
         };
@@ -355,12 +359,12 @@ impl Messages {
     }
 }
 
-impl Pageable for Messages {
-    fn sweep(&self, sweep: &mut Sweep) {
+impl Pageable for MessageList {
+    fn sweep(&self, sweep: &mut EvictionSweep) {
         self.chunks().for_each(|chunk| chunk.columns.sweep(sweep));
     }
 
-    fn pages_of(&self, Rows { last, count }: Rows<'_>) -> Vec<Vec<u8>> {
+    fn pages_of(&self, PageRows { last, count }: PageRows<'_>) -> Vec<Vec<u8>> {
         let last = last.try_into().ok().map(u32::from_be_bytes).and_then(Uid::new);
         let first = last.and_then(|last| (self.rank_of(last).ok()? + 1).checked_sub(count as u32));
         let messages = first.map(|first| self.iter_from(first).take(count).collect::<Vec<_>>());
@@ -377,11 +381,11 @@ fn push_chunk(chunks: &mut Vec<Chunk>, mut messages: Vec<MessageView>) {
     {
         messages.splice(..0, before.messages());
     }
-    chunks.extend(evenly(&mut messages, CHUNK_MESSAGES_MAX).filter_map(|piece| Chunk::of(piece)));
+    chunks.extend(split_evenly(&mut messages, CHUNK_MESSAGES_MAX).filter_map(|piece| Chunk::of(piece)));
 }
 
 /// Splits a slice into the fewest pieces of at most `max` items, all of similar length.
-fn evenly<T>(all: &mut [T], max: usize) -> std::slice::ChunksMut<'_, T> {
+fn split_evenly<T>(all: &mut [T], max: usize) -> std::slice::ChunksMut<'_, T> {
     let pieces = all.len().div_ceil(max).max(1);
     all.chunks_mut(all.len().div_ceil(pieces).max(1))
 }
@@ -457,15 +461,15 @@ mod tests {
         MessageView::blank(Uid::new(uid).unwrap(), ModSeq(modseq))
     }
 
-    fn messages(count: u32) -> Messages {
-        Messages::from_ascending((1..=count).map(|uid| message(uid, 1)))
+    fn messages(count: u32) -> MessageList {
+        MessageList::from_ascending((1..=count).map(|uid| message(uid, 1)))
     }
 
-    fn chunks(of: &Messages) -> Vec<&Columns> {
+    fn chunks(of: &MessageList) -> Vec<&Columns> {
         of.chunks().map(|chunk| &chunk.columns).collect()
     }
 
-    fn shared(a: &Messages, b: &Messages) -> usize {
+    fn shared(a: &MessageList, b: &MessageList) -> usize {
         let others = chunks(b);
         chunks(a).into_iter().filter(|chunk| others.iter().any(|other| chunk.is_same(other))).count()
     }
@@ -512,7 +516,7 @@ mod tests {
             MessageView { base: base.into(), message: MessageId::from_bytes([7; 16]), ..message }
         };
         for (most, message) in [(80, &delivered as &dyn Fn(u32) -> MessageView), (100, &adopted)] {
-            let all = Messages::from_ascending((1..=6400).map(message));
+            let all = MessageList::from_ascending((1..=6400).map(message));
             let octets: usize =
                 chunks(&all).into_iter().map(|columns| size_of::<Chunk>() + columns.weight()).sum();
             assert!(octets / 6400 < most, "{}", octets / 6400);
@@ -529,7 +533,7 @@ mod tests {
     }
 
     #[test]
-    fn what_vanished_long_ago_is_forgotten_and_the_mailbox_says_so() {
+    fn old_expunges_are_dropped_and_advance_forgotten_to() {
         let mut vanished = Vanished::default();
         let all = u64::try_from(VANISHED_MAX + 10).unwrap();
         vanished.extend((1..=all).map(|at| (ModSeq(at), Uid::new(at as u32).unwrap())).collect());
@@ -562,11 +566,11 @@ mod tests {
 
     proptest! {
         #[test]
-        fn edited_chunks_hold_what_a_plain_map_holds(
+        fn edited_chunks_match_a_plain_map(
             rounds in prop::collection::vec(prop::collection::vec((1u32..2000, any::<bool>()), 1..400), 1..8)
         ) {
             let mut plain = BTreeMap::new();
-            let mut messages = Messages::default();
+            let mut messages = MessageList::default();
             for (round, changes) in rounds.iter().enumerate() {
                 let mut edits = Edits::new();
                 for (uid, stays) in changes {
@@ -590,7 +594,7 @@ mod tests {
                     prop_assert_eq!(found.map_err(|next| next as usize).map(|rank| rank as usize), rank);
                 }
                 let newest = seen.iter().filter(|(_, modseq)| *modseq == round as u64).map(|(uid, _)| *uid);
-                prop_assert!(messages.such(|some| some.modseq.0 >= round as u64).map(Uid::get).eq(newest));
+                prop_assert!(messages.matching_uids(|some| some.modseq.0 >= round as u64).map(Uid::get).eq(newest));
                 for rank in 0..=seen.len() {
                     let wanted = seen.get(rank).map(|(uid, _)| *uid);
                     let uid = |message: MessageView| message.uid.get();

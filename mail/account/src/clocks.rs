@@ -22,13 +22,13 @@ const LEAD_MS_MAX: u64 = AHEAD_MS_MAX / 2;
 impl Owner {
     /// Issues the stamp for one request (R-CK3).
     pub(crate) fn stamp(&mut self, now: Now) -> Stamp {
-        let borne_ms = self.borne_ms(now);
+        let borne_ms = self.capped_now_ms(now);
         self.image.state.clock_mut().issue(borne_ms)
     }
 
     /// The local time, capped at what peer sites accept. A peer clock from before the stamp epoch is clearly
     /// wrong and is ignored.
-    pub(crate) fn borne_ms(&self, now: Now) -> u64 {
+    pub(crate) fn capped_now_ms(&self, now: Now) -> u64 {
         let times = (0..).map_while(SiteId::new).filter_map(|site| self.setup.sites.time_at(site));
         let credible = times.filter(|theirs| *theirs > STAMP_EPOCH_UNIX_MS);
         credible.map(|theirs| theirs.saturating_add(LEAD_MS_MAX)).fold(now.unix_ms(), u64::min)

@@ -12,11 +12,11 @@ use std::fmt;
 use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
 
-use model::packing::{Packing, Repeated, Unpacking};
-use model::spill::{Extent, Page, Rows, Slot, Spill, Sweep};
+use model::packing::{FileNameFields, PackedReader, PackedWriter};
+use model::spill::{EvictionSweep, Extent, Page, PageRows, PageSlot, Spill};
 use model::{ContentId, EntryId, Keyword, MessageId, ModSeq, SystemFlags, Uid};
 
-use crate::snapshot::{Marks, MessageView};
+use crate::snapshot::{MessageFlags, MessageView};
 
 /// Maximum messages in one [`Columns`]. Row numbers and keyword set numbers must fit in one byte.
 pub(crate) const ROWS_MAX: usize = 64;
@@ -26,21 +26,21 @@ const HAS_UIDL: u8 = 2;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Columns {
-    marks: Slot<MarkColumns>,
-    fixed: Arc<Fixed>,
+    marks: PageSlot<FlagColumns>,
+    fixed: Arc<FixedColumns>,
 }
 
 /// The data that a flag change does not affect.
 #[derive(Debug)]
-struct Fixed {
+struct FixedColumns {
     /// The UID of the last message.
     last: [u8; 4],
     count: u8,
-    facts: Slot<Facts>,
-    contents: Slot<Contents>,
+    facts: PageSlot<PackedRows>,
+    contents: PageSlot<ChecksumColumn>,
 }
 
-pub(crate) struct MarkColumns {
+pub(crate) struct FlagColumns {
     uids: Box<[Uid]>,
     modseqs: Box<[ModSeq]>,
     /// Each message's system flags and its 1-based index into `keywords`, or 0 for no keywords.
@@ -49,7 +49,7 @@ pub(crate) struct MarkColumns {
 }
 
 /// Identity, sizes, dates and location.
-struct Facts {
+struct PackedRows {
     /// The offset of each row in `octets`.
     starts: Box<[u32]>,
     octets: Box<[u8]>,
@@ -59,18 +59,18 @@ struct Facts {
     name: Box<[u8]>,
 }
 
-struct Contents(Box<[ContentId]>);
+struct ChecksumColumn(Box<[ContentId]>);
 
 /// Keeps the flag and row pages in memory while it is held.
-pub(crate) struct Loaded {
-    marks: Arc<MarkColumns>,
-    facts: Arc<Facts>,
-    fixed: Arc<Fixed>,
+pub(crate) struct LoadedColumns {
+    marks: Arc<FlagColumns>,
+    facts: Arc<PackedRows>,
+    fixed: Arc<FixedColumns>,
 }
 
-impl Fixed {
-    fn rows(&self) -> Rows<'_> {
-        Rows { last: &self.last, count: self.count.into() }
+impl FixedColumns {
+    fn rows(&self) -> PageRows<'_> {
+        PageRows { last: &self.last, count: self.count.into() }
     }
 }
 
@@ -78,14 +78,15 @@ impl Columns {
     /// Packs between 1 and [`ROWS_MAX`] messages.
     pub(crate) fn of(messages: &[MessageView]) -> Self {
         let last = messages.last().map_or(0, |last| last.uid.get()).to_be_bytes();
-        let (facts, contents) = (Slot::of(Facts::of(messages)), Slot::of(Contents::of(messages)));
-        let marks: Vec<_> = messages.iter().map(MessageView::marks).collect();
-        let fixed = Arc::new(Fixed { last, count: messages.len() as u8, facts, contents });
-        Self { marks: Slot::of(MarkColumns::of(&marks)), fixed }
+        let (facts, contents) =
+            (PageSlot::of(PackedRows::of(messages)), PageSlot::of(ChecksumColumn::of(messages)));
+        let marks: Vec<_> = messages.iter().map(MessageView::flag_state).collect();
+        let fixed = Arc::new(FixedColumns { last, count: messages.len() as u8, facts, contents });
+        Self { marks: PageSlot::of(FlagColumns::of(&marks)), fixed }
     }
 
     /// Returns a copy with the flags and mod-sequences of `rows`, or `None` if anything else in them changed.
-    pub(crate) fn marked(&self, rows: &[(usize, &MessageView)]) -> Option<Self> {
+    pub(crate) fn with_flag_edits(&self, rows: &[(usize, &MessageView)]) -> Option<Self> {
         let loaded = self.load();
         let mut marks: Vec<_> = (0..self.len()).map(|at| loaded.marks.at(at)).collect();
         for (at, message) in rows {
@@ -94,9 +95,9 @@ impl Columns {
             {
                 return None;
             }
-            marks[*at] = message.marks();
+            marks[*at] = message.flag_state();
         }
-        Some(Self { marks: Slot::of(MarkColumns::of(&marks)), fixed: Arc::clone(&self.fixed) })
+        Some(Self { marks: PageSlot::of(FlagColumns::of(&marks)), fixed: Arc::clone(&self.fixed) })
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -107,19 +108,19 @@ impl Columns {
         self.marks.is_same(&other.marks)
     }
 
-    pub(crate) fn marks(&self) -> Arc<MarkColumns> {
+    pub(crate) fn flag_columns(&self) -> Arc<FlagColumns> {
         self.marks.get(self.fixed.rows())
     }
 
-    pub(crate) fn load(&self) -> Loaded {
-        Loaded {
-            marks: self.marks(),
+    pub(crate) fn load(&self) -> LoadedColumns {
+        LoadedColumns {
+            marks: self.flag_columns(),
             facts: self.fixed.facts.get(self.fixed.rows()),
             fixed: Arc::clone(&self.fixed),
         }
     }
 
-    pub(crate) fn sweep(&self, sweep: &mut Sweep) {
+    pub(crate) fn sweep(&self, sweep: &mut EvictionSweep) {
         self.marks.sweep(sweep);
         self.fixed.facts.sweep(sweep);
         self.fixed.contents.sweep(sweep);
@@ -127,44 +128,44 @@ impl Columns {
 
     /// Writes any pages that the spill file lacks. Returns `None` if it is full.
     pub(crate) fn copy_to(&self, spill: &Arc<dyn Spill>) -> Option<[Extent; 3]> {
-        let (Fixed { facts, contents, .. }, rows) = (&*self.fixed, self.fixed.rows());
+        let (FixedColumns { facts, contents, .. }, rows) = (&*self.fixed, self.fixed.rows());
         Some([self.marks.copy_to(spill, rows)?, facts.copy_to(spill, rows)?, contents.copy_to(spill, rows)?])
     }
 
     /// Restores the columns from a spill file without loading any page.
-    pub(crate) fn at(
+    pub(crate) fn from_spill(
         spill: &Arc<dyn Spill>,
         [marks, facts, contents]: [Extent; 3],
         last: Uid,
         count: u8,
     ) -> Self {
-        let (facts, contents) = (Slot::at(spill, facts), Slot::at(spill, contents));
+        let (facts, contents) = (PageSlot::from_spill(spill, facts), PageSlot::from_spill(spill, contents));
         Self {
-            marks: Slot::at(spill, marks),
-            fixed: Arc::new(Fixed { last: last.get().to_be_bytes(), count, facts, contents }),
+            marks: PageSlot::from_spill(spill, marks),
+            fixed: Arc::new(FixedColumns { last: last.get().to_be_bytes(), count, facts, contents }),
         }
     }
 
     /// The three pages, serialized.
     pub(crate) fn pages(&self) -> [Vec<u8>; 3] {
-        let (Fixed { facts, contents, .. }, rows) = (&*self.fixed, self.fixed.rows());
-        [self.marks().write(), facts.get(rows).write(), contents.get(rows).write()]
+        let (FixedColumns { facts, contents, .. }, rows) = (&*self.fixed, self.fixed.rows());
+        [self.flag_columns().write(), facts.get(rows).write(), contents.get(rows).write()]
     }
 
     /// Memory use in bytes while the messages are loaded.
     #[cfg(test)]
     pub(crate) fn weight(&self) -> usize {
         /// Three slots, allocator overhead for twelve allocations, and reference counts for three of them.
-        const BESIDES: usize = 3 * 72 + 12 * 16 + 3 * 16;
-        let Loaded { marks, facts, .. } = self.load();
+        const OVERHEAD_BYTES: usize = 3 * 72 + 12 * 16 + 3 * 16;
+        let LoadedColumns { marks, facts, .. } = self.load();
         let marks = size_of_val(&*marks.uids) + size_of_val(&*marks.modseqs) + size_of_val(&*marks.flags);
         let facts = size_of_val(&*facts.starts) + facts.octets.len() + facts.name.len();
-        size_of::<(Fixed, MarkColumns, Facts)>() + BESIDES + marks + facts
+        size_of::<(FixedColumns, FlagColumns, PackedRows)>() + OVERHEAD_BYTES + marks + facts
     }
 }
 
-impl MarkColumns {
-    fn of(all: &[Marks]) -> Self {
+impl FlagColumns {
+    fn of(all: &[MessageFlags]) -> Self {
         let mut sets: Vec<Arc<[Keyword]>> = Vec::new();
         let mut number = |set: &Arc<[Keyword]>| {
             // Keywords that are equal can be spelled differently.
@@ -200,30 +201,30 @@ impl MarkColumns {
     }
 
     #[inline]
-    pub(crate) fn at(&self, at: usize) -> Marks {
+    pub(crate) fn at(&self, at: usize) -> MessageFlags {
         let (flags, set) = self.flags[at];
         let keywords = set.checked_sub(1).map(|set| Arc::clone(&self.keywords[usize::from(set)]));
-        Marks { uid: self.uids[at], flags, keywords, modseq: self.modseqs[at] }
+        MessageFlags { uid: self.uids[at], flags, keywords, modseq: self.modseqs[at] }
     }
 }
 
-impl Page for MarkColumns {
+impl Page for FlagColumns {
     fn write(&self) -> Vec<u8> {
         let mut octets = Vec::with_capacity(self.uids.len() * 16);
-        let mut out = Packing(&mut octets);
+        let mut out = PackedWriter(&mut octets);
         self.uids.iter().for_each(|uid| out.array(&uid.get().to_le_bytes()));
         self.modseqs.iter().for_each(|modseq| out.array(&modseq.0.to_le_bytes()));
         self.flags.iter().for_each(|(flags, set)| out.array(&[flags.bits(), *set]));
         out.number(self.keywords.len() as u64);
         for set in &self.keywords {
             out.number(set.len() as u64);
-            set.iter().for_each(|keyword| out.counted(keyword.as_str().as_bytes()));
+            set.iter().for_each(|keyword| out.prefixed(keyword.as_str().as_bytes()));
         }
         octets
     }
 
     fn read(octets: &[u8], count: usize) -> Self {
-        let mut from = Unpacking(octets);
+        let mut from = PackedReader(octets);
         let uids =
             (0..count).map(|_| Uid::new(u32::from_le_bytes(from.array())).unwrap_or(Uid::FIRST)).collect();
         let modseqs = (0..count).map(|_| ModSeq(u64::from_le_bytes(from.array()))).collect();
@@ -238,15 +239,16 @@ impl Page for MarkColumns {
     }
 }
 
-impl Loaded {
+impl LoadedColumns {
     pub(crate) fn find(&self, uid: Uid) -> Option<MessageView> {
         self.marks.find(uid).ok().map(|at| self.message(at))
     }
 
     pub(crate) fn message(&self, at: usize) -> MessageView {
-        let (Marks { uid, flags, keywords, modseq }, mut from) = (self.marks.at(at), self.facts.row(at));
-        let Repeated { entry, size, wire_size } = repeated(&mut from);
-        from.counted();
+        let (MessageFlags { uid, flags, keywords, modseq }, mut from) =
+            (self.marks.at(at), self.facts.row(at));
+        let FileNameFields { entry, size, wire_size } = repeated(&mut from);
+        from.prefixed();
         let [internal_date, save_date] = self.facts.dates.map(|first| from.number().cast_signed() ^ first);
         let ([has], at) = (from.array(), at as u8);
         MessageView {
@@ -259,25 +261,29 @@ impl Loaded {
             wire_size,
             size,
             entry,
-            content: Content(Known::InRow { fixed: Arc::clone(&self.fixed), at }),
+            content: BodyChecksum(ChecksumRepr::InRow { fixed: Arc::clone(&self.fixed), at }),
             message: MessageId::from_bytes(if has & HAS_OWN_MESSAGE == 0 {
                 *entry.as_bytes()
             } else {
                 from.array()
             }),
             uidl: (has & HAS_UIDL != 0).then(|| from.text()),
-            base: Base(Spelling::InRow { facts: Arc::clone(&self.facts), at, spelled: OnceLock::new() }),
+            base: BaseName(BaseNameRepr::InRow {
+                facts: Arc::clone(&self.facts),
+                at,
+                spelled: OnceLock::new(),
+            }),
         }
     }
 }
 
-impl Contents {
+impl ChecksumColumn {
     fn of(messages: &[MessageView]) -> Self {
         Self(messages.iter().map(|message| message.content.id()).collect())
     }
 }
 
-impl Page for Contents {
+impl Page for ChecksumColumn {
     fn write(&self) -> Vec<u8> {
         self.0.iter().map(|content| *content.as_bytes()).collect::<Vec<_>>().into_flattened()
     }
@@ -287,50 +293,50 @@ impl Page for Contents {
     }
 }
 
-impl Page for Facts {
+impl Page for PackedRows {
     fn write(&self) -> Vec<u8> {
         let mut octets =
             Vec::with_capacity(size_of_val(&*self.starts) + self.octets.len() + self.name.len() + 32);
-        let mut out = Packing(&mut octets);
+        let mut out = PackedWriter(&mut octets);
         self.starts.iter().for_each(|start| out.array(&start.to_le_bytes()));
         self.dates.iter().for_each(|date| out.array(&date.to_le_bytes()));
-        out.counted(&self.name);
+        out.prefixed(&self.name);
         out.array(&self.octets);
         octets
     }
 
     fn read(octets: &[u8], count: usize) -> Self {
-        let mut from = Unpacking(octets);
+        let mut from = PackedReader(octets);
         let starts = (0..count).map(|_| u32::from_le_bytes(from.array())).collect();
         let dates = [(); 2].map(|()| i64::from_le_bytes(from.array()));
-        Self { starts, dates, name: from.counted().into(), octets: from.0.into() }
+        Self { starts, dates, name: from.prefixed().into(), octets: from.0.into() }
     }
 }
 
 #[inline]
-fn repeated(from: &mut Unpacking<'_>) -> Repeated {
+fn repeated(from: &mut PackedReader<'_>) -> FileNameFields {
     let (entry, size) = (EntryId::from_bytes(from.array()), from.number());
-    Repeated { entry, size, wire_size: from.number() ^ size }
+    FileNameFields { entry, size, wire_size: from.number() ^ size }
 }
 
-impl Facts {
+impl PackedRows {
     fn of(messages: &[MessageView]) -> Self {
         let dates = messages.first().map_or([0; 2], |first| [first.internal_date, first.save_date]);
         let (mut octets, mut name, mut first) = (Vec::with_capacity(messages.len() * 128), Vec::new(), None);
         let starts = messages.iter().map(|message| {
             let MessageView { entry, size, wire_size, .. } = *message;
-            let (start, mut out) = (octets.len() as u32, Packing(&mut octets));
+            let (start, mut out) = (octets.len() as u32, PackedWriter(&mut octets));
             out.array(entry.as_bytes());
             out.number(size);
             out.number(wire_size ^ size);
-            Repeated { entry, size, wire_size }.abridge(&message.base, &mut name);
+            FileNameFields { entry, size, wire_size }.abridge(&message.base, &mut name);
             pack_name(&mut out, &name, first.get_or_insert_with(|| name.clone()));
             out.number((message.internal_date ^ dates[0]).cast_unsigned());
             out.number((message.save_date ^ dates[1]).cast_unsigned());
             let own = Some(message.message.as_bytes()).filter(|own| *own != entry.as_bytes());
             out.array(&[own.map_or(0, |_| HAS_OWN_MESSAGE) | message.uidl.as_ref().map_or(0, |_| HAS_UIDL)]);
             own.iter().for_each(|own| out.array(*own));
-            message.uidl.iter().for_each(|uidl| out.counted(uidl.as_bytes()));
+            message.uidl.iter().for_each(|uidl| out.prefixed(uidl.as_bytes()));
             start
         });
         // Copy the buffer, because shrinking it in place would fragment the heap.
@@ -343,14 +349,14 @@ impl Facts {
     }
 
     #[inline]
-    fn row(&self, at: usize) -> Unpacking<'_> {
-        Unpacking(&self.octets[self.starts[at] as usize..])
+    fn row(&self, at: usize) -> PackedReader<'_> {
+        PackedReader(&self.octets[self.starts[at] as usize..])
     }
 
     fn base(&self, at: usize) -> Arc<str> {
         let mut from = self.row(at);
         let repeated = repeated(&mut from);
-        let mut name = Unpacking(from.counted());
+        let mut name = PackedReader(from.prefixed());
         let [front, back] = name.array().map(usize::from);
         repeated.expand(&[&self.name[..front], name.0, &self.name[self.name.len() - back..]])
     }
@@ -358,7 +364,7 @@ impl Facts {
 
 /// Encodes `name` as the lengths of the prefix and suffix that it shares with `other`, followed by the bytes
 /// in between.
-fn pack_name(out: &mut Packing<'_>, name: &[u8], other: &[u8]) {
+fn pack_name(out: &mut PackedWriter<'_>, name: &[u8], other: &[u8]) {
     let most = usize::from(u8::MAX);
     let front = name.iter().zip(other).take(most).take_while(|(a, b)| a == b).count();
     let back =
@@ -371,36 +377,36 @@ fn pack_name(out: &mut Packing<'_>, name: &[u8], other: &[u8]) {
 
 /// The checksum of a message body, loaded on first use.
 #[derive(Clone)]
-pub struct Content(Known);
+pub struct BodyChecksum(ChecksumRepr);
 
 #[derive(Clone)]
-enum Known {
+enum ChecksumRepr {
     Whole(ContentId),
-    InRow { fixed: Arc<Fixed>, at: u8 },
+    InRow { fixed: Arc<FixedColumns>, at: u8 },
 }
 
-impl Content {
+impl BodyChecksum {
     pub fn id(&self) -> ContentId {
         match &self.0 {
-            Known::Whole(id) => *id,
-            Known::InRow { fixed, at } => fixed.contents.get(fixed.rows()).0[usize::from(*at)],
+            ChecksumRepr::Whole(id) => *id,
+            ChecksumRepr::InRow { fixed, at } => fixed.contents.get(fixed.rows()).0[usize::from(*at)],
         }
     }
 }
 
-impl From<ContentId> for Content {
+impl From<ContentId> for BodyChecksum {
     fn from(id: ContentId) -> Self {
-        Self(Known::Whole(id))
+        Self(ChecksumRepr::Whole(id))
     }
 }
 
-impl PartialEq for Content {
+impl PartialEq for BodyChecksum {
     fn eq(&self, other: &Self) -> bool {
         self.id() == other.id()
     }
 }
 
-impl fmt::Debug for Content {
+impl fmt::Debug for BodyChecksum {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Debug::fmt(&self.id(), f)
     }
@@ -408,55 +414,57 @@ impl fmt::Debug for Content {
 
 /// The store's name for a message body, expanded on first use.
 #[derive(Clone)]
-pub struct Base(Spelling);
+pub struct BaseName(BaseNameRepr);
 
 #[derive(Clone)]
-enum Spelling {
+enum BaseNameRepr {
     Whole(Arc<str>),
-    InRow { facts: Arc<Facts>, at: u8, spelled: OnceLock<Arc<str>> },
+    InRow { facts: Arc<PackedRows>, at: u8, spelled: OnceLock<Arc<str>> },
 }
 
-impl Base {
+impl BaseName {
     /// Returns the name alone, so that keeping it does not keep the message's page in memory.
     pub fn shared(&self) -> Arc<str> {
-        Arc::clone(self.spelled())
+        Arc::clone(self.expanded())
     }
 
-    fn spelled(&self) -> &Arc<str> {
+    fn expanded(&self) -> &Arc<str> {
         match &self.0 {
-            Spelling::Whole(name) => name,
-            Spelling::InRow { facts, at, spelled } => spelled.get_or_init(|| facts.base(usize::from(*at))),
+            BaseNameRepr::Whole(name) => name,
+            BaseNameRepr::InRow { facts, at, spelled } => {
+                spelled.get_or_init(|| facts.base(usize::from(*at)))
+            }
         }
     }
 }
 
-impl Deref for Base {
+impl Deref for BaseName {
     type Target = str;
 
     fn deref(&self) -> &str {
-        self.spelled()
+        self.expanded()
     }
 }
 
-impl<T: Into<Arc<str>>> From<T> for Base {
+impl<T: Into<Arc<str>>> From<T> for BaseName {
     fn from(name: T) -> Self {
-        Self(Spelling::Whole(name.into()))
+        Self(BaseNameRepr::Whole(name.into()))
     }
 }
 
-impl PartialEq for Base {
+impl PartialEq for BaseName {
     fn eq(&self, other: &Self) -> bool {
         **self == **other
     }
 }
 
-impl fmt::Display for Base {
+impl fmt::Display for BaseName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self)
     }
 }
 
-impl fmt::Debug for Base {
+impl fmt::Debug for BaseName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Debug::fmt(&**self, f)
     }
@@ -496,32 +504,34 @@ mod tests {
     }
 
     /// The messages after a round trip through serialized pages.
-    fn all(columns: &Columns) -> Vec<MessageView> {
+    fn round_trip(columns: &Columns) -> Vec<MessageView> {
         let ([marks, facts, contents], count) = (columns.pages(), columns.len());
-        let (facts, contents) =
-            (Slot::of(Facts::read(&facts, count)), Slot::of(Contents::read(&contents, count)));
-        let fixed = Arc::new(Fixed { facts, contents, ..*columns.fixed });
-        let read = Columns { marks: Slot::of(MarkColumns::read(&marks, count)), fixed }.load();
+        let (facts, contents) = (
+            PageSlot::of(PackedRows::read(&facts, count)),
+            PageSlot::of(ChecksumColumn::read(&contents, count)),
+        );
+        let fixed = Arc::new(FixedColumns { facts, contents, ..*columns.fixed });
+        let read = Columns { marks: PageSlot::of(FlagColumns::read(&marks, count)), fixed }.load();
         (0..count).map(|at| read.message(at)).collect()
     }
 
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(48))]
         #[test]
-        fn any_messages_are_read_as_they_were_put_in_also_with_other_flags(
+        fn messages_round_trip_before_and_after_flag_edits(
             mut messages in prop::collection::vec(any_message(), 1..=ROWS_MAX),
             other in any_message(),
             at in any::<prop::sample::Index>(),
         ) {
             let (columns, at) = (Columns::of(&messages), at.index(messages.len()));
-            prop_assert_eq!(&all(&columns), &messages);
+            prop_assert_eq!(&round_trip(&columns), &messages);
             let MessageView { flags, keywords, modseq, .. } = other;
             messages[at] = MessageView { flags, keywords, modseq, ..columns.load().message(at) };
-            let marked = columns.marked(&[(at, &messages[at])]).unwrap();
+            let marked = columns.with_flag_edits(&[(at, &messages[at])]).unwrap();
             prop_assert!(Arc::ptr_eq(&marked.fixed, &columns.fixed));
-            prop_assert_eq!(&all(&marked), &messages);
+            prop_assert_eq!(&round_trip(&marked), &messages);
             let moved = MessageView { base: "elsewhere".into(), ..columns.load().message(at) };
-            prop_assert!(columns.marked(&[(at, &moved)]).is_none());
+            prop_assert!(columns.with_flag_edits(&[(at, &moved)]).is_none());
         }
     }
 }

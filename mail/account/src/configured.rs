@@ -8,7 +8,7 @@
 //! - A mailbox is subscribed once, when it is created.
 //! - A special use that the user gave to another mailbox is not assigned.
 
-use model::op::Path;
+use model::op::MailboxPath;
 use model::{MailboxId, MailboxName, Op, SpecialUse, Stamp};
 
 use crate::door::Refused;
@@ -17,7 +17,7 @@ use crate::setup::Now;
 
 /// The configuration of one mailbox name.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Configured {
+pub struct ConfiguredMailbox {
     pub name: MailboxName,
     pub special_use: Option<SpecialUse>,
     /// Whether to create the mailbox in accounts that never had it.
@@ -30,14 +30,14 @@ impl Owner {
         if !self.has_inbox() && !self.defer_creation() {
             self.create_inbox(now)?;
         }
-        for Configured { name, create, .. } in self.setup.configured.clone() {
+        for ConfiguredMailbox { name, create, .. } in self.setup.configured.clone() {
             let named = self.image.building.named(&self.image.state, &name);
-            if !create || named.is_some_and(|named| named.exists) || self.was_there(&name) {
+            if !create || named.is_some_and(|named| named.exists) || self.existed_before(&name) {
                 continue;
             }
             if let Err(why) = self.setup.format.check_name(&name) {
                 let detail = format!("{name}: {why}; give it another name in [[mail.mailbox]]");
-                self.report("cannot create a configured mailbox", &detail);
+                self.log_failure("cannot create a configured mailbox", &detail);
                 continue;
             }
             if self.defer_creation() {
@@ -50,7 +50,7 @@ impl Owner {
             self.declare_home(stamp, mailbox);
             self.subscribe_created(now, &name);
         }
-        self.give_configured_uses(now);
+        self.assign_special_uses(now);
         Ok(())
     }
 
@@ -66,7 +66,7 @@ impl Owner {
     fn subscribe_created(&mut self, now: Now, name: &MailboxName) {
         // A legacy subscription list is only adopted before the first subscription, and is overwritten after
         // it.
-        self.look_for_subscriptions(now);
+        self.try_adopt_subscriptions(now);
         if !self.lacks_subscriptions {
             let modseq = self.stamp(now).into();
             self.issue_at(Stamp::ZERO, modseq, Op::Subscribe { name: name.as_str().to_owned(), on: true });
@@ -74,12 +74,12 @@ impl Owner {
     }
 
     /// Mailboxes that never had a special use get the one that is configured for their name.
-    pub(crate) fn give_configured_uses(&mut self, now: Now) {
-        for Configured { name, special_use, .. } in self.setup.configured.clone() {
+    pub(crate) fn assign_special_uses(&mut self, now: Now) {
+        for ConfiguredMailbox { name, special_use, .. } in self.setup.configured.clone() {
             let named = self.image.building.named(&self.image.state, &name).filter(|named| named.exists);
             let (Some(named), Some(purpose)) = (named, special_use) else { continue };
             let has_had = self.image.state.mailbox(named.id).is_some_and(|known| known.has_had_special_use());
-            if !has_had && !self.is_chosen_otherwise(purpose) {
+            if !has_had && !self.is_assigned_elsewhere(purpose) {
                 let modseq = self.stamp(now).into();
                 self.issue_at(
                     Stamp::ZERO,
@@ -91,7 +91,7 @@ impl Owner {
     }
 
     /// Whether a mailbox other than the configured ones has this special use.
-    fn is_chosen_otherwise(&mut self, purpose: SpecialUse) -> bool {
+    fn is_assigned_elsewhere(&mut self, purpose: SpecialUse) -> bool {
         let configured = &self.setup.configured;
         let is_configured = |name: &MailboxName| {
             configured.iter().any(|one| one.name == *name && one.special_use == Some(purpose))
@@ -101,13 +101,13 @@ impl Owner {
     }
 
     /// Whether a mailbox was ever deleted or renamed away from this name.
-    fn was_there(&self, name: &MailboxName) -> bool {
+    fn existed_before(&self, name: &MailboxName) -> bool {
         let state = &self.image.state;
         let (mut parents, mut was_left) = (vec![None], false);
         for level in name.levels() {
             was_left = false;
             for parent in std::mem::take(&mut parents) {
-                let generations = state.next_generation(&Path { parent, level: level.to_owned() });
+                let generations = state.next_generation(&MailboxPath { parent, level: level.to_owned() });
                 was_left |= generations > 0;
                 // An implicit parent is created and deleted at once, so its children are below an earlier
                 // generation.

@@ -6,24 +6,24 @@
 //! - Each site writes its own list and replicates those of the other sites.
 
 use bincode::Options;
-use model::state::{Conflict, ConflictFinder, Mailbox, Written};
+use model::state::{Conflict, ConflictFinder, Mailbox, SettingConflict};
 use model::{EntryId, MailboxId, Op, Record, SiteId};
 use serde::{Deserialize, Serialize};
 
-use crate::metadata::Key;
+use crate::metadata::MetadataKey;
 use crate::owner::Owner;
 use crate::setup::Now;
 
 /// Maximum conflicts in one site's list.
-pub const KEPT_MAX: usize = 50;
+pub const CONFLICTS_MAX: usize = 50;
 /// Prefix of the account metadata key of a site's list. The site's slot follows.
-pub const KEPT_UNDER: &str = "/private/vendor/roost/conflicts/";
+pub const CONFLICTS_PREFIX: &str = "/private/vendor/roost/conflicts/";
 /// Format version of a stored list.
 const VERSION: u8 = 1;
 
 /// A readable description of concurrent changes at two sites.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Noted {
+pub struct ConflictRecord {
     /// When the site detected the conflict, in UNIX milliseconds.
     pub unix_ms: u64,
     /// The row of the conflict table that applies.
@@ -31,24 +31,24 @@ pub struct Noted {
     /// The mailbox's name at the time, or a description of another subject, such as a script.
     pub mailbox: String,
     /// The first affected message. `None` if the conflict is not about a message.
-    pub message: Option<Message>,
+    pub message: Option<ConflictMessage>,
     /// The number of messages with the same conflict, or 1.
     pub times: u32,
     /// The action of the site that detected the conflict.
-    pub ours: Deed,
-    pub theirs: Deed,
+    pub ours: ConflictAction,
+    pub theirs: ConflictAction,
     pub became: String,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Message {
+pub struct ConflictMessage {
     pub entry: EntryId,
     pub uid: Option<u32>,
 }
 
 /// One site's side of a conflict.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Deed {
+pub struct ConflictAction {
     pub site: SiteId,
     pub what: String,
 }
@@ -58,18 +58,18 @@ pub struct Deed {
 pub(crate) struct Conflicts {
     finder: ConflictFinder,
     found: Vec<(SiteId, Conflict)>,
-    news: Vec<Noted>,
+    news: Vec<ConflictRecord>,
 }
 
-impl Noted {
+impl ConflictRecord {
     /// Formats the conflict as one sentence. `name` supplies the site names.
     pub fn line(&self, name: &dyn Fn(SiteId) -> String) -> String {
         let Self { row, mailbox, message, times, ours, theirs, became, .. } = self;
         let which = match (message, times) {
             (None, _) => String::new(),
             (Some(_), 2..) => format!(", {times} messages"),
-            (Some(Message { uid: Some(uid), .. }), _) => format!(", UID {uid}"),
-            (Some(Message { entry, uid: None }), _) => format!(", message {entry}"),
+            (Some(ConflictMessage { uid: Some(uid), .. }), _) => format!(", UID {uid}"),
+            (Some(ConflictMessage { entry, uid: None }), _) => format!(", message {entry}"),
         };
         let [ours, theirs] = [ours, theirs].map(|deed| format!("site {} {}", name(deed.site), deed.what));
         format!("{mailbox}{which}: {ours}, {theirs}; {became} (row {row})")
@@ -82,7 +82,7 @@ impl Noted {
 }
 
 /// Decodes one site's list. The result is empty if the list is malformed or has a newer format.
-pub fn decode(bytes: &[u8]) -> Vec<Noted> {
+pub fn decode(bytes: &[u8]) -> Vec<ConflictRecord> {
     let list = bytes.strip_prefix(&[VERSION]).map(|list| options().deserialize(list));
     list.and_then(Result::ok).unwrap_or_default()
 }
@@ -92,41 +92,41 @@ fn options() -> impl Options {
 }
 
 /// Whether the conflict is about user data rather than Roost's internal metadata.
-fn is_somebodys(conflict: &Conflict) -> bool {
-    let Conflict::Written(Written::Value { key, .. }) = conflict else { return true };
-    Key::new(key).is_ok()
+fn is_user_conflict(conflict: &Conflict) -> bool {
+    let Conflict::Written(SettingConflict::Value { key, .. }) = conflict else { return true };
+    MetadataKey::new(key).is_ok()
 }
 
 impl Owner {
     /// Returns the conflicts detected since the last call.
-    pub fn take_conflicts(&mut self) -> Vec<Noted> {
+    pub fn take_conflicts(&mut self) -> Vec<ConflictRecord> {
         let news = std::mem::take(&mut self.conflicts.news);
         // After a failure, the next owner applies the same operations and detects the conflicts again.
-        if self.is_sound() { news } else { Vec::new() }
+        if self.is_healthy() { news } else { Vec::new() }
     }
 
     /// Checks a peer's operation for conflicts. Call it before applying the operation.
-    pub(crate) fn look_for_conflicts(&mut self, record: &Record) {
+    pub(crate) fn detect_conflicts(&mut self, record: &Record) {
         let site = record.dot.rid().site();
         if site != self.setup.site {
             let found = self.conflicts.finder.find(&self.image.state, record);
-            self.found_conflicts(site, found);
+            self.add_conflicts(site, found);
         }
     }
 
-    pub(crate) fn found_conflicts(&mut self, with: SiteId, found: Vec<Conflict>) {
-        let found = found.into_iter().filter(is_somebodys);
+    pub(crate) fn add_conflicts(&mut self, with: SiteId, found: Vec<Conflict>) {
+        let found = found.into_iter().filter(is_user_conflict);
         self.conflicts.found.extend(found.map(|conflict| (with, conflict)));
     }
 
     /// Journals the detected conflicts. Call it after all received operations are applied.
-    pub(crate) fn note_conflicts(&mut self, now: Now) {
-        let mut news: Vec<Noted> = Vec::new();
+    pub(crate) fn record_conflicts(&mut self, now: Now) {
+        let mut news: Vec<ConflictRecord> = Vec::new();
         for (site, conflict) in std::mem::take(&mut self.conflicts.found) {
             if self.is_moot(&conflict) {
                 continue;
             }
-            let noted = self.in_words(now, site, conflict);
+            let noted = self.conflict_record(now, site, conflict);
             match news.iter_mut().find(|known| known.is_like(&noted) || **known == noted) {
                 Some(known) if known.message.is_some() => known.times = known.times.saturating_add(1),
                 // Several losing edits of the same item are reported once.
@@ -137,18 +137,21 @@ impl Owner {
         if news.is_empty() {
             return;
         }
-        let key = format!("{KEPT_UNDER}{}", self.setup.site);
+        let key = format!("{CONFLICTS_PREFIX}{}", self.setup.site);
         let known = self.image.state.metadata().find(|(known, _)| *known == key);
         let mut kept = known.map_or_else(Vec::new, |(_, list)| decode(list));
         kept.extend(news.iter().cloned());
-        kept.drain(..kept.len().saturating_sub(KEPT_MAX));
+        kept.drain(..kept.len().saturating_sub(CONFLICTS_MAX));
         let mut value = vec![VERSION];
         match options().serialize_into(&mut value, &kept) {
             Ok(()) => {
                 let stamp = self.stamp(now);
                 self.issue(stamp, Op::Metadata { mailbox: None, key, value: Some(value) });
             }
-            Err(error) => self.report("cannot encode the conflict list; the new conflicts are not stored", &error.to_string()),
+            Err(error) => self.log_failure(
+                "cannot encode the conflict list; the new conflicts are not stored",
+                &error.to_string(),
+            ),
         }
         self.conflicts.news.extend(news);
     }
@@ -161,7 +164,7 @@ impl Owner {
         written.mailbox().is_some_and(|id| !is_there(id))
     }
 
-    fn in_words(&mut self, now: Now, site: SiteId, conflict: Conflict) -> Noted {
+    fn conflict_record(&mut self, now: Now, site: SiteId, conflict: Conflict) -> ConflictRecord {
         let row = conflict.row();
         let entry = match &conflict {
             Conflict::Delivered { entry }
@@ -180,22 +183,22 @@ impl Owner {
         };
         let place = entry.and_then(|entry| self.image.state.place_of(entry));
         let uid = place.and_then(|place| place.uid).map(|(_, uid)| uid.get());
-        let here = place.map_or_else(|| "a mailbox".to_owned(), |place| self.called(place.mailbox));
-        let (mailbox, [ours, theirs, became]) = self.told(conflict, here);
-        Noted {
+        let here = place.map_or_else(|| "a mailbox".to_owned(), |place| self.display_name(place.mailbox));
+        let (mailbox, [ours, theirs, became]) = self.describe_conflict(conflict, here);
+        ConflictRecord {
             unix_ms: now.unix_ms(),
             row,
             mailbox,
-            message: entry.map(|entry| Message { entry, uid }),
+            message: entry.map(|entry| ConflictMessage { entry, uid }),
             times: 1,
-            ours: Deed { site: self.setup.site, what: ours },
-            theirs: Deed { site, what: theirs },
+            ours: ConflictAction { site: self.setup.site, what: ours },
+            theirs: ConflictAction { site, what: theirs },
             became,
         }
     }
 
     /// Returns the conflict's subject, then the local action, the peer's action and the outcome.
-    fn told(&mut self, conflict: Conflict, here: String) -> (String, [String; 3]) {
+    fn describe_conflict(&mut self, conflict: Conflict, here: String) -> (String, [String; 3]) {
         let said = |words: [&str; 3]| words.map(str::to_owned);
         match conflict {
             Conflict::Delivered { .. } => {
@@ -208,11 +211,11 @@ impl Owner {
             }
             Conflict::Removed { from, undeleted, .. } => {
                 let theirs = if undeleted { "took \\Deleted off it" } else { "changed its flags" };
-                let from = from.map_or(here, |from| self.called(from));
+                let from = from.map_or(here, |from| self.display_name(from));
                 (from, said(["removed it", theirs, "it is gone"]))
             }
             Conflict::Moved { ours, theirs, .. } => {
-                let [ours, theirs] = [ours, theirs].map(|to| self.called(to));
+                let [ours, theirs] = [ours, theirs].map(|to| self.display_name(to));
                 let did = [&ours, &theirs].map(|to| format!("moved it to {to}"));
                 let became =
                     if ours == theirs { "it is there once".into() } else { format!("it is in {ours}") };
@@ -220,53 +223,53 @@ impl Owner {
                 (here, [ours, theirs, became])
             }
             Conflict::Returned { theirs, .. } => {
-                let to = self.called(theirs);
+                let to = self.display_name(theirs);
                 (here, ["removed it".into(), format!("moved it to {to}"), format!("it is in {to}")])
             }
             Conflict::Created { mailbox } => {
                 let became = "it is one mailbox with the mail of both";
-                (self.called(mailbox), said(["made it", "made it", became]))
+                (self.display_name(mailbox), said(["made it", "made it", became]))
             }
             Conflict::Renamed { mailbox, theirs } => {
-                let name = self.called(mailbox);
+                let name = self.display_name(mailbox);
                 let did = [format!("named it {name}"), format!("named it {}", theirs.level)];
                 let [ours, theirs] = did;
                 (name.clone(), [ours, theirs, format!("it is {name}")])
             }
             Conflict::SameName { ours, theirs } => {
-                let (ours, theirs) = (self.called(ours), self.called(theirs));
+                let (ours, theirs) = (self.display_name(ours), self.display_name(theirs));
                 let became = format!("the first is {ours}");
                 (theirs, ["gave it to a mailbox".into(), "gave it to another".into(), became])
             }
             Conflict::Cycle { ours, theirs } => {
-                let (ours, theirs) = (self.called(ours), self.called(theirs));
+                let (ours, theirs) = (self.display_name(ours), self.display_name(theirs));
                 let did = [format!("put {ours} into it"), "put it into that".into()];
                 let [put, into] = did;
                 (theirs, [put, into, "it is at the top".into()])
             }
             Conflict::Kept { mailbox } => {
                 let became = "it is there with all of its messages";
-                (self.called(mailbox), said(["renamed it", "deleted it", became]))
+                (self.display_name(mailbox), said(["renamed it", "deleted it", became]))
             }
             Conflict::Refilled { mailbox, .. } => {
                 let became = "it is there with what came";
-                (self.called(mailbox), said(["put mail into it", "deleted it", became]))
+                (self.display_name(mailbox), said(["put mail into it", "deleted it", became]))
             }
             Conflict::Subscribed { name, on } => {
                 let did = ["unsubscribed from it", "subscribed to it"];
                 let became = if on { "it is subscribed" } else { "it is not subscribed" };
                 (name, said([did[usize::from(on)], did[usize::from(!on)], became]))
             }
-            Conflict::Written(written) => self.told_of_written(written),
+            Conflict::Written(written) => self.describe_write_conflict(written),
         }
     }
 
-    /// Like [`Self::told`], for ACLs, metadata and scripts.
-    fn told_of_written(&mut self, written: Written) -> (String, [String; 3]) {
+    /// Like [`Self::describe_conflict`], for ACLs, metadata and scripts.
+    fn describe_write_conflict(&mut self, written: SettingConflict) -> (String, [String; 3]) {
         let script = |name: String| format!("Sieve script {name}");
         let said = |words: [&str; 3]| words.map(str::to_owned);
         match written {
-            Written::Rights { mailbox, identifier, ours, theirs } => {
+            SettingConflict::Rights { mailbox, identifier, ours, theirs } => {
                 let did = |rights: Option<String>| match rights {
                     Some(rights) => format!("set the rights of {identifier} to {rights}"),
                     None => format!("removed the rights of {identifier}"),
@@ -277,22 +280,23 @@ impl Owner {
                     Some((_, rights)) => format!("they are {rights} until somebody sets them anew"),
                     None => "there are none until somebody sets them anew".to_owned(),
                 };
-                (self.called(mailbox), [did(ours), did(theirs), became])
+                (self.display_name(mailbox), [did(ours), did(theirs), became])
             }
-            Written::Value { mailbox, key, ours_is_set, theirs_is_set } => {
+            SettingConflict::Value { mailbox, key, ours_is_set, theirs_is_set } => {
                 let did = |is_set| if is_set { format!("set {key}") } else { format!("removed {key}") };
                 let became = if ours_is_set { "the later value stays" } else { "it stays removed" };
-                let of = mailbox.map_or_else(|| "the account".to_owned(), |mailbox| self.called(mailbox));
+                let of =
+                    mailbox.map_or_else(|| "the account".to_owned(), |mailbox| self.display_name(mailbox));
                 (of, [did(ours_is_set), did(theirs_is_set), became.to_owned()])
             }
-            Written::Script { name } => {
+            SettingConflict::Script { name } => {
                 let became = "the later edit has the name, and the other is kept beside it";
                 (script(name), said(["edited it", "edited it", became]))
             }
-            Written::KeptScript { name } => {
+            SettingConflict::KeptScript { name } => {
                 (script(name), said(["edited it", "deleted it", "it is there as it was edited"]))
             }
-            Written::Activated { ours, theirs } => {
+            SettingConflict::Activated { ours, theirs } => {
                 let did = |name: &Option<String>| match name {
                     Some(name) => format!("activated {name}"),
                     None => "deactivated all".to_owned(),
@@ -303,7 +307,7 @@ impl Owner {
                 };
                 ("Sieve scripts".to_owned(), [did(&ours), did(&theirs), became])
             }
-            Written::MissingScript { name } => {
+            SettingConflict::MissingScript { name } => {
                 let became = "it is active and missing: all mail comes into INBOX";
                 (script(name), said(["deleted it", "activated it", became]))
             }
@@ -311,7 +315,7 @@ impl Owner {
     }
 
     /// The mailbox's name. For a deleted mailbox, the last level of its name, or else its id.
-    pub(crate) fn called(&mut self, mailbox: MailboxId) -> String {
+    pub(crate) fn display_name(&mut self, mailbox: MailboxId) -> String {
         match self.image.building.name_of(&self.image.state, mailbox) {
             Some(name) => name.as_str().to_owned(),
             None => {

@@ -26,7 +26,7 @@ use std::sync::Arc;
 
 use bincode::Options;
 use bytes::{Buf, BufMut, Bytes};
-use message::{Limits, Message, Part, Span};
+use message::{Limits, Message, MimePart, Span};
 
 use crate::field_cache::Day;
 use crate::fields::Fields;
@@ -41,11 +41,11 @@ const HEAD_BYTES: usize = 36;
 
 /// The cached [`Fields`] of one message, for FETCH, SEARCH, SORT and THREAD.
 #[derive(Clone, Debug)]
-pub struct Described {
+pub struct CachedFields {
     record: Bytes,
     head: Head,
     /// The root of the MIME tree, if requested. Offsets refer to the wire form.
-    pub parts: Option<Arc<Part>>,
+    pub parts: Option<Arc<MimePart>>,
 }
 
 /// The fixed-size start of a record.
@@ -69,7 +69,7 @@ impl Head {
     }
 
     /// Encodes a record from the header, envelope, structure and MIME tree.
-    fn before(mut self, texts: [&[u8]; 4]) -> (Self, Bytes) {
+    fn encode(mut self, texts: [&[u8]; 4]) -> (Self, Bytes) {
         let mut end = HEAD_BYTES;
         for (ends, text) in self.ends.iter_mut().zip(texts) {
             end += text.len();
@@ -88,38 +88,40 @@ impl Head {
     }
 }
 
-impl Described {
+impl CachedFields {
     /// Extracts `fields` from the message `wire`, which is read on the given day. The header alone is enough
     /// if no field needs the body.
     pub fn new(wire: &[u8], wire_size: u64, fields: Fields, read: Day) -> Self {
         let block = wire.get(..message::header::header_len(wire)).unwrap_or(wire);
-        let parsed = fields.meets(Fields::OF_BODY).then(|| message::parse(wire, &Limits::default()));
-        Self::of_parsed(block, parsed, wire_size, fields, read)
+        let parsed = fields.intersects(Fields::OF_BODY).then(|| message::parse(wire, &Limits::default()));
+        Self::from_parsed(block, parsed, wire_size, fields, read)
     }
 
     /// Extracts `fields` from the header block, and from the parsed message if they need the body.
-    pub(crate) fn of_parsed(
+    pub(crate) fn from_parsed(
         block: &[u8],
         parsed: Option<Message>,
         wire_size: u64,
         fields: Fields,
         read: Day,
     ) -> Self {
-        let picked = (!fields.meets(Fields::HEADER)).then(|| picked(block, fields));
+        let picked = (!fields.intersects(Fields::HEADER)).then(|| filter_header(block, fields));
         let header =
             Some(picked.as_deref().unwrap_or(block)).filter(|header| header.len() <= HEADER_BYTES_MAX);
         let header_len = parsed.as_ref().map_or(block.len(), |parsed| parsed.root.header.len as usize);
-        let parsed = parsed
-            .or_else(|| fields.meets(Fields::ENVELOPE).then(|| message::parse(block, &Limits::default())));
-        let of = |field| parsed.as_ref().filter(|_| fields.meets(field));
+        let parsed = parsed.or_else(|| {
+            fields.intersects(Fields::ENVELOPE).then(|| message::parse(block, &Limits::default()))
+        });
+        let of = |field| parsed.as_ref().filter(|_| fields.intersects(field));
         let envelope = of(Fields::ENVELOPE).map(|parsed| codec::imap::envelope(&parsed.envelope));
         let structure = of(Fields::STRUCTURE).map(|parsed| codec::imap::body_structure(&parsed.root));
         // If the tree cannot be encoded, decoding fails later and the message is parsed again.
         let parts = of(Fields::PARTS).and_then(|parsed| options().serialize(&parsed.root).ok());
         let texts = [header, envelope.as_deref(), structure.as_deref(), parts.as_deref()];
         let head = Head { wire_size, fields, read, header_len, ends: [0; 3] };
-        let (head, record) = head.before(texts.map(Option::unwrap_or_default));
-        let parts = parsed.filter(|_| fields.meets(Fields::PARTS)).map(|Message { root, .. }| Arc::new(root));
+        let (head, record) = head.encode(texts.map(Option::unwrap_or_default));
+        let parts =
+            parsed.filter(|_| fields.intersects(Fields::PARTS)).map(|Message { root, .. }| Arc::new(root));
         Self { record, head, parts }
     }
 
@@ -127,7 +129,7 @@ impl Described {
     /// decoded only if `parts` is true.
     pub(crate) fn read(record: Bytes, wire_size: u64, parts: bool) -> Option<Self> {
         let head = Head::of(&record).filter(|head| head.wire_size == wire_size)?;
-        let parts = match parts && head.fields.meets(Fields::PARTS) {
+        let parts = match parts && head.fields.intersects(Fields::PARTS) {
             true => Some(Arc::new(options().deserialize(record.get(head.ends[2]..)?).ok()?)),
             false => None,
         };
@@ -144,13 +146,13 @@ impl Described {
             return (fields == had).then_some(all.record);
         }
         let header = all.header(fields & (Fields::HEADER | Fields::NAMED)).unwrap_or_default();
-        let is_whole = fields.meets(Fields::HEADER) || header.is_empty();
-        let header = if is_whole { header } else { picked(&header, fields).into() };
-        let of = |field, text| if fields.meets(field) { text } else { &[][..] };
+        let is_whole = fields.intersects(Fields::HEADER) || header.is_empty();
+        let header = if is_whole { header } else { filter_header(&header, fields).into() };
+        let of = |field, text| if fields.intersects(field) { text } else { &[][..] };
         let (envelope, structure) =
             (of(Fields::ENVELOPE, all.envelope()), of(Fields::STRUCTURE, all.body_structure()));
         let parts = of(Fields::PARTS, all.text(head.ends[2], all.record.len()));
-        Some(Head { fields, ..head }.before([&header, envelope, structure, parts]).1)
+        Some(Head { fields, ..head }.encode([&header, envelope, structure, parts]).1)
     }
 
     /// Adds the body fields of an older record, when only the header was read this time.
@@ -159,7 +161,7 @@ impl Described {
         let (header, parts) =
             (self.text(HEAD_BYTES, self.head.ends[0]), older.text(ends[2], older.record.len()));
         let (head, record) =
-            Head { fields, ..self.head }.before([header, self.envelope(), older.body_structure(), parts]);
+            Head { fields, ..self.head }.encode([header, self.envelope(), older.body_structure(), parts]);
         Self { record, head, parts: older.parts.clone() }
     }
 
@@ -175,7 +177,7 @@ impl Described {
 
     /// Whether all the wanted fields were extracted, so that rereading the message would add nothing.
     pub(crate) fn has(&self, wanted: Fields) -> bool {
-        self.head.fields.covers(wanted) && (self.parts.is_some() || !wanted.meets(Fields::PARTS))
+        self.head.fields.covers(wanted) && (self.parts.is_some() || !wanted.intersects(Fields::PARTS))
     }
 
     /// The span of the header block in the message, including its empty line.
@@ -207,12 +209,12 @@ impl Described {
 }
 
 /// Filters a header to the named header fields in `fields`. Empty if there are none.
-fn picked(header: &[u8], fields: Fields) -> Vec<u8> {
-    if !fields.meets(Fields::NAMED) {
+fn filter_header(header: &[u8], fields: Fields) -> Vec<u8> {
+    if !fields.intersects(Fields::NAMED) {
         return Vec::new();
     }
     message::section::fields_where(header, |name| {
-        Fields::numbered(name).is_some_and(|field| fields.meets(field))
+        Fields::from_name(name).is_some_and(|field| fields.intersects(field))
     })
 }
 
@@ -231,17 +233,17 @@ mod tests {
 
     const ALL: Fields = Fields(Fields::ENVELOPE.0 | Fields::OF_BODY.0 | Fields::HEADER.0);
 
-    fn described(fields: Fields) -> Described {
-        Described::new(WIRE, WIRE.len() as u64, fields, 20_000)
+    fn cached_fields(fields: Fields) -> CachedFields {
+        CachedFields::new(WIRE, WIRE.len() as u64, fields, 20_000)
     }
 
-    fn read(record: &[u8], parts: bool) -> Option<Described> {
-        Described::read(Bytes::copy_from_slice(record), WIRE.len() as u64, parts)
+    fn read(record: &[u8], parts: bool) -> Option<CachedFields> {
+        CachedFields::read(Bytes::copy_from_slice(record), WIRE.len() as u64, parts)
     }
 
     #[test]
-    fn a_record_says_what_the_message_says() {
-        let (new, parsed) = (described(ALL), message::parse(WIRE, &Limits::default()));
+    fn a_record_matches_the_parsed_message() {
+        let (new, parsed) = (cached_fields(ALL), message::parse(WIRE, &Limits::default()));
         for parts in [false, true] {
             let known = read(new.record(), parts).unwrap();
             assert_eq!(known.header(Fields::HEADER).as_deref(), Some(parsed.root.header.of(WIRE)));
@@ -251,65 +253,67 @@ mod tests {
             assert_eq!(known.parts.as_deref(), parts.then_some(&parsed.root));
             assert_eq!(known.has(ALL), parts);
         }
-        assert!(Described::read(new.record, WIRE.len() as u64 + 1, false).is_none(), "another message");
+        assert!(CachedFields::read(new.record, WIRE.len() as u64 + 1, false).is_none(), "another message");
     }
 
     #[test]
-    fn a_record_has_the_fields_that_were_looked_for_and_does_not_pass_for_others() {
+    fn a_record_provides_only_the_extracted_fields() {
         let wanted = Fields::named(["From", "Cc"]);
-        let known = described(wanted);
+        let known = cached_fields(wanted);
         assert_eq!(known.header(wanted).as_deref(), Some(&b"From: Ada <ada@example.org>\r\n\r\n"[..]));
         for other in [Fields::named(["Subject"]), Fields::HEADER, Fields::ENVELOPE, Fields::STRUCTURE] {
             assert!(!known.has(other) && known.header(other).is_none());
         }
-        let of_header = described(ALL.without(Fields::OF_BODY));
+        let of_header = cached_fields(ALL.without(Fields::OF_BODY));
         assert_eq!(
-            of_header.with_body_of(&described(Fields::OF_BODY | wanted)).record,
-            described(ALL).record
+            of_header.with_body_of(&cached_fields(Fields::OF_BODY | wanted)).record,
+            cached_fields(ALL).record
         );
     }
 
     #[test]
-    fn a_pruned_record_is_that_of_the_fields_which_are_left() {
+    fn a_pruned_record_equals_a_record_of_the_remaining_fields() {
         let some =
             [Fields::ENVELOPE, Fields::STRUCTURE, Fields::PARTS, Fields::HEADER, Fields::named(["From"])];
         for choice in 1..1 << some.len() {
             let chosen = some.iter().enumerate().filter(|(at, _)| choice >> at & 1 == 1);
             let kept = chosen.fold(Fields::NONE, |all, (_, field)| all | *field).with_implied();
-            let pruned = Described::pruned(described(ALL.with_implied()).record, |_| kept);
-            assert_eq!(pruned, Some(described(kept).record), "{kept:?}");
+            let pruned = CachedFields::pruned(cached_fields(ALL.with_implied()).record, |_| kept);
+            assert_eq!(pruned, Some(cached_fields(kept).record), "{kept:?}");
         }
-        assert_eq!(Described::pruned(described(Fields::ENVELOPE).record, |_| Fields::HEADER), None);
+        assert_eq!(CachedFields::pruned(cached_fields(Fields::ENVELOPE).record, |_| Fields::HEADER), None);
     }
 
     #[test]
-    fn a_header_that_is_not_kept_is_not_taken_for_an_empty_one() {
+    fn an_uncached_header_is_not_mistaken_for_an_empty_one() {
         let long = format!("Subject: {}\r\n\r\n", "x".repeat(HEADER_BYTES_MAX));
         for fields in [Fields::HEADER, Fields::named(["Subject"])] {
-            let known = Described::new(long.as_bytes(), 9, fields, 0);
+            let known = CachedFields::new(long.as_bytes(), 9, fields, 0);
             assert!(known.has(fields) && known.header(fields).is_none());
         }
         assert_eq!(
-            Described::new(b"", 0, Fields::HEADER, 0).header(Fields::HEADER).as_deref(),
+            CachedFields::new(b"", 0, Fields::HEADER, 0).header(Fields::HEADER).as_deref(),
             Some(&b""[..])
         );
     }
 
     /// Caches survive upgrades. If this fails, raise [`VERSION`] and update the expected hash.
     #[test]
-    fn records_are_those_of_this_version() {
-        let hash = blake3::hash(&[described(ALL).record, described(Fields::named(["From"])).record].concat())
-            .to_hex();
+    fn the_record_format_matches_its_version() {
+        let hash = blake3::hash(
+            &[cached_fields(ALL).record, cached_fields(Fields::named(["From"])).record].concat(),
+        )
+        .to_hex();
         assert_eq!((VERSION, &hash.as_str()[..16]), (5, "abd7efe2de120239"));
     }
 
     proptest! {
         #[test]
-        fn a_garbled_record_harms_nobody(
+        fn a_corrupt_record_does_not_panic(
             changes in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 0..9),
             length in any::<prop::sample::Index>(),
         ) {
-            let mut record = described(ALL).record().to_vec();
+            let mut record = cached_fields(ALL).record().to_vec();
             for (at, byte) in changes {
                 let at = at.index(record.len());
                 record[at] = byte;
@@ -319,7 +323,7 @@ mod tests {
                 if let Some(known) = read(&record, parts) {
                     let texts = known.envelope().len() + known.body_structure().len();
                     prop_assert!(known.header(Fields::NONE).unwrap_or_default().len() + texts <= record.len());
-                    drop(Described::pruned(known.record, |_| Fields::ENVELOPE | Fields::NAMED));
+                    drop(CachedFields::pruned(known.record, |_| Fields::ENVELOPE | Fields::NAMED));
                 }
             }
         }

@@ -14,11 +14,11 @@ use store::format::dbox::Freed;
 use store::spool::Spooled;
 
 use crate::access::{Grant, GrantRefused};
-use crate::exchange::{Ask, Told};
-use crate::explain::{Explanation, Wanted};
-use crate::import::{Import, Outcome};
+use crate::exchange::{SyncReply, SyncRequest};
+use crate::explain::{ExplainTarget, Explanation};
+use crate::import::{Import, ImportOutcome};
 use crate::metadata::{Annotation, AnnotationRefused};
-use crate::remembered::Memory;
+use crate::remembered::SieveHistoryEntry;
 use crate::restore::{Restore, Restored};
 use crate::scripts::{EditScript, ScriptRefused};
 use crate::snapshot::{MailboxView, Snapshot};
@@ -34,25 +34,25 @@ pub enum Request {
     Append(Append),
     /// Adds a message and removes `uid`, atomically (RFC 8508).
     Replace {
-        from: Numbered,
+        from: MailboxRef,
         uid: Uid,
         append: Append,
     },
     /// Copies all the messages, or none (RFC 3501 §6.4.7).
     Copy {
-        from: Numbered,
+        from: MailboxRef,
         uids: Vec<Uid>,
         to: MailboxName,
     },
     /// RFC 6851.
     Move {
-        from: Numbered,
+        from: MailboxRef,
         uids: Vec<Uid>,
         to: MailboxName,
     },
     EditFlags(EditFlags),
     Expunge {
-        mailbox: Numbered,
+        mailbox: MailboxRef,
         which: Expunge,
     },
     Create {
@@ -84,7 +84,7 @@ pub enum Request {
     },
     Script(EditScript),
     /// Records Sieve actions for later script runs.
-    Remember(Vec<Memory>),
+    Remember(Vec<SieveHistoryEntry>),
     /// Scans for mailboxes that other programs created, without rescanning known ones.
     Discover,
     /// Scans one mailbox, or all, for files that other programs delivered or renamed.
@@ -94,11 +94,11 @@ pub enum Request {
     /// Flushes pending write-back and writes a checkpoint now.
     Settle,
     /// A replication request.
-    Exchange(Ask),
+    Exchange(SyncRequest),
     /// A step in migrating mail from another server.
     Import(Import),
     /// Explains why a message is visible or hidden. Read-only.
-    Explain(Wanted),
+    Explain(ExplainTarget),
     /// Translates a mod-sequence that a client got from a peer site. `opens` is true if the client is
     /// selecting the mailbox, and so must get a higher one.
     Translate {
@@ -148,19 +148,19 @@ pub struct NewMessage {
 /// A mailbox and the UIDVALIDITY under which the caller read its UIDs. Merging two sites' mailboxes can
 /// change the UIDVALIDITY. The UIDs then name other messages, so the request is refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Numbered {
+pub struct MailboxRef {
     pub mailbox: MailboxId,
     /// `None` accepts the current UIDVALIDITY.
     pub uid_validity: Option<UidValidity>,
 }
 
-impl From<MailboxId> for Numbered {
+impl From<MailboxId> for MailboxRef {
     fn from(mailbox: MailboxId) -> Self {
         Self { mailbox, uid_validity: None }
     }
 }
 
-impl From<&MailboxView> for Numbered {
+impl From<&MailboxView> for MailboxRef {
     fn from(view: &MailboxView) -> Self {
         Self { mailbox: view.id, uid_validity: Some(view.uid_validity) }
     }
@@ -168,7 +168,7 @@ impl From<&MailboxView> for Numbered {
 
 #[derive(Clone, Debug)]
 pub struct EditFlags {
-    pub mailbox: Numbered,
+    pub mailbox: MailboxRef,
     pub uids: Vec<Uid>,
     pub edit: FlagEdit,
     pub flags: Vec<Flag>,
@@ -226,8 +226,8 @@ pub enum Reply {
     Created {
         mailbox: MailboxId,
     },
-    Exchanged(Told),
-    Imported(Outcome),
+    Exchanged(SyncReply),
+    Imported(ImportOutcome),
     Explained(Vec<Explanation>),
     /// How many mailboxes have a new home, and how many must wait until all sites agree on their current
     /// home.
@@ -247,7 +247,7 @@ pub enum Reply {
 
 /// A reply and a snapshot that includes its change.
 #[derive(Debug)]
-pub struct Done {
+pub struct AccountResponse {
     pub reply: Reply,
     pub snapshot: Arc<Snapshot>,
 }
@@ -303,7 +303,7 @@ pub enum Refused {
 
 impl Refused {
     /// Whether a retry may soon succeed without action by the user or operator.
-    pub fn passes(&self) -> bool {
+    pub fn is_retryable(&self) -> bool {
         match self {
             Self::Deposed | Self::NoMajority | Self::Unknown => true,
             Self::NoMailbox(_) | Self::MailboxGone | Self::MailboxExists(_) | Self::CannotDo { .. } => false,

@@ -12,25 +12,25 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use model::removals::is_mass_removal;
-use model::state::{Parts, Removals};
+use model::state::{InferredRemovals, PartialState};
 use model::{EntryId, MailboxId, SiteId};
 use serde::Serialize;
 
 use crate::door::Refused;
-use crate::join::Guarded;
+use crate::join::BlockedMerge;
 use crate::owner::Owner;
 
 /// The removals blocked for each site, and those that an operator has approved.
 #[derive(Default)]
-pub(crate) struct Doubts {
-    by_site: BTreeMap<SiteId, Removals>,
+pub(crate) struct RemovalGuard {
+    by_site: BTreeMap<SiteId, InferredRemovals>,
     believed: BTreeSet<EntryId>,
     believed_mailboxes: BTreeSet<MailboxId>,
 }
 
 /// The effect that a blocked merge would have on one mailbox.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Doubted {
+pub struct BlockedRemoval {
     pub mailbox: String,
     /// Messages that would be removed.
     pub messages: u64,
@@ -42,10 +42,10 @@ pub struct Doubted {
 
 impl Owner {
     /// Refuses a merge whose removals are implausible and not approved.
-    pub(crate) fn doubt(&mut self, theirs: &Parts) -> Result<(), Refused> {
+    pub(crate) fn check_removals(&mut self, theirs: &PartialState) -> Result<(), Refused> {
         let removals = self.image.state.removals_by(theirs);
         let messages = self.image.state.entry_count() as u64;
-        let Doubts { by_site, believed, believed_mailboxes } = &mut self.doubts;
+        let RemovalGuard { by_site, believed, believed_mailboxes } = &mut self.doubts;
         let unproven = removals.entries.iter().filter(|entry| !believed.contains(entry)).count() as u64;
         let forgotten = removals.mailboxes.iter().filter(|id| !believed_mailboxes.contains(id)).count();
         if forgotten == 0 && (!is_mass_removal(unproven, messages) || unproven <= removals.counted) {
@@ -73,14 +73,14 @@ impl Owner {
                 "ALARM: the site in this slot has lost mail, or has removed more than it has \
                  counted: {refused}"
             );
-            self.guarded = Some(Guarded { site: theirs.site(), removals: removals.entries.len() });
+            self.guarded = Some(BlockedMerge { site: theirs.site(), removals: removals.entries.len() });
             by_site.insert(theirs.site(), removals);
         }
         Err(Refused::Unavailable(refused))
     }
 
     /// Lists a site's blocked removals by mailbox, and approves them if `believe` is true.
-    pub(crate) fn doubted(&mut self, site: SiteId, believe: bool) -> Vec<Doubted> {
+    pub(crate) fn blocked_removals(&mut self, site: SiteId, believe: bool) -> Vec<BlockedRemoval> {
         let Some(removals) = self.doubts.by_site.get(&site).cloned() else { return Vec::new() };
         if believe {
             self.doubts.believed.extend(&removals.entries);
@@ -93,7 +93,7 @@ impl Owner {
         let told = going.into_iter().filter_map(|(id, messages)| {
             let name = self.image.building.name_of(&self.image.state, id)?;
             let of = self.image.state.entries_in(id).count() as u64;
-            Some(Doubted {
+            Some(BlockedRemoval {
                 mailbox: name.as_str().to_owned(),
                 messages,
                 of,

@@ -23,9 +23,9 @@ use serde::{Deserialize, Serialize};
 use crate::snapshot::MessageView;
 
 /// Maximum earlier flag states remembered for one message. The oldest is dropped first.
-const FORMER_MAX: usize = 32;
+const FLAG_HISTORY_MAX: usize = 32;
 /// Maximum removed files remembered whose names other programs chose.
-const DEPARTED_MAX: usize = 10_000;
+const RETIRED_MAX: usize = 10_000;
 
 /// Flags as a file name shows them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -57,7 +57,7 @@ impl FlagState {
 
 /// A message whose file name may show outdated flags.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Behind {
+pub(crate) struct OutdatedName {
     /// Earlier flag states, each with the epoch in which it was replaced.
     pub(crate) former: Vec<(Epoch, FlagState)>,
     /// True if the file still has to be renamed.
@@ -68,7 +68,7 @@ pub(crate) struct Behind {
 
 /// A pending move of a body into its mailbox.
 #[derive(Clone, Debug)]
-pub(crate) struct Placing {
+pub(crate) struct PendingPlacement {
     pub(crate) mailbox: MailboxId,
     pub(crate) base: Arc<str>,
     /// Earlier mailboxes that may still hold the file, oldest first. A power failure may have undone any of
@@ -78,44 +78,44 @@ pub(crate) struct Placing {
     pub(crate) attempts: u8,
 }
 
-impl Placing {
+impl PendingPlacement {
     /// The possible locations of the file if this move is cancelled.
-    pub(crate) fn left_behind(&self) -> impl Iterator<Item = Departed> {
-        self.from.iter().map(|mailbox| Departed { mailbox: *mailbox, base: Arc::clone(&self.base) })
+    pub(crate) fn source_files(&self) -> impl Iterator<Item = FileInMailbox> {
+        self.from.iter().map(|mailbox| FileInMailbox { mailbox: *mailbox, base: Arc::clone(&self.base) })
     }
 }
 
 /// The location of the file of a removed or hidden message.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) struct Departed {
+pub(crate) struct FileInMailbox {
     pub(crate) mailbox: MailboxId,
     pub(crate) base: Arc<str>,
 }
 
-pub(crate) struct Dues {
+pub(crate) struct WritebackQueue {
     /// The epoch under which flag changes are recorded.
     pub(crate) epoch: Epoch,
     /// True if all directories must be checked against the mailbox tree.
     pub(crate) arrange: bool,
     /// True if records changed mailboxes whose directories must be updated.
     pub(crate) rearrange: bool,
-    pub(crate) place: BTreeMap<EntryId, Placing>,
-    pub(crate) retire: Vec<Departed>,
+    pub(crate) place: BTreeMap<EntryId, PendingPlacement>,
+    pub(crate) retire: Vec<FileInMailbox>,
     /// The entries whose files are queued to be retired.
     left: HashSet<EntryId>,
     /// File locations of messages that are in a mailbox but hidden, such as duplicate deliveries and messages
     /// that wait for a UID.
-    hidden: BTreeMap<EntryId, Departed>,
+    hidden: BTreeMap<EntryId, FileInMailbox>,
     /// Files that previous owners retired or were about to retire. A crash may have restored them. Any other
     /// file that appears under an old name is an external change.
-    pub(crate) departed: BTreeSet<Departed>,
+    pub(crate) departed: BTreeSet<FileInMailbox>,
     /// When `departed` was last extended.
     pub(crate) departed_unix_us: u64,
     /// Mailboxes scanned since the account was opened.
     pub(crate) looked: BTreeSet<MailboxId>,
     /// No stale owner can still write flags that were replaced before this epoch (L-OB1).
     pub(crate) oldest: Epoch,
-    behind: BTreeMap<EntryId, Behind>,
+    behind: BTreeMap<EntryId, OutdatedName>,
     /// Entries whose file must be renamed, ordered by the time of their last change.
     unwritten: BTreeSet<(u64, EntryId)>,
     /// Mailboxes whose `dovecot-uidlist` is out of date.
@@ -127,14 +127,14 @@ pub(crate) struct Dues {
 
 /// The part of the queue that a checkpoint stores.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub(crate) struct KeptDues {
-    behind: BTreeMap<EntryId, Behind>,
+pub(crate) struct SavedWriteback {
+    behind: BTreeMap<EntryId, OutdatedName>,
     lists: BTreeSet<MailboxId>,
     subscriptions: bool,
-    departed: Vec<Departed>,
+    departed: Vec<FileInMailbox>,
 }
 
-impl Default for Dues {
+impl Default for WritebackQueue {
     fn default() -> Self {
         Self {
             epoch: Epoch::from_u64(0),
@@ -157,9 +157,9 @@ impl Default for Dues {
     }
 }
 
-impl Dues {
-    pub(crate) fn load(kept: KeptDues) -> Self {
-        let KeptDues { behind, lists, subscriptions, departed } = kept;
+impl WritebackQueue {
+    pub(crate) fn load(kept: SavedWriteback) -> Self {
+        let SavedWriteback { behind, lists, subscriptions, departed } = kept;
         let unwritten = behind.iter().filter(|(_, behind)| behind.unwritten);
         let unwritten = unwritten.map(|(entry, behind)| (behind.changed_unix_us, *entry)).collect();
         let departed = departed.into_iter().collect();
@@ -168,20 +168,20 @@ impl Dues {
 
     /// Replaces the queue that replay built with the one saved at a clean close. The rest of the work is
     /// already done.
-    pub(crate) fn are_paid(&mut self, kept: KeptDues) {
+    pub(crate) fn reset_to(&mut self, kept: SavedWriteback) {
         let hidden = std::mem::take(&mut self.hidden);
         *self = Self { epoch: self.epoch, hidden, ..Self::load(kept) };
     }
 
-    pub(crate) fn keep(&self) -> KeptDues {
+    pub(crate) fn save(&self) -> SavedWriteback {
         let (lists, subscriptions) = (self.lists.clone(), self.subscriptions);
         let departed = self.departed.iter().cloned().collect();
-        KeptDues { behind: self.behind.clone(), lists, subscriptions, departed }
+        SavedWriteback { behind: self.behind.clone(), lists, subscriptions, departed }
     }
 
     /// Queues a rename after a flag change. `old` is the message before the change.
     pub(crate) fn flags_changed(&mut self, entry: EntryId, old: &MessageView, modseq: ModSeq) {
-        self.write_name(entry);
+        self.queue_rename(entry);
         let Some(behind) = self.behind.get_mut(&entry) else { return };
         let changed_unix_us = Stamp::from_u64(modseq.0).unix_ms() * 1000;
         self.unwritten.remove(&(behind.changed_unix_us, entry));
@@ -190,7 +190,7 @@ impl Dues {
         let left = FlagState::of(old);
         behind.former.retain(|(_, former)| *former != left);
         behind.former.push((self.epoch, left));
-        if behind.former.len() > FORMER_MAX {
+        if behind.former.len() > FLAG_HISTORY_MAX {
             behind.former.remove(0);
         }
     }
@@ -225,10 +225,10 @@ impl Dues {
                         from.extend(Some(left.mailbox).filter(|mailbox| !from.contains(mailbox)));
                     }
                 }
-                self.place.insert(entry, Placing { mailbox, base, from, attempts: 0 });
+                self.place.insert(entry, PendingPlacement { mailbox, base, from, attempts: 0 });
             }
             (Some((from, old)), None) => {
-                self.hidden.insert(entry, Departed { mailbox: from, base: old.base.shared() });
+                self.hidden.insert(entry, FileInMailbox { mailbox: from, base: old.base.shared() });
                 self.hidden_changed(state, entry);
             }
             (None, None) => self.hidden_changed(state, entry),
@@ -242,7 +242,7 @@ impl Dues {
         match state.place_of(entry) {
             None => {
                 self.hidden.remove(&entry);
-                self.leaves(entry, lies);
+                self.queue_retire(entry, lies);
             }
             Some(to) if to.mailbox != lies.mailbox => {
                 let mut from = self.place.remove(&entry).map_or_else(Vec::new, |placing| placing.from);
@@ -250,8 +250,8 @@ impl Dues {
                     from.push(lies.mailbox);
                 }
                 let (mailbox, base) = (to.mailbox, Arc::clone(&lies.base));
-                self.place.insert(entry, Placing { mailbox, base, from, attempts: 0 });
-                self.hidden.insert(entry, Departed { mailbox, ..lies });
+                self.place.insert(entry, PendingPlacement { mailbox, base, from, attempts: 0 });
+                self.hidden.insert(entry, FileInMailbox { mailbox, ..lies });
             }
             // A duplicate delivery is only hidden, and its file stays (V7).
             Some(_) => {}
@@ -259,7 +259,7 @@ impl Dues {
     }
 
     /// Records the file locations of hidden messages.
-    pub(crate) fn hide(&mut self, hidden: impl IntoIterator<Item = (EntryId, Departed)>) {
+    pub(crate) fn hide(&mut self, hidden: impl IntoIterator<Item = (EntryId, FileInMailbox)>) {
         self.hidden.extend(hidden);
     }
 
@@ -267,18 +267,18 @@ impl Dues {
     pub(crate) fn hide_new(&mut self, state: &AccountState, entry: EntryId) {
         if let (Some(place), Some(known)) = (state.place_of(entry), state.entry(entry)) {
             let (mailbox, base) = (place.mailbox, Arc::clone(&known.header().base));
-            self.hidden.entry(entry).or_insert(Departed { mailbox, base });
+            self.hidden.entry(entry).or_insert(FileInMailbox { mailbox, base });
         }
     }
 
     /// Queues the file of a message that is no longer in any mailbox to be retired.
-    fn leaves(&mut self, entry: EntryId, lies: Departed) {
+    fn queue_retire(&mut self, entry: EntryId, lies: FileInMailbox) {
         if let Some(behind) = self.behind.remove(&entry) {
             self.unwritten.remove(&(behind.changed_unix_us, entry));
         }
         // If a move is pending, the file is still in a source mailbox.
         if let Some(placing) = self.place.remove(&entry) {
-            self.retire.extend(placing.left_behind().filter(|left| left.mailbox != lies.mailbox));
+            self.retire.extend(placing.source_files().filter(|left| left.mailbox != lies.mailbox));
         }
         self.retire.push(lies);
         self.left.insert(entry);
@@ -286,7 +286,7 @@ impl Dues {
 
     /// Queues the placement of a replacement body for a message that has not moved.
     pub(crate) fn place_again(&mut self, entry: EntryId, mailbox: MailboxId, base: &Arc<str>) {
-        let placing = Placing { mailbox, base: Arc::clone(base), from: Vec::new(), attempts: 0 };
+        let placing = PendingPlacement { mailbox, base: Arc::clone(base), from: Vec::new(), attempts: 0 };
         let before = self.place.insert(entry, placing);
         if let (Some(before), Some(placing)) = (before, self.place.get_mut(&entry)) {
             placing.from = before.from;
@@ -295,7 +295,7 @@ impl Dues {
 
     /// Whether the journal held these flags for the message earlier, so that a file name showing them is
     /// merely outdated.
-    pub(crate) fn was_ours(&self, entry: EntryId, seen: &FlagState) -> bool {
+    pub(crate) fn had_flags(&self, entry: EntryId, seen: &FlagState) -> bool {
         self.behind
             .get(&entry)
             .is_some_and(|behind| behind.former.iter().any(|(_, former)| seen.may_show(former)))
@@ -315,32 +315,32 @@ impl Dues {
     }
 
     /// Takes the files that are queued to be retired.
-    pub(crate) fn take_retiring(&mut self) -> Vec<Departed> {
+    pub(crate) fn take_retiring(&mut self) -> Vec<FileInMailbox> {
         self.left.clear();
         std::mem::take(&mut self.retire)
     }
 
     /// Queues a rename of the message's file.
-    pub(crate) fn write_name(&mut self, entry: EntryId) {
-        let new = Behind { former: Vec::new(), unwritten: true, changed_unix_us: 0 };
+    pub(crate) fn queue_rename(&mut self, entry: EntryId) {
+        let new = OutdatedName { former: Vec::new(), unwritten: true, changed_unix_us: 0 };
         let behind = self.behind.entry(entry).or_insert(new);
         behind.unwritten = true;
         self.unwritten.insert((behind.changed_unix_us, entry));
     }
 
     /// The change time of the oldest queued rename.
-    pub(crate) fn first_unwritten(&self) -> Option<u64> {
+    pub(crate) fn oldest_rename(&self) -> Option<u64> {
         self.unwritten.first().map(|(changed_unix_us, _)| *changed_unix_us)
     }
 
     /// The queued renames for changes up to the given time, oldest first.
-    pub(crate) fn unwritten_since(&self, until_unix_us: u64) -> impl Iterator<Item = EntryId> {
+    pub(crate) fn renames_due(&self, until_unix_us: u64) -> impl Iterator<Item = EntryId> {
         let due =
             self.unwritten.iter().take_while(move |(changed_unix_us, _)| *changed_unix_us <= until_unix_us);
         due.map(|(_, entry)| *entry)
     }
 
-    pub(crate) fn name_is_written(&mut self, entry: EntryId) {
+    pub(crate) fn rename_done(&mut self, entry: EntryId) {
         if let Some(behind) = self.behind.get_mut(&entry) {
             behind.unwritten = false;
             self.unwritten.remove(&(behind.changed_unix_us, entry));
@@ -350,7 +350,7 @@ impl Dues {
     /// Prepares the replayed queue for a new owner. Files that the previous owner retired are checked when
     /// their mailbox is scanned, because retiring each again would cost a listing. Returns whether that owner
     /// may have left unsynced renames.
-    pub(crate) fn take_over(&mut self, oldest: Epoch, now_unix_us: u64) -> bool {
+    pub(crate) fn resume(&mut self, oldest: Epoch, now_unix_us: u64) -> bool {
         self.oldest = oldest;
         self.departed_unix_us = now_unix_us;
         let retiring = self.take_retiring();
@@ -359,11 +359,11 @@ impl Dues {
     }
 
     /// After opening, cancels moves into deleted mailboxes. The files may still be in their source mailboxes.
-    pub(crate) fn give_up_placing(&mut self, wanted: &BTreeSet<MailboxId>) {
+    pub(crate) fn cancel_placements(&mut self, wanted: &BTreeSet<MailboxId>) {
         self.place.retain(|_, placing| {
             let is_wanted = wanted.contains(&placing.mailbox);
             if !is_wanted {
-                self.departed.extend(placing.left_behind());
+                self.departed.extend(placing.source_files());
             }
             is_wanted
         });
@@ -374,14 +374,14 @@ impl Dues {
     /// Such a file is in its last mailbox or, if Roost named it (`own`), in any earlier one. A file that
     /// appears after the mailbox's first scan cannot result from the crash. On a shared volume, however, a
     /// stale owner can put it anywhere at any time.
-    pub(crate) fn has_departed(&self, mailbox: MailboxId, base: &str, own: bool, shared: bool) -> bool {
-        let is_it = |gone: &Departed| &*gone.base == base && (own || shared || gone.mailbox == mailbox);
+    pub(crate) fn was_retired(&self, mailbox: MailboxId, base: &str, own: bool, shared: bool) -> bool {
+        let is_it = |gone: &FileInMailbox| &*gone.base == base && (own || shared || gone.mailbox == mailbox);
         (shared || !self.looked.contains(&mailbox)) && self.departed.iter().any(is_it)
     }
 
     /// Remembers a retired file that another program named, for as long as a stale owner could move it back.
-    pub(crate) fn note_departed(&mut self, departed: Departed, now_unix_us: u64) {
-        if self.departed.len() < DEPARTED_MAX {
+    pub(crate) fn note_retired(&mut self, departed: FileInMailbox, now_unix_us: u64) {
+        if self.departed.len() < RETIRED_MAX {
             self.departed_unix_us = now_unix_us;
             self.departed.insert(departed);
         }

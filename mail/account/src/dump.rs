@@ -6,7 +6,7 @@ use serde::Serialize;
 use sha2::{Digest, Sha256};
 use store::dovecot::Guids;
 
-use crate::former::Former;
+use crate::former::LegacyMetadata;
 use crate::reader::{ReadError, Reader};
 use crate::snapshot::{MailboxEntry, MailboxView, MessageView, Snapshot};
 use crate::uidl::UidlFormat;
@@ -111,7 +111,7 @@ fn mailbox(
     }
 }
 
-fn content(view: &MailboxView, reader: &Reader, former: &Former, guids: &Guids) -> DumpedContent {
+fn content(view: &MailboxView, reader: &Reader, former: &LegacyMetadata, guids: &Guids) -> DumpedContent {
     let orders = former.pop3_orders(view);
     DumpedContent {
         uidvalidity: view.uid_validity.get(),

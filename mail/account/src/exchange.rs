@@ -2,24 +2,24 @@
 
 use std::sync::Arc;
 
-use model::state::Parts;
+use model::state::PartialState;
 use model::{AccountState, EntryId, ModSeq, SiteId, VersionVector};
 use store::spool::Spooled;
 
 use crate::door::{Refused, Reply};
-use crate::doubts::Doubted;
-use crate::feed::{Held, Missing, Sent};
-use crate::join::Received;
+use crate::doubts::BlockedRemoval;
+use crate::feed::{BodyRef, PeerBacklog, SentPositions};
+use crate::join::ReceivedRecord;
 use crate::owner::Owner;
 use crate::setup::Now;
-use crate::snapshot::Shown;
+use crate::snapshot::VisibleVersion;
 
 #[derive(Clone, Debug)]
-pub enum Ask {
+pub enum SyncRequest {
     /// Apply a peer's operations, and record what its clients could see when it sent them.
-    Join { from: SiteId, received: Vec<Received>, shown: Option<Shown> },
+    Join { from: SiteId, received: Vec<ReceivedRecord>, shown: Option<VisibleVersion> },
     /// Merge a peer's state, or the parts of it that differ.
-    Merge(Box<Parts>),
+    Merge(Box<PartialState>),
     /// Store pending or missing bodies.
     Fill(Vec<(EntryId, Arc<Spooled>)>),
     /// Return this site's version vector and the bodies that it lacks. Read-only.
@@ -39,7 +39,7 @@ pub enum Ask {
         seen: VersionVector,
         told: Option<ModSeq>,
         had: Option<VersionVector>,
-        under_way: Sent,
+        under_way: SentPositions,
     },
     /// Return the full state for comparison with a peer's. Read-only.
     State,
@@ -51,41 +51,43 @@ pub enum Ask {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub enum Told {
+pub enum SyncReply {
     /// This site's version vector, and some of the messages whose bodies it lacks.
     Joined {
         version: VersionVector,
         awaited: Vec<EntryId>,
     },
-    Missing(Missing),
+    Missing(PeerBacklog),
     State(Box<AccountState>),
     /// The requested bodies that this site has.
-    Located(Vec<Held>),
-    Doubted(Vec<Doubted>),
+    Located(Vec<BodyRef>),
+    Doubted(Vec<BlockedRemoval>),
 }
 
 impl Owner {
-    pub(crate) fn exchange(&mut self, now: Now, ask: Ask) -> Result<Reply, Refused> {
+    pub(crate) fn handle_sync(&mut self, now: Now, ask: SyncRequest) -> Result<Reply, Refused> {
         let told = match ask {
-            Ask::Join { from, received, shown } => {
-                shown.into_iter().for_each(|shown| self.hear_shown(now, from, shown));
-                self.join(now, from, received)?
+            SyncRequest::Join { from, received, shown } => {
+                shown.into_iter().for_each(|shown| self.receive_visible_version(now, from, shown));
+                self.apply_received(now, from, received)?
             }
-            Ask::Merge(theirs) => self.merge(now, &theirs)?,
-            Ask::Fill(bodies) => self.fill(now, bodies)?,
-            Ask::Seen => self.joined(),
-            Ask::FirstUse { has_heard_peers } => {
+            SyncRequest::Merge(theirs) => self.merge(now, &theirs)?,
+            SyncRequest::Fill(bodies) => self.receive_bodies(now, bodies)?,
+            SyncRequest::Seen => self.sync_status(),
+            SyncRequest::FirstUse { has_heard_peers } => {
                 self.first_use(now, has_heard_peers)?;
-                self.joined()
+                self.sync_status()
             }
-            Ask::Missing { site, seen, told, had, under_way } => {
-                let shown = told.map(|modseq| Shown { modseq, seen: seen.clone() });
-                shown.into_iter().for_each(|shown| self.hear_shown(now, site, shown));
-                Told::Missing(self.missing(now, site, seen, had.as_ref(), &under_way)?)
+            SyncRequest::Missing { site, seen, told, had, under_way } => {
+                let shown = told.map(|modseq| VisibleVersion { modseq, seen: seen.clone() });
+                shown.into_iter().for_each(|shown| self.receive_visible_version(now, site, shown));
+                SyncReply::Missing(self.backlog_for(now, site, seen, had.as_ref(), &under_way)?)
             }
-            Ask::State => Told::State(Box::new(self.image.state.clone())),
-            Ask::Locate(entries) => Told::Located(self.locate(&entries)),
-            Ask::Doubted { site, believe } => Told::Doubted(self.doubted(site, believe)),
+            SyncRequest::State => SyncReply::State(Box::new(self.image.state.clone())),
+            SyncRequest::Locate(entries) => SyncReply::Located(self.locate(&entries)),
+            SyncRequest::Doubted { site, believe } => {
+                SyncReply::Doubted(self.blocked_removals(site, believe))
+            }
         };
         Ok(Reply::Exchanged(told))
     }

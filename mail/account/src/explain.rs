@@ -1,6 +1,6 @@
 //! Explains to an operator why a message is visible or hidden.
 
-use model::state::{Entry, Explained};
+use model::state::{Entry, EntryExplanation};
 use model::{EntryId, MailboxId, MailboxName, MessageId, ModSeq, Uid};
 
 use crate::door::Reply;
@@ -8,7 +8,7 @@ use crate::owner::Owner;
 
 /// Selects the messages to explain.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Wanted {
+pub enum ExplainTarget {
     Number {
         mailbox: MailboxName,
         uid: Uid,
@@ -20,16 +20,16 @@ pub enum Wanted {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Explanation {
     pub entry: EntryId,
-    pub state: Explained,
+    pub state: EntryExplanation,
     /// The names of the existing mailboxes that the entry's tags refer to.
     pub names: Vec<(MailboxId, MailboxName)>,
     pub has_bytes: bool,
-    pub shown: Shown,
+    pub shown: MessageVisibility,
 }
 
 /// Where a message is visible, or the first reason why it is not.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Shown {
+pub enum MessageVisibility {
     Yes {
         mailbox: MailboxId,
         uid: Uid,
@@ -48,10 +48,10 @@ pub enum Shown {
 }
 
 impl Owner {
-    pub(crate) fn explain(&mut self, wanted: &Wanted) -> Reply {
+    pub(crate) fn explain(&mut self, wanted: &ExplainTarget) -> Reply {
         let entries = match wanted {
-            Wanted::Number { mailbox, uid } => self.numbered_so(mailbox, *uid),
-            Wanted::Id(id) => {
+            ExplainTarget::Number { mailbox, uid } => self.entries_with_uid(mailbox, *uid),
+            ExplainTarget::Id(id) => {
                 let (entry, message) = (EntryId::from_bytes(*id), MessageId::from_bytes(*id));
                 let state = &self.image.state;
                 let is_it = |id: &EntryId, known: &Entry| *id == entry || known.header().message == message;
@@ -62,13 +62,13 @@ impl Owner {
     }
 
     /// The visible entry with this UID, or else the hidden entries that have it.
-    fn numbered_so(&mut self, mailbox: &MailboxName, uid: Uid) -> Vec<EntryId> {
+    fn entries_with_uid(&mut self, mailbox: &MailboxName, uid: Uid) -> Vec<EntryId> {
         let Some(id) = self.image.building.named(&self.image.state, mailbox).map(|named| named.id) else {
             return Vec::new();
         };
         match self.image.building.message(id, uid) {
             Some(message) => vec![message.entry],
-            None => self.image.state.numbered(id, uid),
+            None => self.image.state.entries_with_uid(id, uid),
         }
     }
 
@@ -79,16 +79,18 @@ impl Owner {
         for id in mailboxes {
             names.extend(self.image.building.name_of(&self.image.state, id).map(|name| (id, name)));
         }
-        let has_bytes = self.image.building.awaited.has_bytes(entry);
-        let shown = match self.image.shown(entry) {
-            Some((mailbox, message)) => Shown::Yes { mailbox, uid: message.uid, modseq: message.modseq },
-            None if state.tags.is_empty() => Shown::Removed,
-            None if state.tags.iter().all(|tag| tag.hidden) => Shown::MailboxDeleted,
-            None => match self.image.state.twin_shown(entry) {
-                Some(twin) => Shown::Twin(twin),
-                None if !has_bytes => Shown::Hollow,
-                None if self.image.building.awaited.early.contains(&entry) => Shown::Early,
-                None => Shown::Unnumbered,
+        let has_bytes = self.image.building.awaited.has_body(entry);
+        let shown = match self.image.visible(entry) {
+            Some((mailbox, message)) => {
+                MessageVisibility::Yes { mailbox, uid: message.uid, modseq: message.modseq }
+            }
+            None if state.tags.is_empty() => MessageVisibility::Removed,
+            None if state.tags.iter().all(|tag| tag.hidden) => MessageVisibility::MailboxDeleted,
+            None => match self.image.state.shown_duplicate(entry) {
+                Some(twin) => MessageVisibility::Twin(twin),
+                None if !has_bytes => MessageVisibility::Hollow,
+                None if self.image.building.awaited.early.contains(&entry) => MessageVisibility::Early,
+                None => MessageVisibility::Unnumbered,
             },
         };
         Some(Explanation { entry, state, names, has_bytes, shown })

@@ -2,13 +2,18 @@
 
 use model::{EntryId, Flag, Op, Stamp, SystemFlag, Uid};
 
-use crate::door::{Expunge, Numbered, Refused, Reply};
+use crate::door::{Expunge, MailboxRef, Refused, Reply};
 use crate::owner::{OP_ENTRIES_MAX, Owner};
 use crate::setup::Now;
 use crate::snapshot::MessageView;
 
 impl Owner {
-    pub(crate) fn expunge(&mut self, now: Now, numbered: Numbered, which: Expunge) -> Result<Reply, Refused> {
+    pub(crate) fn expunge(
+        &mut self,
+        now: Now,
+        numbered: MailboxRef,
+        which: Expunge,
+    ) -> Result<Reply, Refused> {
         let is_deleted = |message: &MessageView| message.flags.contains(SystemFlag::Deleted);
         let of = |messages: Vec<MessageView>| {
             messages.into_iter().map(|message| (Some(message.uid), message.entry)).collect()
@@ -45,7 +50,7 @@ impl Owner {
             }
             // A message that a peer moved concurrently survives in its new mailbox (conflict table row 14).
             // Clear `\Deleted`, so that the next EXPUNGE there does not remove it.
-            if !self.is_alone() {
+            if !self.has_no_peers() {
                 self.issue_flags(stamp, &marked, &[], &[Flag::System(SystemFlag::Deleted)]);
             }
         }
@@ -54,10 +59,10 @@ impl Owner {
 
     /// Expunges the entries and their hidden duplicates, which the user sees as the same messages.
     pub(crate) fn issue_expunge(&mut self, stamp: Stamp, entries: &[EntryId]) {
-        self.issue_expunge_alone(stamp, &[entries, &self.hidden_behind(entries)].concat());
+        self.issue_expunge_exact(stamp, &[entries, &self.hidden_duplicates(entries)].concat());
     }
 
-    pub(crate) fn issue_expunge_alone(&mut self, stamp: Stamp, entries: &[EntryId]) {
+    pub(crate) fn issue_expunge_exact(&mut self, stamp: Stamp, entries: &[EntryId]) {
         for entries in entries.chunks(OP_ENTRIES_MAX) {
             let observed = entries.iter().map(|entry| (*entry, self.image.state.observed_tags(*entry)));
             let entries = observed.collect();

@@ -19,7 +19,7 @@ use crate::owner::Owner;
 use crate::setup::Now;
 
 /// Records kept in memory for peers that keep up.
-const LATELY_MAX: usize = 1000;
+const RECENT_RECORDS_MAX: usize = 1000;
 /// Maximum records in one outgoing batch. `OCTETS_MAX` limits the size of their bodies.
 const RECORDS_MAX: usize = 500;
 /// The first batch is small, so that progress is visible quickly.
@@ -28,9 +28,9 @@ const OCTETS_MAX: u64 = 8 << 20;
 
 /// What a peer site lacks.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Missing {
+pub enum PeerBacklog {
     /// The next operations. Empty if there is nothing to send.
-    Records(Vec<Outgoing>),
+    Records(Vec<OutgoingRecord>),
     /// The full state, for a peer that is too far behind. The peer merges all of it, or the parts that
     /// differ.
     State(Box<AccountState>),
@@ -41,14 +41,14 @@ pub enum Missing {
 
 /// An operation to send, and the location of its body.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Outgoing {
+pub struct OutgoingRecord {
     pub record: Record,
-    pub bytes: Option<Held>,
+    pub bytes: Option<BodyRef>,
 }
 
 /// The location of a body in the store.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Held {
+pub struct BodyRef {
     pub entry: EntryId,
     pub mailbox: MailboxId,
     pub base: Arc<str>,
@@ -57,18 +57,19 @@ pub struct Held {
 
 /// The last operation of each replica that was sent to a peer. The peer may not have applied it yet.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Sent(BTreeMap<ReplicaId, u64>);
+pub struct SentPositions(BTreeMap<ReplicaId, u64>);
 
-impl Sent {
+impl SentPositions {
     /// Returns a copy that also covers `records`.
-    pub fn and(&self, records: &[Outgoing]) -> Self {
+    pub fn including(&self, records: &[OutgoingRecord]) -> Self {
         let mut sent = self.clone();
-        sent.0.extend(records.iter().map(|Outgoing { record, .. }| (record.dot.rid(), record.dot.seq())));
+        sent.0
+            .extend(records.iter().map(|OutgoingRecord { record, .. }| (record.dot.rid(), record.dot.seq())));
         sent
     }
 
     /// Whether `seen` covers everything that was sent.
-    pub fn is_in(&self, seen: &VersionVector) -> bool {
+    pub fn is_covered_by(&self, seen: &VersionVector) -> bool {
         self.0.iter().all(|(replica, seq)| seen.seq(*replica) >= *seq)
     }
 
@@ -79,7 +80,7 @@ impl Sent {
 
 /// In-memory buffer of the most recent records.
 #[derive(Default)]
-pub(crate) struct Feed {
+pub(crate) struct OutboundBuffer {
     /// For each replica, the last operation before the buffered records.
     begins: BTreeMap<ReplicaId, u64>,
     records: VecDeque<Record>,
@@ -87,11 +88,11 @@ pub(crate) struct Feed {
     most: usize,
 }
 
-impl Feed {
+impl OutboundBuffer {
     /// An empty buffer that starts after `version`.
     pub(crate) fn after(version: &VersionVector) -> Self {
         let begins = version.iter().map(|(replica, head)| (replica, head.seq)).collect();
-        Self { begins, most: LATELY_MAX, ..Self::default() }
+        Self { begins, most: RECENT_RECORDS_MAX, ..Self::default() }
     }
 
     pub(crate) fn push(&mut self, record: &Record) {
@@ -121,7 +122,7 @@ impl Feed {
 
     /// Builds a buffer from the journal records that lead to `version`. Operations merged from a full state
     /// are not in the journal, so only each replica's records after its last gap are used.
-    fn of(version: &VersionVector, mut records: VecDeque<Record>) -> Self {
+    fn from_journal(version: &VersionVector, mut records: VecDeque<Record>) -> Self {
         let mut begins: BTreeMap<_, _> = version.iter().map(|(replica, head)| (replica, head.seq)).collect();
         let mut whole: BTreeSet<_> = begins.keys().copied().collect();
         for Record { dot, .. } in records.iter().rev() {
@@ -134,21 +135,21 @@ impl Feed {
             }
         }
         records.retain(|Record { dot, .. }| begins.get(&dot.rid()).is_some_and(|begin| dot.seq() > *begin));
-        let most = records.len() + LATELY_MAX;
+        let most = records.len() + RECENT_RECORDS_MAX;
         Self { begins, records, most }
     }
 }
 
 impl Owner {
     /// Returns what a peer with the version vector `seen` lacks.
-    pub(crate) fn missing(
+    pub(crate) fn backlog_for(
         &mut self,
         now: Now,
         site: SiteId,
         mut seen: VersionVector,
         had: Option<&VersionVector>,
-        under_way: &Sent,
-    ) -> Result<Missing, Refused> {
+        under_way: &SentPositions,
+    ) -> Result<PeerBacklog, Refused> {
         let version = self.image.state.version().clone();
         if let Some(known) = self.heard.get(&site).filter(|_| had.is_none()) {
             seen.join(known);
@@ -165,63 +166,65 @@ impl Owner {
         if !seen.forked_from(&version).is_empty() {
             // The histories have forked: the same dots name different operations at the peer.
             self.leave_fork(now, seen);
-            return Ok(Missing::State(Box::new(self.image.state.clone())));
+            return Ok(PeerBacklog::State(Box::new(self.image.state.clone())));
         }
         if seen.covers_all(&version) {
-            self.feed.most = LATELY_MAX;
+            self.feed.most = RECENT_RECORDS_MAX;
             self.feed.trim();
-            return Ok(Missing::Records(Vec::new()));
+            return Ok(PeerBacklog::Records(Vec::new()));
         }
         if !has_lost && seen.lacks_some_of(site, &version) {
-            return Ok(Missing::Unsure);
+            return Ok(PeerBacklog::Unsure);
         }
         if !has_lost
             && !self.feed.reaches(seen)
-            && let Some(feed) = self.journaled()
+            && let Some(feed) = self.buffer_from_journal()
         {
             self.feed = feed;
         }
         if has_lost || !self.feed.reaches(seen) {
-            return Ok(Missing::State(Box::new(self.image.state.clone())));
+            return Ok(PeerBacklog::State(Box::new(self.image.state.clone())));
         }
         let most = if had.is_some() { FIRST_RECORDS } else { RECORDS_MAX };
-        let mut outgoing = Vec::<Outgoing>::new();
+        let mut outgoing = Vec::<OutgoingRecord>::new();
         let mut octets = 0;
         let lacks = |record: &&Record| !seen.covers(record.dot) && !under_way.covers(record.dot);
         for record in self.feed.records.iter().filter(lacks) {
             let is_full = outgoing.len() >= most || octets >= OCTETS_MAX;
-            if is_full && outgoing.last().is_some_and(|last| may_part(&last.record, record)) {
+            if is_full && outgoing.last().is_some_and(|last| may_split_between(&last.record, record)) {
                 break;
             }
-            let bytes = self.bytes_of(&record.op);
+            let bytes = self.body_to_send(&record.op);
             octets += bytes.as_ref().map_or(0, |held| held.size);
-            outgoing.push(Outgoing { record: record.clone(), bytes });
+            outgoing.push(OutgoingRecord { record: record.clone(), bytes });
         }
-        Ok(Missing::Records(outgoing))
+        Ok(PeerBacklog::Records(outgoing))
     }
 
     /// Reads the records that lead to the current state from the journal.
-    fn journaled(&self) -> Option<Feed> {
+    fn buffer_from_journal(&self) -> Option<OutboundBuffer> {
         let (journal, last) = (self.setup.home.journal(), self.log.lsn());
         let mut records = VecDeque::new();
-        for line in journal::Show::new(&*self.setup.fs, &journal, self.setup.account).ok()? {
+        for line in journal::JournalListing::new(&*self.setup.fs, &journal, self.setup.account).ok()? {
             match line.ok()? {
-                journal::Shown::Record(entry) if entry.lsn <= last => records.push_back(entry.record),
-                journal::Shown::Record(_) | journal::Shown::Torn(_) | journal::Shown::Orphan(_) => {}
-                journal::Shown::Garbled { .. } => records.clear(),
+                journal::JournalItem::Record(entry) if entry.lsn <= last => records.push_back(entry.record),
+                journal::JournalItem::Record(_)
+                | journal::JournalItem::Torn(_)
+                | journal::JournalItem::Orphan(_) => {}
+                journal::JournalItem::Garbled { .. } => records.clear(),
             }
         }
-        Some(Feed::of(self.image.state.version(), records))
+        Some(OutboundBuffer::from_journal(self.image.state.version(), records))
     }
 
     /// The body to send with an operation. A copy needs none, because the peer has or will get its source.
-    fn bytes_of(&self, op: &Op) -> Option<Held> {
-        if let Op::Append(append) = op { self.held(append.entry) } else { None }
+    fn body_to_send(&self, op: &Op) -> Option<BodyRef> {
+        if let Op::Append(append) = op { self.body_ref(append.entry) } else { None }
     }
 
     /// The location of a message's body, if this site has it.
-    pub(crate) fn held(&self, entry: EntryId) -> Option<Held> {
-        if !self.image.building.awaited.has_bytes(entry) {
+    pub(crate) fn body_ref(&self, entry: EntryId) -> Option<BodyRef> {
+        if !self.image.building.awaited.has_body(entry) {
             return None;
         }
         let known = self.image.state.entry(entry)?;
@@ -229,48 +232,48 @@ impl Owner {
         // A removed message is read from the hold for as long as it is there.
         let mailbox =
             self.image.state.place_of(entry).map_or(self.image.state.inbox(), |place| place.mailbox);
-        Some(Held { entry, mailbox, base: Arc::clone(&header.base), size: header.size })
+        Some(BodyRef { entry, mailbox, base: Arc::clone(&header.base), size: header.size })
     }
 
-    pub(crate) fn locate(&self, entries: &[EntryId]) -> Vec<Held> {
-        entries.iter().filter_map(|entry| self.held(*entry)).collect()
+    pub(crate) fn locate(&self, entries: &[EntryId]) -> Vec<BodyRef> {
+        entries.iter().filter_map(|entry| self.body_ref(*entry)).collect()
     }
 
     /// Makes newly committed records available to peer sites.
-    pub(crate) fn note_counted(&mut self, records: &[Record]) {
-        if self.is_alone() {
-            self.feed = Feed::after(self.image.state.version());
+    pub(crate) fn offer_committed(&mut self, records: &[Record]) {
+        if self.has_no_peers() {
+            self.feed = OutboundBuffer::after(self.image.state.version());
         } else {
             records.iter().for_each(|record| self.feed.push(record));
         }
     }
 
     /// Whether any peer is not known to have every operation.
-    pub(crate) fn is_behind_somewhere(&self) -> bool {
+    pub(crate) fn has_lagging_peer(&self) -> bool {
         let version = self.image.state.version();
-        self.heard_there().filter(|(_, seen)| seen.covers_all(version)).count() < self.setup.sites.count()
+        self.peer_versions().filter(|(_, seen)| seen.covers_all(version)).count() < self.setup.sites.count()
     }
 
     /// The causally stable operations: every site has applied them, and this site has applied everything that
     /// those sites did before (R-GC1).
     pub(crate) fn stable(&self) -> VersionVector {
         let version = self.image.state.version();
-        if self.is_alone() {
+        if self.has_no_peers() {
             return version.clone();
         }
         // Operations of a site that this one does not receive from cannot be concurrent with anything here.
         let has_all = |(site, seen): (&SiteId, &VersionVector)| {
-            version.covers_all(seen) || !self.setup.sites.takes_from(*site)
+            version.covers_all(seen) || !self.setup.sites.receives_from(*site)
         };
-        if self.heard_there().count() < self.setup.sites.count() || !self.heard_there().all(has_all) {
+        if self.peer_versions().count() < self.setup.sites.count() || !self.peer_versions().all(has_all) {
             return VersionVector::default();
         }
-        self.heard_there().fold(version.clone(), |stable, (_, seen)| stable.meet(seen))
+        self.peer_versions().fold(version.clone(), |stable, (_, seen)| stable.meet(seen))
     }
 
     /// The version vectors of the peers that this site sends to.
-    fn heard_there(&self) -> impl Iterator<Item = (&SiteId, &VersionVector)> {
-        self.heard.iter().filter(|(site, _)| self.setup.sites.gives_to(**site))
+    fn peer_versions(&self) -> impl Iterator<Item = (&SiteId, &VersionVector)> {
+        self.heard.iter().filter(|(site, _)| self.setup.sites.sends_to(**site))
     }
 }
 
@@ -278,7 +281,7 @@ impl Owner {
 ///
 /// A nested mailbox is created together with its missing parents, under one stamp. A site that had only the parents would derive
 /// another id for the same name, and creating it there would give the account two mailboxes.
-pub(crate) fn may_part(last: &Record, next: &Record) -> bool {
+pub(crate) fn may_split_between(last: &Record, next: &Record) -> bool {
     let is_step =
         |op: &Op| matches!(op, Op::MailboxCreate(_) | Op::Horizon { .. } | Op::MailboxDelete { .. });
     !(last.stamp == next.stamp && is_step(&last.op) && is_step(&next.op))

@@ -19,12 +19,12 @@ use nfs_compat::Fs;
 use store::healed::Healed;
 use store::index::cache::Cache;
 
-use crate::described::{self, Described};
+use crate::described::{self, CachedFields};
 use crate::fields::Fields;
 use crate::setup::Now;
 use crate::snapshot::MessageView;
 pub(crate) use decisions::Day;
-use decisions::{Decisions, Mail, NEW_DAYS};
+use decisions::{CacheDecisions, NEW_DAYS, RequestedAge};
 
 /// The key under which the caching decisions are stored. No message has this id.
 const DECISIONS: EntryId = EntryId::from_bytes([0; EntryId::BYTES]);
@@ -33,7 +33,7 @@ const DECISIONS: EntryId = EntryId::from_bytes([0; EntryId::BYTES]);
 pub struct FieldCache {
     file: Cache,
     /// `None` until the first lookup.
-    decisions: Mutex<Option<Decisions>>,
+    decisions: Mutex<Option<CacheDecisions>>,
 }
 
 impl FieldCache {
@@ -44,15 +44,15 @@ impl FieldCache {
 
     /// Returns each message's cached fields, even if they do not cover the wanted ones, and the fields worth
     /// caching for messages read now. Also updates the caching decisions.
-    pub(crate) fn ask(
+    pub(crate) fn lookup(
         &self,
         now: Now,
         messages: &[MessageView],
         wanted: Fields,
-    ) -> (Vec<Option<Described>>, Fields) {
+    ) -> (Vec<Option<CachedFields>>, Fields) {
         let records = self.file.get_all(messages.iter().map(|message| message.entry));
         let read = |(record, message): (Option<Bytes>, &MessageView)| {
-            Described::read(record?, message.wire_size, wanted.meets(Fields::PARTS))
+            CachedFields::read(record?, message.wire_size, wanted.intersects(Fields::PARTS))
         };
         let known: Vec<_> = records.into_iter().zip(messages).map(read).collect();
         let today = day(now.unix_s());
@@ -60,25 +60,28 @@ impl FieldCache {
         let old = || known.iter().zip(messages).filter(|(_, message)| is_old(message));
         let is_again = old().any(|(known, _)| known.as_ref().is_some_and(|known| known.has(wanted)));
         let how = match old().next() {
-            None => Mail::New,
-            Some(_) if is_again => Mail::KnownOld,
-            Some(_) => Mail::Old,
+            None => RequestedAge::New,
+            Some(_) if is_again => RequestedAge::KnownOld,
+            Some(_) => RequestedAge::Old,
         };
         let mut decisions = self.decisions();
-        let decisions = decisions.get_or_insert_with(|| self.learnt());
+        let decisions = decisions.get_or_insert_with(|| self.load_decisions());
         if decisions.learn(wanted.with_usual(), how, today) {
-            self.note(decisions);
+            self.save_decisions(decisions);
         }
-        (known, decisions.kept(today, today))
+        (known, decisions.fields_to_keep(today, today))
     }
 
     /// Stores records. Returns whether all of them were stored.
-    pub(crate) fn keep<'a>(&self, described: impl Iterator<Item = (EntryId, &'a Described)>) -> bool {
+    pub(crate) fn insert_all<'a>(
+        &self,
+        described: impl Iterator<Item = (EntryId, &'a CachedFields)>,
+    ) -> bool {
         self.file.put_all(described.map(|(entry, described)| (entry, described.record())))
     }
 
-    pub(crate) fn let_go_if_unused(&self) {
-        self.file.let_go_if_unused();
+    pub(crate) fn close_if_idle(&self) {
+        self.file.unload_if_idle();
     }
 
     pub(crate) fn has_damage(&self) -> bool {
@@ -103,7 +106,7 @@ impl FieldCache {
             let Some(decisions) = decisions.as_mut() else { return Ok(0) };
             let has_decayed = decisions.decay(today);
             if has_decayed {
-                self.note(decisions);
+                self.save_decisions(decisions);
             }
             (decisions.clone(), has_decayed)
         };
@@ -112,24 +115,24 @@ impl FieldCache {
         }
         self.file.purge(&|entry, record| match entry {
             DECISIONS => Some(record),
-            _ if is_live(entry) => Described::pruned(record, |read| decisions.kept(read, today)),
+            _ if is_live(entry) => CachedFields::pruned(record, |read| decisions.fields_to_keep(read, today)),
             _ => None,
         })
     }
 
-    fn learnt(&self) -> Decisions {
+    fn load_decisions(&self) -> CacheDecisions {
         let record = self.file.get_all([DECISIONS]).pop().flatten();
         record.and_then(|record| bincode::DefaultOptions::new().deserialize(&record).ok()).unwrap_or_default()
     }
 
     /// Saves the decisions. A failure is ignored, because they can be learned again.
-    fn note(&self, decisions: &Decisions) {
+    fn save_decisions(&self, decisions: &CacheDecisions) {
         if let Ok(record) = bincode::DefaultOptions::new().serialize(decisions) {
             self.file.put_all([(DECISIONS, record.as_slice())]);
         }
     }
 
-    fn decisions(&self) -> MutexGuard<'_, Option<Decisions>> {
+    fn decisions(&self) -> MutexGuard<'_, Option<CacheDecisions>> {
         self.decisions.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

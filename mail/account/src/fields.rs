@@ -46,17 +46,17 @@ impl Fields {
 
     /// The set needed to serve the header fields with these names.
     pub fn named<Name: AsRef<[u8]>>(names: impl IntoIterator<Item = Name>) -> Self {
-        let one = |name: Name| Self::numbered(name.as_ref()).unwrap_or(Self::HEADER);
+        let one = |name: Name| Self::from_name(name.as_ref()).unwrap_or(Self::HEADER);
         names.into_iter().map(one).fold(Self::NONE, BitOr::bitor)
     }
 
     /// The bit for this header field, if it has one.
-    pub(crate) fn numbered(name: &[u8]) -> Option<Self> {
+    pub(crate) fn from_name(name: &[u8]) -> Option<Self> {
         let at = NAMES.iter().position(|known| name.eq_ignore_ascii_case(known.as_bytes()))?;
         Some(Self(1 << NAMES_FROM << at))
     }
 
-    pub fn meets(self, other: Self) -> bool {
+    pub fn intersects(self, other: Self) -> bool {
         self & other != Self::NONE
     }
 
@@ -67,13 +67,13 @@ impl Fields {
 
     /// Adds every named field if the set has the whole header.
     pub(crate) fn with_implied(self) -> Self {
-        if self.meets(Self::HEADER) { self | Self::NAMED } else { self }
+        if self.intersects(Self::HEADER) { self | Self::NAMED } else { self }
     }
 
     /// Adds the common fields if the set has any named field. They are short and often needed next, and
     /// rereading every header is slow.
     pub(crate) fn with_usual(self) -> Self {
-        if self.meets(Self::NAMED) { self | Self::USUAL } else { self }
+        if self.intersects(Self::NAMED) { self | Self::USUAL } else { self }
     }
 
     pub(crate) fn without(self, other: Self) -> Self {
@@ -82,7 +82,7 @@ impl Fields {
 
     /// Iterates over the individual fields.
     pub(crate) fn each(self) -> impl Iterator<Item = Self> {
-        (0..u64::BITS).map(|number| Self(1 << number)).filter(move |one| self.meets(*one))
+        (0..u64::BITS).map(|number| Self(1 << number)).filter(move |one| self.intersects(*one))
     }
 }
 
@@ -107,7 +107,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_without_a_number_is_had_with_the_whole_header() {
+    fn an_unlisted_name_needs_the_whole_header() {
         assert_eq!(Fields::named(["SUBJECT"]), Fields::named(["subject"]));
         assert!(!Fields::named(["Subject", "From"]).covers(Fields::named(["To"])));
         assert_eq!(Fields::named(["X-Seldom"]), Fields::HEADER);

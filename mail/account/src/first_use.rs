@@ -2,7 +2,7 @@
 //!
 //! Two sites that each create a mailbox give it two UIDVALIDITY values, and the greater one wins when they meet. A site therefore
 //! creates nothing when it opens an account only to replicate it. Before the first use, the node fetches what the peer sites have,
-//! asks for the missing mailboxes ([`Ask::FirstUse`](crate::exchange::Ask::FirstUse)), and waits until the peers have those.
+//! asks for the missing mailboxes ([`SyncRequest::FirstUse`](crate::exchange::SyncRequest::FirstUse)), and waits until the peers have those.
 //!
 //! Invariants
 //! - Only replication and maintenance requests run on an account whose mailboxes are still deferred.
@@ -21,14 +21,14 @@ use crate::setup::{Now, Setup};
 
 /// When, and with which precedence, an owner creates INBOX and the configured mailboxes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Creation {
+pub(crate) enum CreationTiming {
     /// At the first use. `is_pending` is true if a mailbox was missing when the account was opened.
     Deferred { is_pending: bool },
     /// At once. `has_heard_peers` is true if this site has everything that every peer site had a moment ago.
     Now { has_heard_peers: bool },
 }
 
-impl Creation {
+impl CreationTiming {
     pub(crate) fn at_opening(setup: &Setup) -> Self {
         let is_peer = |site| site != setup.site && setup.sites.has(site);
         if (0..SITES_MAX).filter_map(SiteId::new).any(is_peer) {
@@ -42,15 +42,15 @@ impl Creation {
 impl Owner {
     /// Creates the mailboxes that were deferred and that no peer site has sent since.
     pub(crate) fn first_use(&mut self, now: Now, has_heard_peers: bool) -> Result<(), Refused> {
-        if self.creation != (Creation::Deferred { is_pending: true }) {
+        if self.creation != (CreationTiming::Deferred { is_pending: true }) {
             return Ok(());
         }
-        self.creation = Creation::Now { has_heard_peers };
+        self.creation = CreationTiming::Now { has_heard_peers };
         let created = match self.discover(now) {
             Ok(true) => self.create_configured(now),
-            Ok(false) | Err(_) => self.create_beside_untaken(now),
+            Ok(false) | Err(_) => self.ensure_inbox(now),
         };
-        created.inspect_err(|_| self.creation = Creation::Deferred { is_pending: true })
+        created.inspect_err(|_| self.creation = CreationTiming::Deferred { is_pending: true })
     }
 
     /// Creates the deferred mailboxes if a request needs them. This happens when the account was reopened
@@ -58,20 +58,20 @@ impl Owner {
     pub(crate) fn prepare_for(&mut self, now: Now, batch: &[Request]) {
         let is_use =
             |request| !matches!(request, &Request::Exchange(_) | Request::Settle | Request::Explain(_));
-        if self.creation == (Creation::Deferred { is_pending: true })
-            && self.is_sound()
+        if self.creation == (CreationTiming::Deferred { is_pending: true })
+            && self.is_healthy()
             && batch.iter().any(is_use)
         {
             if let Err(refused) = self.first_use(now, false) {
-                self.report("cannot create INBOX or a configured mailbox", &refused.to_string());
+                self.log_failure("cannot create INBOX or a configured mailbox", &refused.to_string());
             }
-            self.finish_turn(now, Vec::new());
+            self.finish_batch(now, Vec::new());
         }
     }
 
     /// Leaves a missing mailbox to the first use. Returns false if it has to be created now.
     pub(crate) fn defer_creation(&mut self) -> bool {
-        let Creation::Deferred { is_pending } = &mut self.creation else { return false };
+        let CreationTiming::Deferred { is_pending } = &mut self.creation else { return false };
         *is_pending = true;
         self.setup.past.require_agreement();
         true
@@ -81,7 +81,7 @@ impl Owner {
     /// Returns false if the home has to be adopted now.
     pub(crate) fn defer_empty_home(&mut self, now: Now) -> bool {
         let is_empty = |found: Arc<[FoundMailbox]>| found.iter().all(|found| self.is_empty_directory(found));
-        matches!(self.creation, Creation::Deferred { .. })
+        matches!(self.creation, CreationTiming::Deferred { .. })
             && !self.lost_state
             && !self.has_inbox()
             && self.setup.format.mailboxes(now.unix_us).is_ok_and(is_empty)
@@ -99,7 +99,7 @@ impl Owner {
         let has_no_files = |part| fs.read_dir(&directory.join(part)).is_ok_and(|files| files.is_empty());
         found.id.is_none()
             && ["new", "cur"].into_iter().all(has_no_files)
-            && format.former_lists(&found.name).is_ok_and(|former| former.uid_validity.is_none())
-            && format.former_knowledge(&found.name).is_ok_and(|former| former.uid_validity.is_none())
+            && format.legacy_lists(&found.name).is_ok_and(|former| former.uid_validity.is_none())
+            && format.legacy_metadata(&found.name).is_ok_and(|former| former.uid_validity.is_none())
     }
 }

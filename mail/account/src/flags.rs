@@ -15,7 +15,7 @@ use crate::snapshot::MessageView;
 use crate::transfer::all_flags;
 
 /// The flags to set and the flags to clear on one message, both sorted.
-type Change = (Vec<Flag>, Vec<Flag>);
+type FlagDiff = (Vec<Flag>, Vec<Flag>);
 
 impl Owner {
     pub(crate) fn edit_flags(&mut self, now: Now, edit: &EditFlags) -> Result<Reply, Refused> {
@@ -24,14 +24,14 @@ impl Owner {
             self.check_keywords(&edit.flags)?;
         }
         let mut modified = Vec::new();
-        let mut changes: BTreeMap<Change, Vec<EntryId>> = BTreeMap::new();
+        let mut changes: BTreeMap<FlagDiff, Vec<EntryId>> = BTreeMap::new();
         for message in &messages {
             // RFC 7162 §3.1.3: "the server MUST NOT perform the operation" on such a message.
             if edit.unchanged_since.is_some_and(|since| message.modseq > since) {
                 modified.push(message.uid);
                 continue;
             }
-            let change = change(message, edit.edit, &edit.flags);
+            let change = flag_diff(message, edit.edit, &edit.flags);
             if change.0.is_empty() && change.1.is_empty() {
                 continue;
             }
@@ -61,7 +61,7 @@ impl Owner {
         }
     }
 
-    fn check_flags_after(&self, message: &MessageView, (set, clear): &Change) -> Result<(), Refused> {
+    fn check_flags_after(&self, message: &MessageView, (set, clear): &FlagDiff) -> Result<(), Refused> {
         let limit = u64::from(self.setup.limits.message_keywords);
         let keywords = |flags: &[Flag]| crate::append::keywords(flags).count() as u64;
         let have = message.keywords.as_ref().map_or(0, |keywords| keywords.len() as u64);
@@ -74,7 +74,7 @@ impl Owner {
 }
 
 /// Computes the flags that an edit sets and clears on a message.
-fn change(message: &MessageView, edit: FlagEdit, flags: &[Flag]) -> Change {
+fn flag_diff(message: &MessageView, edit: FlagEdit, flags: &[Flag]) -> FlagDiff {
     let has = |flag: &Flag| match flag {
         Flag::System(flag) => message.flags.contains(*flag),
         Flag::Keyword(keyword) => {
@@ -95,7 +95,7 @@ fn change(message: &MessageView, edit: FlagEdit, flags: &[Flag]) -> Change {
             (missing(), sorted(unwanted.collect()))
         }
         FlagEdit::ReplaceWithin(rights) => {
-            let (mut set, mut clear) = change(message, FlagEdit::Replace, flags);
+            let (mut set, mut clear) = flag_diff(message, FlagEdit::Replace, flags);
             for changed in [&mut set, &mut clear] {
                 changed.retain(|flag| rights.contains(Right::to_change(flag)));
             }

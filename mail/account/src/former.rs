@@ -14,8 +14,8 @@ use model::{AccountState, MailboxId, MessageId, Op, Stamp, Uid, UidValidity};
 use nfs_compat::ErrorKind;
 use rpds::RedBlackTreeMapSync;
 use store::dovecot::{Guids, MaildirQuota};
-use store::format::Lists;
-use store::format::maildir::Line;
+use store::format::MailboxLists;
+use store::format::maildir::UidlistLine;
 
 use crate::append::refused_by_disk;
 use crate::door::Refused;
@@ -24,7 +24,7 @@ use crate::owner::Owner;
 use crate::setup::Now;
 use crate::snapshot::MailboxView;
 
-const KEPT_UNDER: &str = "/private/vendor/roost/former/";
+const KEY_PREFIX: &str = "/private/vendor/roost/former/";
 /// Account key. The value is the first line of `maildirsize`.
 const QUOTA: &str = "/private/vendor/roost/former/quota";
 /// Mailbox key, below the UIDVALIDITY. The value is the 16-byte GUID.
@@ -38,16 +38,16 @@ const ORDERS_MAX: usize = crate::metadata::VALUE_BYTES_MAX / 8;
 
 /// A snapshot of an account's legacy metadata.
 #[derive(Clone, Debug, Default)]
-pub struct Former(RedBlackTreeMapSync<Option<MailboxId>, Notes>);
+pub struct LegacyMetadata(RedBlackTreeMapSync<Option<MailboxId>, LegacyValues>);
 
 /// The values of one mailbox, or of the account, by key.
-type Notes = BTreeMap<String, Arc<[u8]>>;
+type LegacyValues = BTreeMap<String, Arc<[u8]>>;
 
-impl Former {
+impl LegacyMetadata {
     /// Reloads the values of one mailbox, or of the account if `of` is `None`.
     pub(crate) fn update(&mut self, state: &AccountState, of: Option<MailboxId>) {
-        let noted = crate::metadata::all(state, of).filter(|(key, _)| key.starts_with(KEPT_UNDER));
-        let notes: Notes = noted.map(|(key, value)| (key.to_owned(), value.into())).collect();
+        let noted = crate::metadata::raw_entries(state, of).filter(|(key, _)| key.starts_with(KEY_PREFIX));
+        let notes: LegacyValues = noted.map(|(key, value)| (key.to_owned(), value.into())).collect();
         if notes.is_empty() {
             self.0.remove_mut(&of);
         } else {
@@ -55,7 +55,7 @@ impl Former {
         }
     }
 
-    fn of_mailbox(&self, view: &MailboxView, name: &str) -> Option<&Arc<[u8]>> {
+    fn mailbox_value(&self, view: &MailboxView, name: &str) -> Option<&Arc<[u8]>> {
         self.0.get(&Some(view.id))?.get(&key(view.uid_validity, name))
     }
 
@@ -66,14 +66,14 @@ impl Former {
 
     /// The mailbox's legacy GUID, or else its id.
     pub fn guid(&self, view: &MailboxView) -> MailboxId {
-        let noted = self.of_mailbox(view, GUID);
+        let noted = self.mailbox_value(view, GUID);
         noted.and_then(|guid| <[u8; 16]>::try_from(&**guid).ok()).map_or(view.id, MailboxId::from_bytes)
     }
 
     /// Whether LIST reports `\Marked` or `\Unmarked` (RFC 3501 §7.2.2). Returns `None` if the legacy server
     /// reported neither, so that clients see the same list as before.
     pub fn is_marked(&self, view: &MailboxView) -> Option<bool> {
-        self.of_mailbox(view, MARKED).map(|_| view.recent_count() > 0)
+        self.mailbox_value(view, MARKED).map(|_| view.recent_count() > 0)
     }
 
     /// The legacy POP3 order numbers. May include messages that were removed since.
@@ -100,28 +100,28 @@ impl Former {
 }
 
 fn key(uid_validity: UidValidity, name: &str) -> String {
-    format!("{KEPT_UNDER}{}/{name}", uid_validity.get())
+    format!("{KEY_PREFIX}{}/{name}", uid_validity.get())
 }
 
 impl Owner {
-    pub(crate) fn note_guid(
+    pub(crate) fn record_guid(
         &mut self,
         now: Now,
         id: MailboxId,
         guid: Option<[u8; 16]>,
     ) -> Result<(), Refused> {
         if let Some(guid) = guid {
-            self.note_former(now, Some(id), key(self.uid_validity(id)?, GUID), guid.to_vec());
+            self.record_legacy(now, Some(id), key(self.uid_validity(id)?, GUID), guid.to_vec());
         }
         Ok(())
     }
 
-    pub(crate) fn note_marked(&mut self, now: Now, id: MailboxId) -> Result<(), Refused> {
-        self.note_former(now, Some(id), key(self.uid_validity(id)?, MARKED), Vec::new());
+    pub(crate) fn record_marked(&mut self, now: Now, id: MailboxId) -> Result<(), Refused> {
+        self.record_legacy(now, Some(id), key(self.uid_validity(id)?, MARKED), Vec::new());
         Ok(())
     }
 
-    pub(crate) fn note_pop3_orders(
+    pub(crate) fn record_pop3_orders(
         &mut self,
         now: Now,
         id: MailboxId,
@@ -131,19 +131,21 @@ impl Owner {
             let first = some.first().map_or(0, |(uid, _)| uid.get());
             let key = key(self.uid_validity(id)?, &format!("{POP3_ORDER}{first}"));
             let numbers = some.iter().flat_map(|(uid, order)| [uid.get(), *order]);
-            self.note_former(now, Some(id), key, numbers.flat_map(u32::to_le_bytes).collect());
+            self.record_legacy(now, Some(id), key, numbers.flat_map(u32::to_le_bytes).collect());
         }
         Ok(())
     }
 
     /// Journals the legacy quota. Called when the account is first opened.
-    pub(crate) fn note_quota(&mut self, now: Now) -> Result<(), Refused> {
-        match self.setup.format.former_quota() {
-            Ok(Some(quota)) => self.note_former(now, None, QUOTA.to_owned(), quota.to_string().into_bytes()),
+    pub(crate) fn record_legacy_quota(&mut self, now: Now) -> Result<(), Refused> {
+        match self.setup.format.legacy_quota() {
+            Ok(Some(quota)) => {
+                self.record_legacy(now, None, QUOTA.to_owned(), quota.to_string().into_bytes())
+            }
             Ok(None) => {}
             Err(error) if error.kind == ErrorKind::NotPermitted || error.source.kind() == InvalidData => {
                 let lost = "the former server's quota: give the user a quota_rule";
-                self.left_out(&error.path, &error.source, lost);
+                self.report_skipped(&error.path, &error.source, lost);
             }
             Err(error) => return Err(refused_by_disk(&error)),
         }
@@ -151,20 +153,20 @@ impl Owner {
     }
 
     /// Stores the legacy GUIDs of messages. Call it before the messages are committed.
-    pub(crate) fn keep_guids<'a>(
+    pub(crate) fn save_guids<'a>(
         &self,
         all: impl IntoIterator<Item = (MessageId, &'a str)>,
     ) -> Result<(), Refused> {
-        Guids::keep(&*self.setup.fs, &self.setup.home, all).map_err(|error| refused_by_disk(&error))
+        Guids::save(&*self.setup.fs, &self.setup.home, all).map_err(|error| refused_by_disk(&error))
     }
 
     /// The contents of a mailbox's `dovecot-uidlist`, including the legacy GUIDs and POP3 order. The
     /// account's `guids` are read when the first message needs them.
-    pub(crate) fn lists_of(
+    pub(crate) fn build_uidlist(
         &self,
         view: &MailboxView,
         guids: &mut Option<Guids>,
-    ) -> nfs_compat::Result<Lists> {
+    ) -> nfs_compat::Result<MailboxLists> {
         let former = &self.snapshot.metadata.former;
         let (orders, mut lines) = (former.pop3_orders(view), Vec::new());
         for message in view.iter().filter(|message| self.setup.format.is_listed(&message.base)) {
@@ -175,22 +177,22 @@ impl Owner {
                 *guids = Some(Guids::read(&*self.setup.fs, self.setup.home.home())?);
             }
             let guid = guids.as_ref().filter(|_| has_guid).map(|guids| guids.of(message.message));
-            lines.push(Line {
+            lines.push(UidlistLine {
                 uid: message.uid.get(),
                 base: message.base.shared(),
                 pop3_order: orders.get(&message.uid).copied(),
                 // A field ends at a space.
                 guid: guid.filter(|guid| !guid.contains(' ')).map(Arc::from),
                 pop3_uidl: message.uidl,
-                ..Line::default()
+                ..UidlistLine::default()
             });
         }
         let (uid_validity, uid_next) = (view.uid_validity.get(), view.uid_next.get());
-        Ok(Lists { uid_validity, uid_next, guid: former.guid(view), lines })
+        Ok(MailboxLists { uid_validity, uid_next, guid: former.guid(view), lines })
     }
 
     /// Journals a value with stamp zero, so that two sites that adopt it get the same result (R-ID2).
-    fn note_former(&mut self, now: Now, mailbox: Option<MailboxId>, key: String, value: Vec<u8>) {
+    fn record_legacy(&mut self, now: Now, mailbox: Option<MailboxId>, key: String, value: Vec<u8>) {
         let modseq = self.stamp(now).into();
         self.issue_at(Stamp::ZERO, modseq, Op::Metadata { mailbox, key, value: Some(value) });
     }

@@ -11,64 +11,72 @@ use journal::{CheckpointPin, Torn};
 use model::{MailboxId, MailboxName, Uid};
 use store::format::Examined;
 use store::format::maildir::{directory_of, named_size};
-use store::healed::{Harm, Healed};
+use store::healed::{DamageKind, Healed};
 
 use crate::owner::Owner;
-use crate::recover::{Loss, UIDS_SKIPPED};
+use crate::recover::{JournalLoss, UIDS_SKIPPED};
 use crate::setup::Setup;
 use crate::snapshot::MessageView;
 
 /// Maximum UIDs listed in one report.
-const NAMED_MAX: usize = 20;
+const LISTED_UIDS_MAX: usize = 20;
 
 impl Owner {
     /// Logs and records a damage report.
-    pub(crate) fn heal(&mut self, healed: Healed) {
+    pub(crate) fn report_damage(&mut self, healed: Healed) {
         let (account, user, kind) = (self.setup.account, &self.setup.user, healed.kind.name());
         tracing::warn!(%account, user, kind, "{healed}");
         self.healed.push(healed);
     }
 
     /// Reports corruption that readers found in the field cache.
-    pub(crate) fn heal_cache(&mut self) {
+    pub(crate) fn report_cache_damage(&mut self) {
         if let Some(healed) = self.setup.cache.as_ref().and_then(|cache| cache.take_damage()) {
-            self.heal(healed);
+            self.report_damage(healed);
         }
     }
 
     /// Reports damage in a legacy store. Each sentence has the form `FILE: fault`, with the file relative to
     /// `root`.
-    pub(crate) fn heal_former(&mut self, root: &Path, sentences: &[String]) {
+    pub(crate) fn report_legacy_damage(&mut self, root: &Path, sentences: &[String]) {
         for sentence in sentences {
             let (file, wrong) = sentence.split_once(": ").unwrap_or(("", sentence));
             let is_list = file.contains("dovecot-uidlist") || file.contains("courierimapuiddb");
             let (kind, lost) = if is_list {
-                (Harm::Uidlist, "no message; any whose UID is not recorded elsewhere gets a new one")
+                (DamageKind::Uidlist, "no message; any whose UID is not recorded elsewhere gets a new one")
             } else {
-                (Harm::FormerStore, "what cannot be recovered from the store's other files")
+                (DamageKind::FormerStore, "what cannot be recovered from the store's other files")
             };
             let done = "the readable data is adopted";
-            self.heal(Healed::new(kind, root.join(file).display(), wrong, done).losing(lost));
+            self.report_damage(Healed::new(kind, root.join(file).display(), wrong, done).with_loss(lost));
         }
     }
 
     /// Reports that the highest UID of an adopted mailbox is unknown.
-    pub(crate) fn heal_uncounted(&mut self, name: &MailboxName) {
-        let wrong =
-            format!("the previous server may have assigned greater UIDs in mailbox {name} than its store \
-             records");
+    pub(crate) fn report_unknown_uid_next(&mut self, name: &MailboxName) {
+        let wrong = format!(
+            "the previous server may have assigned greater UIDs in mailbox {name} than its store \
+             records"
+        );
         let done = "new messages get UIDs a million higher";
-        self.heal(Healed::new(Harm::FormerStore, self.setup.home.home().display(), wrong, done));
+        self.report_damage(Healed::new(
+            DamageKind::FormerStore,
+            self.setup.home.home().display(),
+            wrong,
+            done,
+        ));
     }
 
     /// Reports legacy data that is skipped. The last argument describes what is lost.
-    pub(crate) fn left_out(&mut self, file: &Path, wrong: impl Display, lost: &str) {
+    pub(crate) fn report_skipped(&mut self, file: &Path, wrong: impl Display, lost: &str) {
         let done = "it is left out, and the file stays as it is";
-        self.heal(Healed::new(Harm::LeftOut, file.display(), wrong.to_string(), done).losing(lost));
+        self.report_damage(
+            Healed::new(DamageKind::LeftOut, file.display(), wrong.to_string(), done).with_loss(lost),
+        );
     }
 
     /// Reports new message files whose size differs from the `S=` in their name.
-    pub(crate) fn heal_sizes<'a>(
+    pub(crate) fn report_wrong_sizes<'a>(
         &mut self,
         id: MailboxId,
         files: impl Iterator<Item = (&'a str, &'a Examined)>,
@@ -81,24 +89,34 @@ impl Owner {
         };
         let wrong = format!("a message has {} octets, which is not the S= in its name{others}", found.size);
         let file = self.maildir_file(id, base);
-        self.heal(Healed::new(Harm::WrongSize, file.display(), wrong, "the actual size is reported to clients"));
+        self.report_damage(Healed::new(
+            DamageKind::WrongSize,
+            file.display(),
+            wrong,
+            "the actual size is reported to clients",
+        ));
     }
 
     /// Reports messages that are expunged because their files were removed from the Maildir.
-    pub(crate) fn heal_removed(&mut self, id: MailboxId, removed: &[MessageView]) {
+    pub(crate) fn report_removed_files(&mut self, id: MailboxId, removed: &[MessageView]) {
         let Some(first) = removed.first() else { return };
-        let which = self.which(id, removed.iter().map(|message| message.uid));
+        let which = self.describe_uids(id, removed.iter().map(|message| message.uid));
         let file = self.maildir_file(id, &first.base);
-        let done = "this is treated as a removal by another program, and the messages are expunged at all sites";
-        let healed =
-            Healed::new(Harm::FileRemoved, file.display(), format!("message files were removed: {which}"), done);
-        self.heal(healed.losing("these messages, unless that program has moved them"));
+        let done =
+            "this is treated as a removal by another program, and the messages are expunged at all sites";
+        let healed = Healed::new(
+            DamageKind::FileRemoved,
+            file.display(),
+            format!("message files were removed: {which}"),
+            done,
+        );
+        self.report_damage(healed.with_loss("these messages, unless that program has moved them"));
     }
 
     /// Reports messages that stay listed although their bodies are missing.
-    pub(crate) fn heal_hollow(&mut self, kind: Harm, file: &Path, wrong: String) {
+    pub(crate) fn report_missing_bodies(&mut self, kind: DamageKind, file: &Path, wrong: String) {
         let accept = format!("To remove them: `roost account accept-loss {}`", self.setup.user);
-        let (next, lost) = if self.is_alone() {
+        let (next, lost) = if self.has_no_peers() {
             (
                 "there is no other site to fetch them from",
                 "their text, until the files are restored from a backup",
@@ -107,14 +125,14 @@ impl Owner {
             ("they are fetched from the other site", "nothing, if that site has them")
         };
         let done = format!("the messages stay listed, and {next}. {accept}");
-        self.heal(Healed::new(kind, file.display(), wrong, done).losing(lost));
+        self.report_damage(Healed::new(kind, file.display(), wrong, done).with_loss(lost));
     }
 
-    pub(crate) fn heal_loss(&mut self, loss: &Loss) {
+    pub(crate) fn report_journal_loss(&mut self, loss: &JournalLoss) {
         let journal = self.setup.home.journal();
         let (kind, file) = match loss.segment {
-            Some(segment) => (Harm::JournalGarbled, journal.join(segment.to_string())),
-            None => (Harm::Backup, journal),
+            Some(segment) => (DamageKind::JournalGarbled, journal.join(segment.to_string())),
+            None => (DamageKind::Backup, journal),
         };
         let done = format!(
             "the account is rebuilt from the remaining checkpoint, journal and message files, and \
@@ -126,17 +144,17 @@ impl Owner {
             loss.proven_lsn
         );
         let wrong = format!("acknowledged changes are lost: {}", loss.what);
-        self.heal(Healed::new(kind, file.display(), wrong, done).losing(lost));
+        self.report_damage(Healed::new(kind, file.display(), wrong, done).with_loss(lost));
     }
 
     /// Formats messages for a report, as in `mailbox INBOX, UID 1, 2`.
-    pub(crate) fn which(&mut self, id: MailboxId, mut uids: impl Iterator<Item = Uid>) -> String {
-        let named: Vec<_> = uids.by_ref().take(NAMED_MAX).map(|uid| uid.to_string()).collect();
+    pub(crate) fn describe_uids(&mut self, id: MailboxId, mut uids: impl Iterator<Item = Uid>) -> String {
+        let named: Vec<_> = uids.by_ref().take(LISTED_UIDS_MAX).map(|uid| uid.to_string()).collect();
         let more = match uids.count() {
             0 => String::new(),
             count => format!(" and {count} more"),
         };
-        format!("mailbox {}, UID {}{more}", self.called(id), named.join(", "))
+        format!("mailbox {}, UID {}{more}", self.display_name(id), named.join(", "))
     }
 
     /// The mailbox's directory in the Maildir.
@@ -155,23 +173,23 @@ impl Owner {
 /// The report for an unusable pinned checkpoint, when the account could be read without it.
 pub(crate) fn checkpoint(setup: &Setup, pin: &CheckpointPin) -> Healed {
     let done = "the account is read from the journal and an older checkpoint, if there is one, and a new one is written";
-    unusable(setup, &setup.home.checkpoints().join(pin.name.to_string()), done)
+    unusable_checkpoint(setup, &setup.home.checkpoints().join(pin.name.to_string()), done)
 }
 
 /// The report for an unusable checkpoint file whose `.twin` copy was read instead.
 pub(crate) fn twin(setup: &Setup, file: &Path) -> Healed {
-    unusable(setup, file, "its twin is read, and a new one is written")
+    unusable_checkpoint(setup, file, "its twin is read, and a new one is written")
 }
 
-pub(crate) fn unusable(setup: &Setup, file: &Path, done: &str) -> Healed {
+pub(crate) fn unusable_checkpoint(setup: &Setup, file: &Path, done: &str) -> Healed {
     let is_gone = matches!(setup.fs.exists(file), Ok(false));
     let wrong = if is_gone { "the checkpoint is gone" } else { "the checkpoint is garbled or cut off" };
-    Healed::new(Harm::Checkpoint, file.display(), wrong, done)
+    Healed::new(DamageKind::Checkpoint, file.display(), wrong, done)
 }
 
 pub(crate) fn torn(setup: &Setup, torn: Torn) -> Healed {
     let file = setup.home.journal().join(torn.segment.to_string());
     let wrong =
         format!("the journal ends at {} in the middle of a change that was never acknowledged", torn.offset);
-    Healed::new(Harm::JournalTorn, file.display(), wrong, "that change is discarded")
+    Healed::new(DamageKind::JournalTorn, file.display(), wrong, "that change is discarded")
 }

@@ -5,12 +5,12 @@
 //! - The marks never fall, whatever happens to the journal. Each owner starts from those in the witness.
 //! - They cover a record by the time it is committed, because they are part of its witness.
 
-use model::op::{Append, Claim, NumberedUid};
+use model::op::{Append, MailboxClaim, QualifiedUid};
 use model::{AccountState, ModSeq, Op, Record, Stamp};
 
 /// The marks apply to the whole account, which has a single witness.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub struct Heights {
+pub struct HighWaterMarks {
     /// Highest UID in any mailbox under any UIDVALIDITY, or 0.
     pub uid: u32,
     /// Highest UIDVALIDITY, or 0.
@@ -21,9 +21,9 @@ pub struct Heights {
     pub incarnation: u32,
 }
 
-impl Heights {
+impl HighWaterMarks {
     /// The marks that can be derived from a state.
-    pub(crate) fn of(state: &AccountState) -> Self {
+    pub(crate) fn from_state(state: &AccountState) -> Self {
         let mut heights = Self { modseq: state.clock().last().get(), ..Self::default() };
         for (_, mailbox) in state.mailboxes() {
             if let Some(uid_validity) = mailbox.uid_validity() {
@@ -46,8 +46,8 @@ impl Heights {
     }
 
     /// Raises the marks to cover a record from any site.
-    pub(crate) fn note(&mut self, record: &Record) {
-        let (uid, uid_validity) = numbers(&record.op);
+    pub(crate) fn include(&mut self, record: &Record) {
+        let (uid, uid_validity) = highest_assigned(&record.op);
         let modseq = record.modseq.max(ModSeq::from(record.stamp)).0;
         // The mod-sequence is always local, so it identifies this site.
         let replica = record.dot.rid();
@@ -58,17 +58,17 @@ impl Heights {
 }
 
 /// The highest UID and UIDVALIDITY that an operation assigns.
-fn numbers(op: &Op) -> (u32, u32) {
-    let of = |uid: Option<NumberedUid>| uid.map_or(0, |(_, uid)| uid.get());
+fn highest_assigned(op: &Op) -> (u32, u32) {
+    let of = |uid: Option<QualifiedUid>| uid.map_or(0, |(_, uid)| uid.get());
     match op {
         Op::Append(Append { uid, .. })
         | Op::Copy { append: Append { uid, .. }, .. }
         | Op::Move { uid, .. } => (of(*uid), 0),
         Op::AssignUid { uids } => (uids.iter().map(|(_, _, (_, uid))| uid.get()).max().unwrap_or(0), 0),
         Op::UidLate { exposed_next, .. } => (exposed_next.saturating_sub(1), 0),
-        Op::MailboxCreate(Claim { uid_validity, .. })
-        | Op::MailboxRename(Claim { uid_validity, .. })
-        | Op::MailboxUndelete(Claim { uid_validity, .. }) => (0, uid_validity.get()),
+        Op::MailboxCreate(MailboxClaim { uid_validity, .. })
+        | Op::MailboxRename(MailboxClaim { uid_validity, .. })
+        | Op::MailboxUndelete(MailboxClaim { uid_validity, .. }) => (0, uid_validity.get()),
         Op::Expunge { .. }
         | Op::Flags { .. }
         | Op::Horizon { .. }

@@ -13,7 +13,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use model::op::{Append, Header, NumberedUid};
+use model::op::{Append, EntryHeader, QualifiedUid};
 use model::{EntryId, Flag, MailboxId, MailboxName, Op, Stamp};
 use store::format::Source;
 
@@ -27,7 +27,7 @@ const LEVELS_MAX: usize = 100;
 
 /// A deleted mailbox that can be restored.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct HeldMailbox {
+pub struct RetainedMailbox {
     pub mailbox: MailboxId,
     pub name: MailboxName,
     /// UNIX seconds.
@@ -39,48 +39,51 @@ pub struct HeldMailbox {
 }
 
 /// A message that can be restored.
-pub(crate) struct HeldMessage {
+pub(crate) struct RetainedMessage {
     pub(crate) entry: EntryId,
-    pub(crate) header: Header,
-    pub(crate) uid: Option<NumberedUid>,
+    pub(crate) header: EntryHeader,
+    pub(crate) uid: Option<QualifiedUid>,
 }
 
 /// The entry id and base name of a restored copy.
-type Copied = (EntryId, Arc<str>);
+type RestoredCopy = (EntryId, Arc<str>);
 
 impl Owner {
     /// The deleted mailboxes whose retention has not expired.
-    pub(crate) fn held_mailboxes(&self, now: Now) -> BTreeSet<MailboxId> {
+    pub(crate) fn retained_mailboxes(&self, now: Now) -> BTreeSet<MailboxId> {
         let deleted = self.image.deleted.iter();
-        deleted.filter(|(_, at_ms)| now.unix_ms() < self.kept_until_ms(**at_ms)).map(|(id, _)| *id).collect()
+        deleted
+            .filter(|(_, at_ms)| now.unix_ms() < self.retained_until_ms(**at_ms))
+            .map(|(id, _)| *id)
+            .collect()
     }
 
-    fn kept_until_ms(&self, deleted_ms: u64) -> u64 {
+    fn retained_until_ms(&self, deleted_ms: u64) -> u64 {
         let hold_ms = u64::try_from(self.setup.limits.hold.as_millis()).unwrap_or(u64::MAX);
         deleted_ms.saturating_add(hold_ms)
     }
 
     /// The base names of all retained messages, from deleted mailboxes and from expunges.
-    pub(crate) fn held_messages(&self, now: Now) -> BTreeMap<EntryId, Arc<str>> {
-        let mailboxes = self.held_mailboxes(now).into_iter();
+    pub(crate) fn retained_messages(&self, now: Now) -> BTreeMap<EntryId, Arc<str>> {
+        let mailboxes = self.retained_mailboxes(now).into_iter();
         let hidden = mailboxes.flat_map(|id| self.image.state.hidden_in(id));
         let hidden = hidden.map(|(entry, known, _)| (entry, Arc::clone(&known.header().base)));
-        hidden.chain(self.held_expunged(now).map(|(entry, _, header)| (entry, header.base))).collect()
+        hidden.chain(self.retained_expunged(now).map(|(entry, _, header)| (entry, header.base))).collect()
     }
 
     /// Releases the mailboxes and messages whose retention has expired.
-    pub(crate) fn let_go_of_held(&mut self, now: Now) {
-        let held = self.held_mailboxes(now);
+    pub(crate) fn expire_retained(&mut self, now: Now) {
+        let held = self.retained_mailboxes(now);
         let over: Vec<_> = self.image.deleted.extract_if(.., |id, _| !held.contains(id)).collect();
         for (id, _) in over {
             let hidden = self.image.state.hidden_in(id);
-            hidden.for_each(|(_, known, _)| self.give_up_bytes(id, &known.header().base, now));
+            hidden.for_each(|(_, known, _)| self.release_body(id, &known.header().base, now));
         }
-        self.let_go_of_expunged(now);
+        self.expire_expunged(now);
     }
 
     /// In formats with shared files, lets the store reclaim a body that was retained.
-    pub(crate) fn give_up_bytes(&self, mailbox: MailboxId, base: &str, now: Now) {
+    pub(crate) fn release_body(&self, mailbox: MailboxId, base: &str, now: Now) {
         let format = &self.setup.format;
         // A body that is already gone is not an error.
         if !format.is_listed(base)
@@ -91,28 +94,28 @@ impl Owner {
         }
     }
 
-    pub(crate) fn held_list(&self, now: Now) -> Vec<HeldMailbox> {
+    pub(crate) fn list_retained(&self, now: Now) -> Vec<RetainedMailbox> {
         let seconds = |ms: u64| i64::try_from(ms / 1000).unwrap_or(i64::MAX);
         let held = |mailbox: MailboxId| {
             let deleted_ms = *self.image.deleted.get(&mailbox)?;
             let sizes = self.image.state.hidden_in(mailbox).map(|(_, known, _)| known.header().size);
             let (messages, bytes) = sizes.fold((0, 0), |(count, all), size| (count + 1, all + size));
-            Some(HeldMailbox {
+            Some(RetainedMailbox {
                 mailbox,
-                name: self.former_name(mailbox)?,
+                name: self.last_name(mailbox)?,
                 deleted: seconds(deleted_ms),
-                kept_until: seconds(self.kept_until_ms(deleted_ms)),
+                kept_until: seconds(self.retained_until_ms(deleted_ms)),
                 messages,
                 bytes,
             })
         };
-        let held = self.held_mailboxes(now).into_iter().filter_map(held);
+        let held = self.retained_mailboxes(now).into_iter().filter_map(held);
         let mut held: Vec<_> = held.filter(|held| held.messages > 0).collect();
         held.sort_by(|a, b| (&a.name, a.deleted).cmp(&(&b.name, b.deleted)));
         held
     }
 
-    pub(crate) fn former_name(&self, mailbox: MailboxId) -> Option<MailboxName> {
+    pub(crate) fn last_name(&self, mailbox: MailboxId) -> Option<MailboxName> {
         let (mut levels, mut next) = (Vec::new(), Some(mailbox));
         while let Some(id) = next.filter(|_| levels.len() < LEVELS_MAX) {
             let path = &self.image.state.mailbox(id)?.name()?.path;
@@ -126,45 +129,45 @@ impl Owner {
     /// Restores a deleted mailbox, recreating it as `name` if it does not exist. Returns the number of
     /// messages restored.
     pub(crate) fn undelete(&mut self, now: Now, id: MailboxId, name: &MailboxName) -> Result<u64, Refused> {
-        if !self.held_mailboxes(now).contains(&id) {
+        if !self.retained_mailboxes(now).contains(&id) {
             return Err(Refused::MailboxGone);
         }
-        let messages = self.messages_held_in(id);
+        let messages = self.retained_in(id);
         if self.image.building.name_of(&self.image.state, id).is_none() {
             self.check_new_name(name)?;
             self.check_mailboxes(1)?;
             self.check_space()?;
             let uid_validity = self.new_uid_validity(now.unix_s())?;
             let stamp = self.stamp(now);
-            self.claim_back(stamp, id, name, uid_validity)?;
+            self.claim_undeleted(stamp, id, name, uid_validity)?;
             // Commit first, because bodies are staged in the mailbox's directory.
-            self.finish_turn(now, Vec::new());
-            self.check_sound()?;
+            self.finish_batch(now, Vec::new());
+            self.check_healthy()?;
         }
-        self.check_room(id, messages.len())?;
-        let uids = self.numbers_again(id, &messages)?;
+        self.check_message_limit(id, messages.len())?;
+        let uids = self.restored_uids(id, &messages)?;
         let count = messages.len() as u64;
         // The originals include duplicate deliveries.
         let awaited = &self.image.building.awaited;
         let old: Vec<_> = self.image.state.hidden_in(id).map(|(entry, ..)| entry).collect();
-        let mut old: Vec<_> = old.into_iter().filter(|entry| awaited.has_bytes(*entry)).collect();
-        let (stamp, missing) = self.copy_back(now, id, messages, uids, &[])?;
+        let mut old: Vec<_> = old.into_iter().filter(|entry| awaited.has_body(*entry)).collect();
+        let (stamp, missing) = self.restore_copies(now, id, messages, uids, &[])?;
         old.retain(|entry| !missing.contains(entry));
-        self.issue_expunge_alone(stamp, &old);
+        self.issue_expunge_exact(stamp, &old);
         Ok(count - missing.len() as u64)
     }
 
     /// Copies retained messages into a mailbox, omitting the flags listed in the last argument. Returns the
     /// stamp and the entries whose bodies are gone.
-    pub(crate) fn copy_back(
+    pub(crate) fn restore_copies(
         &mut self,
         now: Now,
         id: MailboxId,
-        messages: Vec<HeldMessage>,
-        uids: Vec<Option<NumberedUid>>,
+        messages: Vec<RetainedMessage>,
+        uids: Vec<Option<QualifiedUid>>,
         without: &[Flag],
     ) -> Result<(Stamp, BTreeSet<EntryId>), Refused> {
-        let copies = self.stage_held(now, id, &messages)?;
+        let copies = self.stage_retained(now, id, &messages)?;
         let stamp = self.stamp(now);
         let mut missing = BTreeSet::new();
         for ((message, copy), uid) in messages.into_iter().zip(copies).zip(uids) {
@@ -177,7 +180,7 @@ impl Owner {
             let keywords = state.keywords(message.entry).into_iter().map(Flag::Keyword);
             let flags = state.system_flags(message.entry).iter().map(Flag::System).chain(keywords);
             let flags = flags.filter(|flag| !without.contains(flag)).collect();
-            let header = Header { base, delivery: None, ..message.header };
+            let header = EntryHeader { base, delivery: None, ..message.header };
             let append = Append { entry, mailbox: id, header, flags, uid };
             self.issue(stamp, Op::Copy { source: message.entry, append });
         }
@@ -188,15 +191,15 @@ impl Owner {
     }
 
     /// The retained messages of a mailbox in UID order, without duplicate deliveries.
-    fn messages_held_in(&self, id: MailboxId) -> Vec<HeldMessage> {
+    fn retained_in(&self, id: MailboxId) -> Vec<RetainedMessage> {
         let awaited = &self.image.building.awaited;
-        let hidden = self.image.state.hidden_in(id).filter(|(entry, ..)| awaited.has_bytes(*entry));
+        let hidden = self.image.state.hidden_in(id).filter(|(entry, ..)| awaited.has_body(*entry));
         let mut messages: Vec<_> = hidden
-            .map(|(entry, known, uid)| HeldMessage { entry, header: known.header().clone(), uid })
+            .map(|(entry, known, uid)| RetainedMessage { entry, header: known.header().clone(), uid })
             .collect();
         messages.sort_by_key(|message| (message.uid.is_none(), message.uid, message.entry));
         let mut deliveries = BTreeSet::new();
-        messages.retain(|HeldMessage { header, .. }| {
+        messages.retain(|RetainedMessage { header, .. }| {
             header
                 .delivery
                 .is_none_or(|key| deliveries.insert((key, (!key.is_bound()).then_some(header.content))))
@@ -205,34 +208,34 @@ impl Owner {
     }
 
     /// The messages' original UIDs if the mailbox has assigned none since, otherwise new ones.
-    fn numbers_again(
+    fn restored_uids(
         &self,
         id: MailboxId,
-        messages: &[HeldMessage],
-    ) -> Result<Vec<Option<NumberedUid>>, Refused> {
+        messages: &[RetainedMessage],
+    ) -> Result<Vec<Option<QualifiedUid>>, Refused> {
         let uid_validity = self.uid_validity(id)?;
-        let has_numbers = self.image.state.mailbox(id).is_some_and(|known| known.has_numbers(uid_validity));
+        let has_numbers = self.image.state.mailbox(id).is_some_and(|known| known.has_uids(uid_validity));
         // Clients saw only the last of several UIDVALIDITY values.
         let last = messages.iter().filter_map(|message| Some(message.uid?.0)).max();
         let old: Vec<_> =
             messages.iter().map(|message| message.uid.filter(|(of, _)| Some(*of) == last)).collect();
         if has_numbers || old.iter().any(Option::is_none) {
-            return Ok(self.assign_uids(id, messages.len())?.numbered().collect());
+            return Ok(self.assign_uids(id, messages.len())?.with_validity().collect());
         }
         Ok(old.into_iter().map(|uid| uid.map(|(_, uid)| (uid_validity, uid))).collect())
     }
 
     /// Stages a copy of each body, or none on failure. A body that is gone yields `None`.
-    fn stage_held(
+    fn stage_retained(
         &mut self,
         now: Now,
         id: MailboxId,
-        messages: &[HeldMessage],
-    ) -> Result<Vec<Option<Copied>>, Refused> {
-        let mut copies: Vec<Option<Copied>> = Vec::with_capacity(messages.len());
-        for (HeldMessage { header, .. }, ahead) in messages.iter().zip(0..) {
+        messages: &[RetainedMessage],
+    ) -> Result<Vec<Option<RestoredCopy>>, Refused> {
+        let mut copies: Vec<Option<RestoredCopy>> = Vec::with_capacity(messages.len());
+        for (RetainedMessage { header, .. }, ahead) in messages.iter().zip(0..) {
             let entry = self.new_entry(ahead)?;
-            let new = self.new_bytes(now, entry, header.size, header.wire_size);
+            let new = self.new_body(now, entry, header.size, header.wire_size);
             let format = &self.setup.format;
             match format.stage_new(id, new, Source::Message { mailbox: id, base: &header.base }) {
                 Ok(base) => copies.push(Some((entry, base))),

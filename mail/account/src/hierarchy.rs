@@ -4,10 +4,10 @@
 //! created and deleted at once. It keeps a name and an id, and is listed as `\NonExistent` while it has
 //! children (V4).
 
-use model::op::{Claim, Path};
+use model::op::{MailboxClaim, MailboxPath};
 use model::{Dot, MailboxId, MailboxName, ModSeq, Op, SpecialUse, Stamp};
 
-use crate::building::Named;
+use crate::building::NamedMailbox;
 use crate::door::{Refused, Reply};
 use crate::owner::Owner;
 use crate::reader::Reader;
@@ -19,7 +19,7 @@ const SUBSCRIPTIONS_MAX: u64 = 20_000;
 
 /// The operation that makes a claim.
 #[derive(Clone, Copy)]
-enum Making {
+enum MailboxClaimKind {
     Create,
     Rename,
     Undelete,
@@ -40,7 +40,7 @@ impl Owner {
         let mailbox = self.claim_new(stamp, stamp.into(), name, uid_validity, special_use)?;
         self.declare_home(stamp, mailbox);
         self.inherit_access(stamp, mailbox, name);
-        self.give_configured_uses(now);
+        self.assign_special_uses(now);
         Ok(Reply::Created { mailbox })
     }
 
@@ -87,16 +87,16 @@ impl Owner {
             Err(_) => (self.new_uid_validity(now.unix_s())?, true),
         };
         let stamp = self.stamp(now);
-        let parent = self.parent_of(stamp, stamp.into(), to)?;
-        let path = Path { parent, level: to.leaf().to_owned() };
+        let parent = self.ensure_parent(stamp, stamp.into(), to)?;
+        let path = MailboxPath { parent, level: to.leaf().to_owned() };
         let left = self
             .image
             .state
             .mailbox(named.id)
             .and_then(|mailbox| mailbox.name())
             .map(|claim| claim.path.clone());
-        let claim = Claim { left, ..self.claim_of(named.id, path, uid_validity, None) };
-        self.issue_claim(Making::Rename, stamp, stamp.into(), claim);
+        let claim = MailboxClaim { left, ..self.claim_of(named.id, path, uid_validity, None) };
+        self.issue_claim(MailboxClaimKind::Rename, stamp, stamp.into(), claim);
         if is_new {
             self.declare_home(stamp, named.id);
         }
@@ -148,7 +148,7 @@ impl Owner {
 
     /// Looks a name up by its exact spelling. Another server can have two mailboxes that differ only in
     /// Unicode spelling, and both are adopted.
-    pub(crate) fn named_exactly(&mut self, name: &MailboxName) -> Option<Named> {
+    pub(crate) fn named_exactly(&mut self, name: &MailboxName) -> Option<NamedMailbox> {
         self.image.building.names(&self.image.state).get(name)
     }
 
@@ -185,7 +185,7 @@ impl Owner {
 
 impl Reader {
     /// Whether the store format can represent every mailbox name. Maildir cannot.
-    pub fn holds_every_name(&self) -> bool {
+    pub fn supports_every_name(&self) -> bool {
         self.format().maildir().is_none()
     }
 }
@@ -205,8 +205,8 @@ impl Owner {
             // An implicit parent becomes a real mailbox and keeps its children.
             Some(named) => named.id,
             None => {
-                let parent = self.parent_of(stamp, modseq, name)?;
-                self.image.state.mailbox_id_for(&Path { parent, level: name.leaf().to_owned() })
+                let parent = self.ensure_parent(stamp, modseq, name)?;
+                self.image.state.mailbox_id_for(&MailboxPath { parent, level: name.leaf().to_owned() })
             }
         };
         self.claim_as(stamp, modseq, name, id, uid_validity, special_use)?;
@@ -223,13 +223,13 @@ impl Owner {
         uid_validity: model::UidValidity,
         special_use: Option<SpecialUse>,
     ) -> Result<(), Refused> {
-        let parent = self.parent_of(stamp, modseq, name)?;
-        let path = Path { parent, level: name.leaf().to_owned() };
+        let parent = self.ensure_parent(stamp, modseq, name)?;
+        let path = MailboxPath { parent, level: name.leaf().to_owned() };
         // A name from a rename wins over one from a creation, so after a rename this claim must be a rename
         // too.
         let moved =
             self.image.state.mailbox(id).and_then(|mailbox| mailbox.name()).is_some_and(|claim| claim.moved);
-        let making = if moved { Making::Rename } else { Making::Create };
+        let making = if moved { MailboxClaimKind::Rename } else { MailboxClaimKind::Create };
         let claim = self.claim_of(id, path, uid_validity, special_use);
         self.issue_claim(making, stamp, modseq, claim);
         self.note_created(id);
@@ -237,17 +237,17 @@ impl Owner {
     }
 
     /// Recreates a deleted mailbox, empty.
-    pub(crate) fn claim_back(
+    pub(crate) fn claim_undeleted(
         &mut self,
         stamp: Stamp,
         mailbox: MailboxId,
         name: &MailboxName,
         uid_validity: model::UidValidity,
     ) -> Result<(), Refused> {
-        let parent = self.parent_of(stamp, stamp.into(), name)?;
-        let path = Path { parent, level: name.leaf().to_owned() };
+        let parent = self.ensure_parent(stamp, stamp.into(), name)?;
+        let path = MailboxPath { parent, level: name.leaf().to_owned() };
         let claim = self.claim_of(mailbox, path, uid_validity, None);
-        self.issue_claim(Making::Undelete, stamp, stamp.into(), claim);
+        self.issue_claim(MailboxClaimKind::Undelete, stamp, stamp.into(), claim);
         self.note_created(mailbox);
         self.declare_home(stamp, mailbox);
         Ok(())
@@ -255,7 +255,7 @@ impl Owner {
 
     /// The id of the name's parent, or `None` at the top level. Missing ancestors are created as implicit
     /// parents.
-    fn parent_of(
+    fn ensure_parent(
         &mut self,
         stamp: Stamp,
         modseq: ModSeq,
@@ -265,12 +265,12 @@ impl Owner {
         if let Some(named) = self.named_exactly(&parent) {
             return Ok(Some(named.id));
         }
-        let above = self.parent_of(stamp, modseq, &parent)?;
-        let path = Path { parent: above, level: parent.leaf().to_owned() };
+        let above = self.ensure_parent(stamp, modseq, &parent)?;
+        let path = MailboxPath { parent: above, level: parent.leaf().to_owned() };
         let id = self.image.state.mailbox_id_for(&path);
         let uid_validity = self.new_uid_validity(i64::try_from(stamp.unix_ms() / 1000).unwrap_or(0))?;
         let claim = self.claim_of(id, path, uid_validity, None);
-        self.issue_claim(Making::Create, stamp, modseq, claim);
+        self.issue_claim(MailboxClaimKind::Create, stamp, modseq, claim);
         self.declare_home(stamp, id);
         self.issue_delete(stamp, modseq, id);
         Ok(Some(id))
@@ -279,21 +279,21 @@ impl Owner {
     fn claim_of(
         &self,
         mailbox: MailboxId,
-        path: Path,
+        path: MailboxPath,
         uid_validity: model::UidValidity,
         special_use: Option<SpecialUse>,
-    ) -> Claim {
+    ) -> MailboxClaim {
         let known = self.image.state.mailbox(mailbox);
         let observed: Vec<Dot> = known.map_or_else(Vec::new, |mailbox| mailbox.observed_tags());
         let seen_deletes = known.map_or_else(Vec::new, |mailbox| mailbox.deletes_in_force());
-        Claim { mailbox, path, left: None, observed, seen_deletes, uid_validity, special_use }
+        MailboxClaim { mailbox, path, left: None, observed, seen_deletes, uid_validity, special_use }
     }
 
-    fn issue_claim(&mut self, making: Making, stamp: Stamp, modseq: ModSeq, claim: Claim) {
+    fn issue_claim(&mut self, making: MailboxClaimKind, stamp: Stamp, modseq: ModSeq, claim: MailboxClaim) {
         let op = match making {
-            Making::Create => Op::MailboxCreate(claim),
-            Making::Rename => Op::MailboxRename(claim),
-            Making::Undelete => Op::MailboxUndelete(claim),
+            MailboxClaimKind::Create => Op::MailboxCreate(claim),
+            MailboxClaimKind::Rename => Op::MailboxRename(claim),
+            MailboxClaimKind::Undelete => Op::MailboxUndelete(claim),
         };
         self.issue_at(stamp, modseq, op);
     }
@@ -302,7 +302,7 @@ impl Owner {
         let state = &self.image.state;
         let known = state.mailbox(mailbox);
         let observed = known.map_or_else(Vec::new, |mailbox| mailbox.observed_tags());
-        let nowhere = Path { parent: None, level: mailbox.to_string() };
+        let nowhere = MailboxPath { parent: None, level: mailbox.to_string() };
         let gone = known.and_then(|mailbox| mailbox.name()).map_or(nowhere, |claim| claim.path.clone());
         let context = state.version().clone();
         self.issue_at(stamp, modseq, Op::MailboxDelete { mailbox, observed, context, gone });

@@ -16,40 +16,40 @@ use crate::owner::Owner;
 use crate::setup::Now;
 
 /// How long activity is measured before a decision.
-const WATCHED_MS: u64 = 600_000;
+const WINDOW_MS: u64 = 600_000;
 /// Minimum time between moves.
-const STAYS_MS: u64 = 1_800_000;
+const COOLDOWN_MS: u64 = 1_800_000;
 /// Minimum changes in a window for a decision.
-const LEAST: u64 = 20;
+const CHANGES_MIN: u64 = 20;
 /// A site must make more than this share of the changes to become the home.
-const PERCENT: u64 = 80;
+const DOMINANT_PERCENT: u64 = 80;
 
 /// Counts recent client changes by site.
 #[derive(Default)]
-pub(crate) struct Activity {
+pub(crate) struct SiteActivity {
     begun_ms: u64,
     by_site: BTreeMap<SiteId, u64>,
     stays_until_ms: u64,
     /// The number of mailboxes handed over, for each pair of sites.
-    given: BTreeMap<HomeGiven, u32>,
+    given: BTreeMap<HomeTransfer, u32>,
     /// True if this is a standby site that has handed over all its mailboxes and received none since.
     is_rid: bool,
 }
 
 /// A handover of mailboxes from one home site to another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct HomeGiven {
+pub struct HomeTransfer {
     pub by: SiteId,
     pub to: SiteId,
 }
 
-impl Activity {
+impl SiteActivity {
     pub(crate) fn note(&mut self, record: &Record) {
         let at_ms = record.stamp.unix_ms();
         if let Op::Horizon { lineage: (1.., to), .. } = record.op {
-            self.stays_until_ms = at_ms + STAYS_MS;
+            self.stays_until_ms = at_ms + COOLDOWN_MS;
             self.is_rid = false;
-            *self.given.entry(HomeGiven { by: record.dot.rid().site(), to }).or_default() += 1;
+            *self.given.entry(HomeTransfer { by: record.dot.rid().site(), to }).or_default() += 1;
         }
         if is_by_client(&record.op) {
             if self.by_site.is_empty() {
@@ -60,14 +60,15 @@ impl Activity {
     }
 
     /// Ends the window if it has elapsed, and returns the site that made nearly all changes, if any.
-    fn conclude(&mut self, now_ms: u64) -> Option<SiteId> {
-        if self.by_site.is_empty() || now_ms < self.begun_ms + WATCHED_MS {
+    fn dominant_site(&mut self, now_ms: u64) -> Option<SiteId> {
+        if self.by_site.is_empty() || now_ms < self.begun_ms + WINDOW_MS {
             return None;
         }
         let by_site = std::mem::take(&mut self.by_site);
         let all: u64 = by_site.values().sum();
         let (site, most) = by_site.into_iter().max_by_key(|(_, changes)| *changes)?;
-        (all >= LEAST && most * 100 > all * PERCENT && now_ms >= self.stays_until_ms).then_some(site)
+        (all >= CHANGES_MIN && most * 100 > all * DOMINANT_PERCENT && now_ms >= self.stays_until_ms)
+            .then_some(site)
     }
 }
 
@@ -90,21 +91,21 @@ fn is_by_client(op: &Op) -> bool {
 
 impl Owner {
     /// Returns the number of mailboxes handed over since the last call, for each pair of sites.
-    pub fn take_homes_given(&mut self) -> BTreeMap<HomeGiven, u32> {
+    pub fn take_home_transfers(&mut self) -> BTreeMap<HomeTransfer, u32> {
         std::mem::take(&mut self.activity.given)
     }
 
     /// Hands mailboxes to the peer site where they are used. A standby site hands them to `from`, whose
     /// changes it has just received.
-    pub(crate) fn follow_users(&mut self, now: Now, from: SiteId) {
-        let stands_by = self.setup.sites.stands_by();
+    pub(crate) fn follow_activity(&mut self, now: Now, from: SiteId) {
+        let stands_by = self.setup.sites.is_standby();
         if stands_by && self.activity.is_rid {
             return;
         }
-        let used = self.activity.conclude(now.unix_ms());
+        let used = self.activity.dominant_site(now.unix_ms());
         let site = if stands_by { Some(from) } else { used.filter(|site| *site != self.setup.site) };
         let sites = &self.setup.sites;
-        let may = |site: &SiteId| sites.may_be_home(*site) && sites.answers(*site, self.setup.account);
+        let may = |site: &SiteId| sites.may_be_home(*site) && sites.is_responsive(*site, self.setup.account);
         if let Some(site) = site.filter(may)
             && let Reply::HomesMoved { moved, staying } = self.move_homes(now, site)
         {
@@ -145,7 +146,7 @@ impl Owner {
         let uid_validity = known.uid_validity()?;
         let mut horizons = known.horizons(uid_validity);
         let only = horizons.next().filter(|only| horizons.next().is_none() && stable.covers(only.dot))?;
-        let is_settled = !self.is_taking_over(id) && self.counted_elsewhere(id, uid_validity).is_none();
+        let is_settled = !self.is_adopting(id) && self.local_uid_floor(id, uid_validity).is_none();
         is_settled.then_some((only.horizon, only.lineage.0 + 1))
     }
 }
@@ -159,14 +160,14 @@ mod tests {
 
     const MINUTE_MS: u64 = 60_000;
 
-    fn note(activity: &mut Activity, site: SiteId, at_ms: u64, op: Op) {
+    fn note(activity: &mut SiteActivity, site: SiteId, at_ms: u64, op: Op) {
         let dot = Dot::new(ReplicaId::new(site, 1), 1).unwrap();
         let stamp = Clock::new(site).issue(STAMP_EPOCH_UNIX_MS + at_ms);
         activity.note(&Record { dot, stamp, modseq: stamp.into(), op, kept: None });
     }
 
     /// Records `counts` changes at sites 0 and 1, one per second from `minute` on.
-    fn changes(activity: &mut Activity, minute: u64, counts: [u64; 2]) {
+    fn changes(activity: &mut SiteActivity, minute: u64, counts: [u64; 2]) {
         for (slot, count) in (0..).zip(counts) {
             for second in 0..count {
                 let op = Op::Subscribe { name: "x".into(), on: true };
@@ -175,14 +176,14 @@ mod tests {
         }
     }
 
-    fn conclude(activity: &mut Activity, minute: u64) -> Option<u8> {
+    fn conclude(activity: &mut SiteActivity, minute: u64) -> Option<u8> {
         let now_ms = STAMP_EPOCH_UNIX_MS + minute * MINUTE_MS;
-        activity.conclude(now_ms).map(SiteId::slot)
+        activity.dominant_site(now_ms).map(SiteId::slot)
     }
 
     #[test]
-    fn a_site_at_which_nearly_everything_is_done_for_ten_minutes_becomes_home() {
-        let mut activity = Activity::default();
+    fn a_site_with_most_activity_for_ten_minutes_becomes_home() {
+        let mut activity = SiteActivity::default();
         changes(&mut activity, 0, [5, 30]);
         assert_eq!(conclude(&mut activity, 9), None, "not yet");
         assert_eq!(conclude(&mut activity, 10), Some(1));
@@ -194,7 +195,7 @@ mod tests {
 
     #[test]
     fn a_mailbox_that_has_just_moved_stays_for_half_an_hour() {
-        let mut activity = Activity::default();
+        let mut activity = SiteActivity::default();
         let site = SiteId::new(1).unwrap();
         let mailbox = MailboxId::derive(AccountId::from_bytes([0; 16]), None, "INBOX", 0);
         let uid_validity = UidValidity::new(1).unwrap();

@@ -4,7 +4,7 @@
 //! - A mailbox takes the source's UIDVALIDITY only if it never held a message here. If there are peer sites,
 //!   one must have been heard from first, because this site may have lost its state.
 //! - The source keeps assigning UIDs in such a mailbox. Other messages therefore get UIDs far above the
-//!   source's ([`REACH`]), so a client of both servers never sees two messages with one UID.
+//!   source's ([`SOURCE_UID_GAP`]), so a client of both servers never sees two messages with one UID.
 //! - Importing is idempotent, because the entry id is derived from the message's origin (R-ID5). A message
 //!   removed here stays removed unless the caller asks for it again.
 //! - Progress notes are written after the changes, in the same batch. A crash between the two only causes a
@@ -13,7 +13,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use model::op::{self, Header};
+use model::op::{self, EntryHeader};
 use model::{
     EntryId, Flag, MailboxId, MailboxName, MessageId, ModSeq, Op, SpecialUse, Stamp, Uid, UidValidity,
 };
@@ -22,17 +22,17 @@ use store::spool::Spooled;
 
 use crate::append::refused_by_disk;
 use crate::door::{Refused, Reply};
-use crate::join::lost_by;
+use crate::join::lost_incarnation;
 use crate::owner::Owner;
 use crate::setup::Now;
 
 /// The number of UIDs that the source can assign before it reaches those assigned here.
-pub const REACH: u32 = 1 << 20;
+pub const SOURCE_UID_GAP: u32 = 1 << 20;
 /// A higher UIDVALIDITY would leave too few values for later mailboxes. UNIX time reaches this one in 2097.
 const UID_VALIDITY_MAX: u32 = u32::MAX - (1 << 28);
 /// Metadata key of a mailbox whose UIDs a source server assigns. The value is the UIDVALIDITY and the lowest
 /// UID for messages from anywhere else.
-const COUNTED_ELSEWHERE: &str = "/private/vendor/roost/counted-elsewhere";
+const LOCAL_UID_FLOOR_KEY: &str = "/private/vendor/roost/counted-elsewhere";
 
 /// A request to the destination account of a migration.
 #[derive(Clone, Debug)]
@@ -40,25 +40,25 @@ pub enum Import {
     /// Returns the notes whose keys start with `prefix`. Read-only.
     Recall { prefix: String },
     /// Creates a mailbox if necessary, and gives it the source's numbering if possible.
-    Mailbox { name: MailboxName, special_use: Option<SpecialUse>, numbers: Option<Numbers> },
+    Mailbox { name: MailboxName, special_use: Option<SpecialUse>, numbers: Option<SourceUids> },
     /// Adds messages atomically. They must be in UID order.
-    Messages { mailbox: MailboxId, messages: Vec<Imported>, notes: Vec<Note> },
+    Messages { mailbox: MailboxId, messages: Vec<ImportedMessage>, notes: Vec<ImportNote> },
     /// Applies changes atomically.
-    Changes(Changes),
+    Changes(ImportChanges),
 }
 
 /// The UIDVALIDITY and UIDNEXT of a mailbox on the source server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Numbers {
+pub struct SourceUids {
     pub uid_validity: UidValidity,
     pub uid_next: u32,
 }
 
 /// An account metadata key and its new value. `None` removes the key.
-pub type Note = (String, Option<Vec<u8>>);
+pub type ImportNote = (String, Option<Vec<u8>>);
 
 #[derive(Clone, Debug)]
-pub struct Imported {
+pub struct ImportedMessage {
     /// Identical for every import of the same message, at any site.
     pub entry: EntryId,
     pub body: Arc<Spooled>,
@@ -76,32 +76,32 @@ pub struct Imported {
 }
 
 #[derive(Clone, Debug, Default)]
-pub struct Changes {
+pub struct ImportChanges {
     pub flags: Vec<FlagChange>,
     /// The messages to remove.
-    pub removals: Vec<Seen>,
+    pub removals: Vec<MessageVersion>,
     /// Raises the mailbox's UIDNEXT to at least this value, whichever messages were imported.
-    pub uid_next: Option<(MailboxId, Numbers)>,
-    pub notes: Vec<Note>,
+    pub uid_next: Option<(MailboxId, SourceUids)>,
+    pub notes: Vec<ImportNote>,
 }
 
 /// The version of a message on which the caller based a decision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Seen {
+pub struct MessageVersion {
     pub entry: EntryId,
     pub modseq: ModSeq,
 }
 
 #[derive(Clone, Debug)]
 pub struct FlagChange {
-    pub message: Seen,
+    pub message: MessageVersion,
     pub set: Vec<Flag>,
     pub clear: Vec<Flag>,
 }
 
 /// The result of an import request.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Outcome {
+pub enum ImportOutcome {
     Recalled(BTreeMap<String, Vec<u8>>),
     Mailbox {
         mailbox: MailboxId,
@@ -126,14 +126,16 @@ impl Owner {
             Import::Recall { prefix } => {
                 let metadata = self.image.state.metadata();
                 let noted = metadata.filter(|(key, _)| key.starts_with(&prefix));
-                Outcome::Recalled(noted.map(|(key, value)| (key.to_owned(), value.to_owned())).collect())
+                ImportOutcome::Recalled(
+                    noted.map(|(key, value)| (key.to_owned(), value.to_owned())).collect(),
+                )
             }
             Import::Mailbox { name, special_use, numbers } => {
                 self.import_mailbox(now, &name, special_use, numbers)?
             }
             Import::Messages { mailbox, messages, notes } => {
                 let taken = self.import_messages(now, mailbox, messages)?;
-                self.note(now, notes);
+                self.write_import_notes(now, notes);
                 taken
             }
             Import::Changes(changes) => self.import_changes(now, changes)?,
@@ -141,7 +143,7 @@ impl Owner {
         Ok(Reply::Imported(outcome))
     }
 
-    fn note(&mut self, now: Now, notes: Vec<Note>) {
+    fn write_import_notes(&mut self, now: Now, notes: Vec<ImportNote>) {
         for (key, value) in notes {
             let stamp = self.stamp(now);
             self.issue(stamp, Op::Metadata { mailbox: None, key, value });
@@ -156,17 +158,17 @@ impl Owner {
         now: Now,
         name: &MailboxName,
         special_use: Option<SpecialUse>,
-        numbers: Option<Numbers>,
-    ) -> Result<Outcome, Refused> {
+        numbers: Option<SourceUids>,
+    ) -> Result<ImportOutcome, Refused> {
         let named = self.named_exactly(name);
         let existing = named.filter(|named| named.exists).map(|named| named.id);
         let known = existing.and_then(|id| self.uid_validity(id).ok());
-        if numbers.is_some_and(|numbers| known != Some(numbers.uid_validity)) && self.is_unheard() {
-            return Ok(Outcome::Unheard);
+        if numbers.is_some_and(|numbers| known != Some(numbers.uid_validity)) && self.awaits_peer_state() {
+            return Ok(ImportOutcome::Unheard);
         }
         let numbers = numbers.filter(|numbers| {
             let holder = named.map(|named| named.id);
-            known == Some(numbers.uid_validity) || self.can_be_counted_elsewhere(holder, name, *numbers)
+            known == Some(numbers.uid_validity) || self.can_use_source_uids(holder, name, *numbers)
         });
         let mailbox = match (existing, numbers) {
             (Some(id), Some(numbers)) if known != Some(numbers.uid_validity) => {
@@ -189,42 +191,42 @@ impl Owner {
             }
         };
         if let Some(numbers) = numbers {
-            self.note_counted_elsewhere(now, mailbox, numbers);
+            self.reserve_source_uids(now, mailbox, numbers);
         }
         // If a peer assigned the UIDVALIDITY, that peer declares the home, even if it has not done so yet.
         if known != self.uid_validity(mailbox).ok() {
             let stamp = self.stamp(now);
             self.declare_home(stamp, mailbox);
         }
-        Ok(Outcome::Mailbox { mailbox, counted: numbers.is_some() })
+        Ok(ImportOutcome::Mailbox { mailbox, counted: numbers.is_some() })
     }
 
     /// Whether peers may know UIDs that this site assigned before losing the account.
-    fn is_unheard(&self) -> bool {
+    fn awaits_peer_state(&self) -> bool {
         let own = self.setup.site;
         let version = self.image.state.version();
         let has_heard = !self.heard.is_empty() || version.iter().any(|(replica, _)| replica.site() != own);
         // A peer that has more of this site's operations than this site does must return them first.
-        let lacks_own = self.heard.values().any(|seen| lost_by(own, seen, version).is_some());
-        !self.is_alone() && (!has_heard || lacks_own)
+        let lacks_own = self.heard.values().any(|seen| lost_incarnation(own, seen, version).is_some());
+        !self.has_no_peers() && (!has_heard || lacks_own)
     }
 
     /// Whether the mailbox can take the source's numbering. No client may know a local message by the new
     /// UIDs or by those that they replace. `holder` is the mailbox or implicit parent that has the name.
-    fn can_be_counted_elsewhere(
+    fn can_use_source_uids(
         &self,
         holder: Option<MailboxId>,
         name: &MailboxName,
-        numbers: Numbers,
+        numbers: SourceUids,
     ) -> bool {
-        let Numbers { uid_validity, uid_next } = numbers;
+        let SourceUids { uid_validity, uid_next } = numbers;
         let state = &self.image.state;
         let is_fresh = |id: MailboxId| {
             let Some(known) = state.mailbox(id) else { return true };
             // The higher of two UIDVALIDITY values wins (R-U10).
             let unused =
                 known.uid_validity().is_none_or(|now| now < uid_validity && known.greatest_uid(now) == 0);
-            unused && !state.has_entries(id) && !self.is_taking_over(id)
+            unused && !state.has_entries(id) && !self.is_adopting(id)
         };
         // A deleted mailbox of this name may have used this UIDVALIDITY for messages that clients remember.
         let was_in_use = state.mailboxes().any(|(id, known)| {
@@ -232,30 +234,30 @@ impl Owner {
             let is_another = Some(id) != holder && !known.is_live();
             is_another && same_name && known.uid_validity() == Some(uid_validity)
         });
-        let fits = uid_validity.get() <= UID_VALIDITY_MAX && uid_next <= u32::MAX - 4 * REACH;
+        let fits = uid_validity.get() <= UID_VALIDITY_MAX && uid_next <= u32::MAX - 4 * SOURCE_UID_GAP;
         fits && !was_in_use && holder.is_none_or(is_fresh)
     }
 
-    pub(crate) fn note_counted_elsewhere(&mut self, now: Now, mailbox: MailboxId, numbers: Numbers) {
-        let Numbers { uid_validity, uid_next } = numbers;
+    pub(crate) fn reserve_source_uids(&mut self, now: Now, mailbox: MailboxId, numbers: SourceUids) {
+        let SourceUids { uid_validity, uid_next } = numbers;
         let greatest = self.image.state.mailbox(mailbox).map_or(0, |known| known.greatest_uid(uid_validity));
-        let before = self.counted_elsewhere(mailbox, uid_validity);
+        let before = self.local_uid_floor(mailbox, uid_validity);
         let has_own = before.is_some_and(|least| greatest >= least);
-        let is_near = before.is_none_or(|least| least.saturating_sub(uid_next) < REACH / 2);
+        let is_near = before.is_none_or(|least| least.saturating_sub(uid_next) < SOURCE_UID_GAP / 2);
         if has_own || !is_near {
             return;
         }
-        let least = uid_next.max(greatest.saturating_add(1)).saturating_add(REACH);
+        let least = uid_next.max(greatest.saturating_add(1)).saturating_add(SOURCE_UID_GAP);
         let value = [uid_validity.get().to_le_bytes(), least.to_le_bytes()].concat();
         let stamp = self.stamp(now);
-        let (key, value) = (COUNTED_ELSEWHERE.to_owned(), Some(value));
+        let (key, value) = (LOCAL_UID_FLOOR_KEY.to_owned(), Some(value));
         self.issue(stamp, Op::Metadata { mailbox: Some(mailbox), key, value });
     }
 
     /// If a source server assigns the mailbox's UIDs, returns the lowest UID for messages from anywhere else.
-    pub(crate) fn counted_elsewhere(&self, mailbox: MailboxId, uid_validity: UidValidity) -> Option<u32> {
+    pub(crate) fn local_uid_floor(&self, mailbox: MailboxId, uid_validity: UidValidity) -> Option<u32> {
         let known = self.image.state.mailbox(mailbox)?;
-        let (_, value) = known.metadata().find(|(key, _)| *key == COUNTED_ELSEWHERE)?;
+        let (_, value) = known.metadata().find(|(key, _)| *key == LOCAL_UID_FLOOR_KEY)?;
         let (validity, least) = value.split_first_chunk::<4>()?;
         let same = u32::from_le_bytes(*validity) == uid_validity.get();
         same.then(|| least.first_chunk::<4>().map(|least| u32::from_le_bytes(*least))).flatten()
@@ -268,10 +270,10 @@ impl Owner {
         &mut self,
         now: Now,
         mailbox: MailboxId,
-        messages: Vec<Imported>,
-    ) -> Result<Outcome, Refused> {
+        messages: Vec<ImportedMessage>,
+    ) -> Result<ImportOutcome, Refused> {
         let name = self.image.building.name_of(&self.image.state, mailbox).ok_or(Refused::MailboxGone)?;
-        self.existing(&name)?;
+        self.writable_mailbox(&name)?;
         let mut new = Vec::with_capacity(messages.len());
         for (message, ahead) in messages.into_iter().zip(0..) {
             let known = self.image.state.has_entry(message.entry);
@@ -284,7 +286,7 @@ impl Owner {
         for (_, message) in &new {
             self.check_keywords(&message.flags)?;
         }
-        self.check_room(mailbox, new.len())?;
+        self.check_message_limit(mailbox, new.len())?;
         self.check_space()?;
         // Check that there are enough UIDs even if no message keeps its own.
         self.assign_uids(mailbox, new.len())?;
@@ -292,10 +294,10 @@ impl Owner {
         let (mut renumbered, count) = (0, new.len() as u32);
         let stamp = self.stamp(now);
         for ((entry, message), base) in new.into_iter().zip(bases) {
-            let number = message.number.filter(|number| self.can_keep(mailbox, *number));
+            let number = message.number.filter(|number| self.can_keep_uid(mailbox, *number));
             renumbered += u32::from(number.is_none());
-            let uid = number.or_else(|| self.assign_uids(mailbox, 1).ok()?.numbered().next()?);
-            let header = Header {
+            let uid = number.or_else(|| self.assign_uids(mailbox, 1).ok()?.with_validity().next()?);
+            let header = EntryHeader {
                 message: MessageId::from_bytes(*message.entry.as_bytes()),
                 content: message.body.content,
                 size: message.body.size,
@@ -309,7 +311,7 @@ impl Owner {
             self.note_staged(mailbox, base);
             self.issue(stamp, Op::Append(op::Append { entry, mailbox, header, flags: message.flags, uid }));
         }
-        Ok(Outcome::Taken { new: count, renumbered })
+        Ok(ImportOutcome::Taken { new: count, renumbered })
     }
 
     /// Stages all the bodies, or none.
@@ -317,19 +319,19 @@ impl Owner {
         &mut self,
         now: Now,
         mailbox: MailboxId,
-        new: &[(EntryId, Imported)],
+        new: &[(EntryId, ImportedMessage)],
     ) -> Result<Vec<Arc<str>>, Refused> {
         let format = Arc::clone(&self.setup.format);
         let mut staged: Vec<Arc<str>> = Vec::with_capacity(new.len());
         for (entry, message) in new {
             let body = &message.body;
-            let new = self.new_bytes(now, *entry, body.size, body.wire_size);
+            let new = self.new_body(now, *entry, body.size, body.wire_size);
             let bytes = Source::Spooled { message: body, date: Some(message.internal_date) };
             match format.stage_new(mailbox, new, bytes) {
                 Ok(base) => staged.push(base),
                 Err(error) => {
                     staged.iter().for_each(|base| format.unstage(mailbox, base));
-                    self.note_missing(&error);
+                    self.note_io_error(&error);
                     return Err(refused_by_disk(&error));
                 }
             }
@@ -338,9 +340,9 @@ impl Owner {
     }
 
     /// Whether a source UID is unused here and above every UID that clients have seen.
-    fn can_keep(&self, mailbox: MailboxId, (uid_validity, uid): (UidValidity, Uid)) -> bool {
+    fn can_keep_uid(&self, mailbox: MailboxId, (uid_validity, uid): (UidValidity, Uid)) -> bool {
         let Some(known) = self.image.state.mailbox(mailbox) else { return false };
-        let least_own = self.counted_elsewhere(mailbox, uid_validity);
+        let least_own = self.local_uid_floor(mailbox, uid_validity);
         let limit = match known.home(uid_validity) {
             Some((site, limit)) if site == self.setup.site => limit,
             Some(_) => 0,
@@ -355,15 +357,15 @@ impl Owner {
 
 /// Flag changes and removals from the source.
 impl Owner {
-    fn import_changes(&mut self, now: Now, changes: Changes) -> Result<Outcome, Refused> {
-        let Changes { flags, removals, uid_next, notes } = changes;
+    fn import_changes(&mut self, now: Now, changes: ImportChanges) -> Result<ImportOutcome, Refused> {
+        let ImportChanges { flags, removals, uid_next, notes } = changes;
         let seen = flags.iter().map(|change| change.message).chain(removals.iter().copied());
-        let is_outdated = |seen: &Seen| {
-            self.image.shown(seen.entry).is_none_or(|(_, message)| message.modseq != seen.modseq)
+        let is_outdated = |seen: &MessageVersion| {
+            self.image.visible(seen.entry).is_none_or(|(_, message)| message.modseq != seen.modseq)
         };
         let outdated: Vec<_> = seen.filter(is_outdated).map(|seen| seen.entry).collect();
         if !outdated.is_empty() {
-            return Ok(Outcome::Outdated(outdated));
+            return Ok(ImportOutcome::Outdated(outdated));
         }
         for change in &flags {
             self.check_keywords(&change.set)?;
@@ -385,7 +387,7 @@ impl Owner {
         {
             self.raise_uid_next(now, mailbox, numbers.uid_next);
         }
-        self.note(now, notes);
-        Ok(Outcome::Changed)
+        self.write_import_notes(now, notes);
+        Ok(ImportOutcome::Changed)
     }
 }

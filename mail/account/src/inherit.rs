@@ -14,80 +14,84 @@ use std::collections::HashSet;
 use std::io::ErrorKind;
 use std::sync::Arc;
 
-use model::op::{Append, Header};
+use model::op::{Append, EntryHeader};
 use model::{ContentId, EntryId, Flag, MailboxId, MessageId, Op, Stamp, UidValidity};
-use store::dovecot::{FormerMailbox, FormerMessage, Spoilt};
-use store::format::inherited::Inherited;
-use store::format::{Examined, FormerStatus, FoundMailbox};
+use store::dovecot::{DamagedMessage, LegacyMailbox, LegacyMessage};
+use store::format::inherited::AdoptedStore;
+use store::format::{Examined, FoundMailbox, LegacyStatus};
 
 use crate::append::refused_by_disk;
 use crate::door::Refused;
-use crate::import::{Numbers, REACH};
+use crate::import::{SOURCE_UID_GAP, SourceUids};
 use crate::observe::imported_message;
 use crate::owner::Owner;
-use crate::recover::is_lost;
+use crate::recover::is_unrecorded;
 use crate::setup::Now;
 
 /// Account metadata key that is set until the legacy store is fully in the journal.
-const INHERITING: &str = "/private/vendor/roost/inheriting";
+const ADOPTING_STORE: &str = "/private/vendor/roost/inheriting";
 /// The value of that key if the account had a journal before.
 const AFTER_LOSS: &[u8] = b"after a loss";
 /// Messages adopted in one commit.
-const TURN: usize = 500;
+const BATCH_MESSAGES: usize = 500;
 
 impl Owner {
     /// Adopts the legacy data in the account's home, if the account is new or its adoption was interrupted.
-    pub(crate) fn inherit(&mut self, now: Now, is_new: bool) -> Result<(), Refused> {
-        let begun =
-            self.image.state.metadata().find(|(key, _)| *key == INHERITING).map(|(_, why)| why == AFTER_LOSS);
+    pub(crate) fn adopt_store(&mut self, now: Now, is_new: bool) -> Result<(), Refused> {
+        let begun = self
+            .image
+            .state
+            .metadata()
+            .find(|(key, _)| *key == ADOPTING_STORE)
+            .map(|(_, why)| why == AFTER_LOSS);
         if !is_new && begun.is_none() {
             return Ok(());
         }
         self.lost_state |= begun == Some(true);
-        let store = self.setup.format.former_store().map_err(|error| refused_by_disk(&error))?;
+        let store = self.setup.format.legacy_store().map_err(|error| refused_by_disk(&error))?;
         // This must be the first record. After a crash, an account with only other records would seem to have
         // no legacy store.
-        if store.is_some() || self.has_former_maildir(now) {
-            self.issue_inheriting(now, true);
-            self.count(now)?;
+        if store.is_some() || self.has_legacy_maildir(now) {
+            self.set_adopting_store(now, true);
+            self.commit_now(now)?;
         }
-        self.note_quota(now)?;
+        self.record_legacy_quota(now)?;
         // After a journal loss the legacy scripts are outdated: the current ones were in the journal.
         if !self.lost_state {
             self.adopt_scripts(now)?;
         }
         let Some(store) = store else { return Ok(()) };
-        self.heal_former(&store.root, &store.damage);
+        self.report_legacy_damage(&store.root, &store.damage);
         for mailbox in &store.mailboxes {
             let gone = mailbox.spoilt.iter().filter(|spoilt| !spoilt.is_cut).count();
             let is_last = mailbox.is_whole && mailbox.has_last_modseqs;
             let messages = is_last.then_some(mailbox.messages.len() + gone);
-            let status = Some(FormerStatus { highest_modseq: mailbox.highest_modseq, messages });
-            let inherit = |owner: &mut Self| owner.inherit_mailbox(now, &store.root, mailbox);
-            self.carrying_over(now, &mailbox.name, status, inherit)?;
+            let status = Some(LegacyStatus { highest_modseq: mailbox.highest_modseq, messages });
+            let inherit = |owner: &mut Self| owner.adopt_dbox_mailbox(now, &store.root, mailbox);
+            self.with_legacy_modseqs(now, &mailbox.name, status, inherit)?;
         }
         for name in &store.subscriptions {
             self.subscribe(now, name, true)?;
         }
-        self.join_outlived(now)?;
-        self.setup.format.note_inherited().map_err(|error| refused_by_disk(&error))
+        self.recover_later_mail(now)?;
+        self.setup.format.mark_adopted().map_err(|error| refused_by_disk(&error))
     }
 
     /// Whether the legacy store is being adopted and no client has been served yet.
-    pub(crate) fn is_inheriting(&self) -> bool {
-        self.image.state.metadata().any(|(key, _)| key == INHERITING)
+    pub(crate) fn is_adopting_store(&self) -> bool {
+        self.image.state.metadata().any(|(key, _)| key == ADOPTING_STORE)
     }
 
     /// Marks the adoption as complete, so that the account can be served. Maildir folders that are unreadable
     /// now may remain unadopted.
-    pub(crate) fn end_inheriting(&mut self, now: Now) {
-        if self.is_inheriting() {
-            self.issue_inheriting(now, false);
+    pub(crate) fn finish_store_adoption(&mut self, now: Now) {
+        if self.is_adopting_store() {
+            self.set_adopting_store(now, false);
         }
     }
 
     /// Whether there is a legacy Maildir whose [mod-sequences](crate::carried_over) can be preserved.
-    fn has_former_maildir(&self, now: Now) -> bool {
+    fn has_legacy_maildir(&self, now: Now) -> bool {
         let has_mailboxes = || self.setup.format.mailboxes(now.unix_us).is_ok_and(|found| !found.is_empty());
         !self.lost_state && self.setup.sites.count() == 0 && has_mailboxes()
     }
@@ -95,147 +99,149 @@ impl Owner {
     /// Restarts adoption after a journal loss. If `nothing_is_left`, the legacy store is adopted as for a new
     /// account. If the journal now ends during adoption, the lost part may have recorded that clients were
     /// served.
-    pub(crate) fn inherit_anew(&mut self, now: Now, nothing_is_left: bool) -> nfs_compat::Result<()> {
-        if self.is_inheriting() || nothing_is_left && self.setup.format.former_store()?.is_some() {
-            self.issue_inheriting(now, true);
+    pub(crate) fn readopt_store(&mut self, now: Now, nothing_is_left: bool) -> nfs_compat::Result<()> {
+        if self.is_adopting_store() || nothing_is_left && self.setup.format.legacy_store()?.is_some() {
+            self.set_adopting_store(now, true);
         }
         Ok(())
     }
 
     /// Recovers mail that was added before the journal was lost, and skips the UIDs that it may have had.
-    fn join_outlived(&mut self, now: Now) -> Result<(), Refused> {
+    fn recover_later_mail(&mut self, now: Now) -> Result<(), Refused> {
         let (format, refused) = (Arc::clone(&self.setup.format), |error| refused_by_disk(&error));
         if !self.lost_state {
             return Ok(());
         }
-        if !format.is_searched().map_err(refused)? {
+        if !format.is_search_pending().map_err(refused)? {
             // A Maildir's UID list has the UIDs that clients know.
-            for (id, _) in self.wanted() {
-                self.observe_mailbox(now, id, true)?;
+            for (id, _) in self.existing_mailboxes() {
+                self.rescan_mailbox(now, id, true)?;
                 self.skip_uids(now, id);
             }
-            return self.count(now);
+            return self.commit_now(now);
         }
         // An adopted message may also have a file written by Roost.
-        format.search(&|base| is_lost(&self.image.state, base)).map_err(refused)?;
-        let wanted = self.wanted();
+        format.search(&|base| is_unrecorded(&self.image.state, base)).map_err(refused)?;
+        let wanted = self.existing_mailboxes();
         // Register all mailboxes first: a message is matched by mailbox name only if no mailbox has its id.
-        format.arrange(&wanted, &|_| false, now.unix_s()).map_err(refused)?;
+        format.reconcile_mailboxes(&wanted, &|_| false, now.unix_s()).map_err(refused)?;
         for (id, name) in wanted {
             self.skip_uids(now, id);
             format.adopt(&name, id).map_err(refused)?;
-            self.observe_mailbox(now, id, true)?;
+            self.rescan_mailbox(now, id, true)?;
         }
-        self.count(now)
+        self.commit_now(now)
     }
 
-    fn issue_inheriting(&mut self, now: Now, on: bool) {
+    fn set_adopting_store(&mut self, now: Now, on: bool) {
         let stamp = self.stamp(now);
         let (key, value) = (
-            INHERITING.to_owned(),
+            ADOPTING_STORE.to_owned(),
             on.then(|| if self.lost_state { AFTER_LOSS.to_vec() } else { Vec::new() }),
         );
         self.issue(stamp, Op::Metadata { mailbox: None, key, value });
     }
 
-    fn count(&mut self, now: Now) -> Result<(), Refused> {
-        self.finish_turn(now, Vec::new());
-        self.check_sound()
+    fn commit_now(&mut self, now: Now) -> Result<(), Refused> {
+        self.finish_batch(now, Vec::new());
+        self.check_healthy()
     }
 
-    fn inherit_mailbox(
+    fn adopt_dbox_mailbox(
         &mut self,
         now: Now,
         root: &std::path::Path,
-        former: &FormerMailbox,
+        former: &LegacyMailbox,
     ) -> Result<(), Refused> {
         let found = FoundMailbox { name: former.name.clone(), id: None };
         // Messages missing from the index get UIDs by their order in the files, which a purge changes.
         let may_differ = self.lost_state && !former.is_whole && self.may_be_purged()?;
         let uid_validity = former.uid_validity.and_then(UidValidity::new).filter(|_| !may_differ);
         let id = self.claim_found(now, &found, uid_validity)?;
-        self.count(now)?;
-        if !self.is_taking_over(id) {
+        self.commit_now(now)?;
+        if !self.is_adopting(id) {
             return Ok(());
         }
         self.adopt_access(now, id, &former.access);
-        self.note_guid(now, id, former.guid)?;
+        self.record_guid(now, id, former.guid)?;
         if former.was_marked {
-            self.note_marked(now, id)?;
+            self.record_marked(now, id)?;
         }
         let orders = former.messages.iter().filter_map(|message| Some((message.uid, message.pop3_order?)));
-        self.note_pop3_orders(now, id, &orders.collect::<Vec<_>>())?;
-        let spoilt = self.inherit_messages(now, id, former)?;
-        self.note_spoilt(now, id, root, &spoilt)?;
+        self.record_pop3_orders(now, id, &orders.collect::<Vec<_>>())?;
+        let spoilt = self.adopt_dbox_messages(now, id, former)?;
+        self.record_legacy_damage(now, id, root, &spoilt)?;
         self.raise_uid_next(now, id, former.uid_next);
-        if former.may_have_given_more() {
-            self.keep_away(now, id, former)?;
+        if former.may_have_higher_uids() {
+            self.skip_legacy_uids(now, id, former)?;
         }
-        self.note_seen_before(id, former.first_recent.saturating_sub(1));
-        self.end_taking_over(now, id);
-        self.count(now)
+        self.clear_recent_up_to(id, former.first_recent.saturating_sub(1));
+        self.finish_adoption(now, id);
+        self.commit_now(now)
     }
 
     /// Whether the legacy files may have been purged. Earlier builds did not record purges, so the setting is
     /// checked too.
     fn may_be_purged(&self) -> Result<bool, Refused> {
         let noted =
-            Arc::clone(&self.setup.format).into_dbox().map_or(Ok(false), |dbox| dbox.was_former_purged());
+            Arc::clone(&self.setup.format).into_dbox().map_or(Ok(false), |dbox| dbox.was_legacy_purged());
         Ok(self.setup.limits.purge_adopted || noted.map_err(|error| refused_by_disk(&error))?)
     }
 
     /// Assigns new UIDs above any that the legacy server may have used, while UIDNEXT stays as clients know
     /// it.
-    fn keep_away(&mut self, now: Now, id: MailboxId, former: &FormerMailbox) -> Result<(), Refused> {
-        let numbers = Numbers { uid_validity: self.uid_validity(id)?, uid_next: former.uid_next };
-        self.note_counted_elsewhere(now, id, numbers);
+    fn skip_legacy_uids(&mut self, now: Now, id: MailboxId, former: &LegacyMailbox) -> Result<(), Refused> {
+        let numbers = SourceUids { uid_validity: self.uid_validity(id)?, uid_next: former.uid_next };
+        self.reserve_source_uids(now, id, numbers);
         // The start of that range was already used before the journal was lost.
         if self.lost_state {
-            self.raise_uid_next(now, id, former.uid_next.saturating_add(REACH));
+            self.raise_uid_next(now, id, former.uid_next.saturating_add(SOURCE_UID_GAP));
             self.skip_uids(now, id);
         }
-        self.heal_uncounted(&former.name);
+        self.report_unknown_uid_next(&former.name);
         Ok(())
     }
 
     /// Adopts a mailbox's messages. Returns those that were skipped or are truncated.
-    fn inherit_messages(
+    fn adopt_dbox_messages(
         &mut self,
         now: Now,
         id: MailboxId,
-        former: &FormerMailbox,
-    ) -> Result<Vec<Spoilt>, Refused> {
+        former: &LegacyMailbox,
+    ) -> Result<Vec<DamagedMessage>, Refused> {
         // An outdated index lists messages that were removed since. So does any index after Roost has purged.
         let is_sure = former.is_whole && !(self.lost_state && self.may_be_purged()?);
         // Without its GUID, the message would get a different entry than it has at a peer site under the same
         // UID.
-        let is_one = |message: &FormerMessage| message.guid.is_some() || self.setup.sites.count() == 0;
-        let stays = |spoilt: &Spoilt| is_sure && spoilt.indexed.as_ref().is_some_and(is_one);
+        let is_one = |message: &LegacyMessage| message.guid.is_some() || self.setup.sites.count() == 0;
+        let stays = |spoilt: &DamagedMessage| is_sure && spoilt.indexed.as_ref().is_some_and(is_one);
         let (gone, mut spoilt): (Vec<_>, Vec<_>) = former.spoilt.iter().cloned().partition(stays);
         let cut: HashSet<_> = spoilt.iter().filter(|spoilt| spoilt.is_cut).map(|spoilt| spoilt.uid).collect();
-        let text = |message: &FormerMessage| if cut.contains(&message.uid) { Text::Cut } else { Text::Whole };
+        let text = |message: &LegacyMessage| {
+            if cut.contains(&message.uid) { LegacyBodyState::Cut } else { LegacyBodyState::Whole }
+        };
         let mut all: Vec<_> = former.messages.iter().map(|message| (message, text(message))).collect();
-        all.extend(gone.iter().filter_map(|gone| Some((gone.indexed.as_ref()?, Text::Gone))));
+        all.extend(gone.iter().filter_map(|gone| Some((gone.indexed.as_ref()?, LegacyBodyState::Gone))));
         all.sort_by_key(|(message, _)| message.uid);
-        for messages in all.chunks(TURN) {
+        for messages in all.chunks(BATCH_MESSAGES) {
             let mut guids = Vec::new();
             for (message, text) in messages {
-                let taken = self.inherit_message(now, id, (message, *text), &mut spoilt)?;
+                let taken = self.adopt_dbox_message(now, id, (message, *text), &mut spoilt)?;
                 guids.extend(taken.zip(message.guid.as_deref()));
             }
-            self.keep_guids(guids)?;
-            self.count(now)?;
+            self.save_guids(guids)?;
+            self.commit_now(now)?;
         }
         Ok(spoilt)
     }
 
     /// Adopts one message. Returns its id, or `None` if it is already adopted or is skipped.
-    fn inherit_message(
+    fn adopt_dbox_message(
         &mut self,
         now: Now,
         id: MailboxId,
-        (message, text): (&FormerMessage, Text),
-        spoilt: &mut Vec<Spoilt>,
+        (message, text): (&LegacyMessage, LegacyBodyState),
+        spoilt: &mut Vec<DamagedMessage>,
     ) -> Result<Option<MessageId>, Refused> {
         let uid_validity = self.uid_validity(id)?;
         let guid = message.guid.as_deref().unwrap_or_default();
@@ -243,25 +249,29 @@ impl Owner {
         if self.image.state.has_entry(entry) {
             return Ok(None);
         }
-        let unread = Inherited::base_of(entry, message, message.wire_size.unwrap_or(0));
+        let unread = AdoptedStore::base_of(entry, message, message.wire_size.unwrap_or(0));
         let examined = match text {
-            Text::Whole | Text::Cut => self.setup.format.examine(id, &unread),
-            Text::Gone => Ok(unknown(entry, message)),
+            LegacyBodyState::Whole | LegacyBodyState::Cut => self.setup.format.examine(id, &unread),
+            LegacyBodyState::Gone => Ok(placeholder_body(entry, message)),
         };
         let examined = match examined {
             Ok(examined) => examined,
             Err(error) if is_damage(&error) => {
-                let lost = self.which(id, [message.uid].into_iter());
-                self.left_out(&error.path, format!("a message cannot be read: {}", error.source), &lost);
+                let lost = self.describe_uids(id, [message.uid].into_iter());
+                self.report_skipped(
+                    &error.path,
+                    format!("a message cannot be read: {}", error.source),
+                    &lost,
+                );
                 let file = Arc::clone(&message.place.file);
-                spoilt.push(Spoilt { uid: message.uid, file, is_cut: false, indexed: None });
+                spoilt.push(DamagedMessage { uid: message.uid, file, is_cut: false, indexed: None });
                 return Ok(None);
             }
             Err(error) => return Err(refused_by_disk(&error)),
         };
         let message_id = imported_message(guid, examined.content);
-        let base = Inherited::base_of(entry, message, examined.wire_size);
-        let header = Header {
+        let base = AdoptedStore::base_of(entry, message, examined.wire_size);
+        let header = EntryHeader {
             message: message_id,
             content: examined.content,
             size: examined.size,
@@ -270,18 +280,18 @@ impl Owner {
             save_date: message.save_date.unwrap_or(message.internal_date),
             base: Arc::clone(&base),
             delivery: None,
-            uidl: self.setup.limits.uidl_format.of_former(uid_validity, message),
+            uidl: self.setup.limits.uidl_format.legacy_uidl(uid_validity, message),
         };
         let keywords = message.keywords.iter().cloned().map(Flag::Keyword);
         let flags = message.flags.iter().map(Flag::System).chain(keywords).collect();
         let uid = Some((uid_validity, message.uid));
         let stamp = self.stamp(now);
-        let modseq = self.modseq_of_former(Some(message.modseq), stamp.into());
+        let modseq = self.adopted_modseq(Some(message.modseq), stamp.into());
         // Stamp zero lets a site that has the complete message win, whichever site adopted it first.
-        let stamp = if text == Text::Whole { stamp } else { Stamp::ZERO };
+        let stamp = if text == LegacyBodyState::Whole { stamp } else { Stamp::ZERO };
         self.issue_at(stamp, modseq, Op::Append(Append { entry, mailbox: id, header, flags, uid }));
-        if text == Text::Gone {
-            self.note_lost(now, vec![(entry, base)]);
+        if text == LegacyBodyState::Gone {
+            self.record_missing_bodies(now, vec![(entry, base)]);
         }
         // The body stays in the legacy file.
         self.image.dues.place.remove(&entry);
@@ -291,14 +301,14 @@ impl Owner {
 
 /// How much of a message's body the legacy store has.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Text {
+enum LegacyBodyState {
     Whole,
     Cut,
     Gone,
 }
 
 /// Placeholder values for a message without a body. No real body has this content id.
-fn unknown(entry: EntryId, message: &FormerMessage) -> Examined {
+fn placeholder_body(entry: EntryId, message: &LegacyMessage) -> Examined {
     let content = ContentId::from_bytes(blake3::derive_key("roost 2026 unknown content", entry.as_bytes()));
     Examined { content, size: message.size, wire_size: message.size, internal_date: message.internal_date }
 }

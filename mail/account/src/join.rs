@@ -11,33 +11,33 @@
 
 use std::sync::Arc;
 
-use model::op::{Append, Header};
-use model::state::{ConflictFinder, Parts};
-use model::{EntryId, Kept, MailboxId, ModSeq, Op, Record, ReplicaId, SiteId, VersionVector};
-use store::format::{New, Source};
-use store::healed::{Harm, Healed};
+use model::op::{Append, EntryHeader};
+use model::state::{ConflictFinder, PartialState};
+use model::{BodyLocation, EntryId, MailboxId, ModSeq, Op, Record, ReplicaId, SiteId, VersionVector};
+use store::format::{NewBody, Source};
+use store::healed::{DamageKind, Healed};
 use store::spool::Spooled;
 
 use crate::append::refused_by_disk;
 use crate::door::Refused;
-use crate::doubts::Doubts;
-use crate::exchange::Told;
-use crate::feed::Feed;
-use crate::heights::Heights;
-use crate::log::{CheckpointFailure, Failure};
+use crate::doubts::RemovalGuard;
+use crate::exchange::SyncReply;
+use crate::feed::OutboundBuffer;
+use crate::heights::HighWaterMarks;
+use crate::log::{CheckpointFailure, CommitFailure};
 use crate::owner::Owner;
 use crate::setup::Now;
-use crate::twins::Came;
+use crate::twins::DuplicateCandidate;
 
 /// Maximum bodies requested at once. Peers rely on a shorter list being complete.
-pub const AWAITED_MAX: usize = 2000;
+pub const PENDING_BODIES_MAX: usize = 2000;
 
 /// The mailbox in which a body is staged, and its base name.
 type Staged = (MailboxId, Arc<str>);
 
 /// A merge that was refused because it would have removed too much.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Guarded {
+pub struct BlockedMerge {
     /// The site that sent the state.
     pub site: SiteId,
     pub removals: usize,
@@ -45,17 +45,22 @@ pub struct Guarded {
 
 /// A peer's operation, with its body if one was sent.
 #[derive(Clone, Debug)]
-pub struct Received {
+pub struct ReceivedRecord {
     pub record: Record,
     pub body: Option<Arc<Spooled>>,
 }
 
 impl Owner {
     /// Applies a peer's operations up to the first gap.
-    pub(crate) fn join(&mut self, now: Now, from: SiteId, received: Vec<Received>) -> Result<Told, Refused> {
+    pub(crate) fn apply_received(
+        &mut self,
+        now: Now,
+        from: SiteId,
+        received: Vec<ReceivedRecord>,
+    ) -> Result<SyncReply, Refused> {
         // Advance the clock first, so that these changes get a higher mod-sequence here than a client saw at
         // the peer. Stamps that are too far ahead are refused below.
-        for Received { record, .. } in &received {
+        for ReceivedRecord { record, .. } in &received {
             let _ = self.receive_stamp(now, from, record.stamp);
         }
         let mut modseq: ModSeq = self.stamp(now).into();
@@ -63,7 +68,7 @@ impl Owner {
         let mut refused = None;
         let mut taken = false;
         let mut came = Vec::new();
-        for Received { record, body } in received {
+        for ReceivedRecord { record, body } in received {
             let (version, dot) = (self.image.state.version(), record.dot);
             if version.covers(record.dot) {
                 continue;
@@ -75,8 +80,8 @@ impl Owner {
                 self.commit_inbox(now)?;
                 (can_stage, modseq) = (true, self.stamp(now).into());
             }
-            let deed = Came::of(&record.op);
-            match self.take(now, from, Record { modseq, kept: None, ..record }, body) {
+            let deed = DuplicateCandidate::of(&record.op);
+            match self.apply_peer_record(now, from, Record { modseq, kept: None, ..record }, body) {
                 Ok(()) => {
                     came.extend(deed);
                     taken = true;
@@ -90,16 +95,16 @@ impl Owner {
                 }
             }
         }
-        self.look_for_returned(now);
+        self.restore_revived(now);
         // Operations applied before the error are kept. The peer resends the rest.
         if let Some(refused) = refused.filter(|_| !taken) {
             return Err(refused);
         }
-        self.treat_as_one(now, &came);
-        self.note_conflicts(now);
-        self.settle_numbers(now)?;
-        self.follow_users(now, from);
-        Ok(self.joined())
+        self.reconcile_duplicates(now, &came);
+        self.record_conflicts(now);
+        self.resolve_uids(now)?;
+        self.follow_activity(now, from);
+        Ok(self.sync_status())
     }
 
     /// Commits the operations so far, so that INBOX has a directory in which the first messages can be staged.
@@ -110,19 +115,19 @@ impl Owner {
         }
         // What the peer shows its clients applies to the end of its batch.
         let shown = self.shown_elsewhere.take();
-        self.finish_turn(now, Vec::new());
+        self.finish_batch(now, Vec::new());
         self.shown_elsewhere = shown;
-        self.check_sound()
+        self.check_healthy()
     }
 
     /// Restores the bodies of removed messages that a concurrent move at a peer has revived. A message whose
     /// body is already gone is hidden until the peer sends it.
-    pub(crate) fn look_for_returned(&mut self, now: Now) {
+    pub(crate) fn restore_revived(&mut self, now: Now) {
         let returned = std::mem::take(&mut self.image.building.awaited.returned);
         let mut gone = Vec::new();
         for entry in returned {
-            let Some(held) = self.held(entry) else { continue };
-            match self.setup.format.bring_back(held.mailbox, &held.base) {
+            let Some(held) = self.body_ref(entry) else { continue };
+            match self.setup.format.restore_body(held.mailbox, &held.base) {
                 Ok(true) => {}
                 Ok(false) => gone.push(entry),
                 Err(error) => {
@@ -137,7 +142,7 @@ impl Owner {
     }
 
     /// This site's version vector, and the bodies that it lacks.
-    pub(crate) fn joined(&self) -> Told {
+    pub(crate) fn sync_status(&self) -> SyncReply {
         let awaited = &self.image.building.awaited;
         let hollow = awaited.hollow.iter().chain(&awaited.lost).copied();
         let inbox = self.image.state.inbox();
@@ -148,16 +153,16 @@ impl Owner {
         let mut placed: Vec<_> = hollow.filter_map(place).collect();
         // Request INBOX first, and ascending UIDs within a mailbox. Newest first would not help: once a
         // client has seen a UID, no lower one may appear (R-U4).
-        if placed.len() > AWAITED_MAX {
-            placed.select_nth_unstable(AWAITED_MAX);
-            placed.truncate(AWAITED_MAX);
+        if placed.len() > PENDING_BODIES_MAX {
+            placed.select_nth_unstable(PENDING_BODIES_MAX);
+            placed.truncate(PENDING_BODIES_MAX);
         }
         placed.sort_unstable();
         let awaited = placed.into_iter().map(|(.., entry)| entry).collect();
-        Told::Joined { version: self.image.state.version().clone(), awaited }
+        SyncReply::Joined { version: self.image.state.version().clone(), awaited }
     }
 
-    fn take(
+    fn apply_peer_record(
         &mut self,
         now: Now,
         from: SiteId,
@@ -165,7 +170,7 @@ impl Owner {
         body: Option<Arc<Spooled>>,
     ) -> Result<(), Refused> {
         if record.dot.rid().site() == self.setup.site {
-            self.note_own_past(now, record.dot.rid());
+            self.handle_rollback(now, record.dot.rid());
         }
         self.receive_stamp(now, from, record.stamp)?;
         let (mut staged_in, mut kept) = (None, None);
@@ -181,10 +186,10 @@ impl Owner {
         if let Some(claim) = record.op.claim() {
             self.note_created(claim.mailbox);
         }
-        self.look_for_conflicts(&record);
-        self.accept(Record { kept, ..record });
+        self.detect_conflicts(&record);
+        self.apply_record(Record { kept, ..record });
         if let (Some(entry), Some(stage)) = (entry, staged_in) {
-            self.came_from(entry, stage);
+            self.note_staged_in(entry, stage);
         }
         Ok(())
     }
@@ -198,7 +203,7 @@ impl Owner {
         op: &Op,
         append: &Append,
         body: Option<Arc<Spooled>>,
-    ) -> Result<(Option<MailboxId>, Kept), Refused> {
+    ) -> Result<(Option<MailboxId>, BodyLocation), Refused> {
         let Append { entry, header, .. } = append;
         let body = body.filter(|body| (body.content, body.size) == (header.content, header.size));
         if let Some(known) = self.image.state.entry(*entry) {
@@ -211,22 +216,22 @@ impl Owner {
                 Some(body) => Some(self.stage_body(append.mailbox, &base, header, &body)?),
                 None => None,
             };
-            return Ok((stage, Kept { base, whole: !is_hollow && (is_there || stage.is_some()) }));
+            return Ok((stage, BodyLocation { base, whole: !is_hollow && (is_there || stage.is_some()) }));
         }
-        let new = self.new_bytes(now, *entry, header.size, header.wire_size);
+        let new = self.new_body(now, *entry, header.size, header.wire_size);
         let staged = match (op, body) {
             (Op::Copy { source, .. }, _) => self.stage_copy(*source, append, new)?,
-            (_, Some(body)) => Some(self.stage_whole(append.mailbox, header, new, &body)?),
+            (_, Some(body)) => Some(self.stage_new_body(append.mailbox, header, new, &body)?),
             (_, None) => None,
         };
         let whole = staged.is_some();
         let (stage, base) = staged.unzip();
-        Ok((stage, Kept { base: base.unwrap_or_else(|| self.setup.format.base(new)), whole }))
+        Ok((stage, BodyLocation { base: base.unwrap_or_else(|| self.setup.format.base(new)), whole }))
     }
 
     /// Starts a new incarnation because a peer has operations of this site, up to the given incarnation, that
     /// a volume rollback lost. Their dots must not be reused (R-JR6).
-    pub(crate) fn note_own_past(&mut self, now: Now, lost: ReplicaId) {
+    pub(crate) fn handle_rollback(&mut self, now: Now, lost: ReplicaId) {
         if self.learns_own_past && lost < self.replica {
             return;
         }
@@ -237,24 +242,29 @@ impl Owner {
         self.issue(stamp, Op::Filled { entries: Vec::new() });
         if !std::mem::replace(&mut self.learns_own_past, true) {
             let (file, wrong) = (self.setup.home.journal(), "this site had lost changes of its own");
-            self.heal(Healed::new(Harm::Backup, file.display(), wrong, "they are restored from another site"));
+            self.report_damage(Healed::new(
+                DamageKind::Backup,
+                file.display(),
+                wrong,
+                "they are restored from another site",
+            ));
         }
     }
 
     /// The mailbox in which to stage a body: its own, or INBOX if its own has no directory yet.
-    fn stage_for(&mut self, mailbox: MailboxId) -> MailboxId {
+    fn staging_mailbox(&mut self, mailbox: MailboxId) -> MailboxId {
         let has_name = self.image.building.name_of(&self.image.state, mailbox).is_some();
         if has_name && !self.is_created(mailbox) { mailbox } else { self.image.state.inbox() }
     }
 
-    fn stage_whole(
+    fn stage_new_body(
         &mut self,
         mailbox: MailboxId,
-        header: &Header,
-        new: New,
+        header: &EntryHeader,
+        new: NewBody,
         body: &Spooled,
     ) -> Result<Staged, Refused> {
-        let stage = self.stage_for(mailbox);
+        let stage = self.staging_mailbox(mailbox);
         let bytes = Source::Spooled { message: body, date: Some(header.internal_date) };
         let base = self.setup.format.stage_new(stage, new, bytes).map_err(|error| refused_by_disk(&error))?;
         self.note_staged(stage, Arc::clone(&base));
@@ -265,10 +275,10 @@ impl Owner {
         &mut self,
         mailbox: MailboxId,
         base: &Arc<str>,
-        header: &Header,
+        header: &EntryHeader,
         body: &Spooled,
     ) -> Result<MailboxId, Refused> {
-        let stage = self.stage_for(mailbox);
+        let stage = self.staging_mailbox(mailbox);
         let bytes = Source::Spooled { message: body, date: Some(header.internal_date) };
         let format = &self.setup.format;
         let staged = match format.stage(stage, base, bytes) {
@@ -287,30 +297,35 @@ impl Owner {
 
     /// Stages a pending or missing body. It keeps its base name if that names a file of its own, and is
     /// otherwise stored like a new body.
-    fn stage_awaited(
+    fn stage_pending(
         &mut self,
         now: Now,
         (entry, mailbox): (EntryId, MailboxId),
-        header: &Header,
+        header: &EntryHeader,
         body: &Spooled,
     ) -> Result<Staged, Refused> {
         if self.setup.format.is_listed(&header.base) {
             return Ok((self.stage_body(mailbox, &header.base, header, body)?, Arc::clone(&header.base)));
         }
-        let new = self.new_bytes(now, entry, header.size, header.wire_size);
-        self.stage_whole(mailbox, header, new, body)
+        let new = self.new_body(now, entry, header.size, header.wire_size);
+        self.stage_new_body(mailbox, header, new, body)
     }
 
     /// Stages a copy from its local source. Returns `None` if the source is gone, so that the body is
     /// requested from a peer.
-    fn stage_copy(&mut self, source: EntryId, append: &Append, new: New) -> Result<Option<Staged>, Refused> {
+    fn stage_copy(
+        &mut self,
+        source: EntryId,
+        append: &Append,
+        new: NewBody,
+    ) -> Result<Option<Staged>, Refused> {
         let Some(known) = self.image.state.entry(source) else { return Ok(None) };
-        if !self.image.building.awaited.has_bytes(source) {
+        if !self.image.building.awaited.has_body(source) {
             return Ok(None);
         }
         let from = Arc::clone(&known.header().base);
         let mailbox = self.image.state.place_of(source).map_or(append.mailbox, |place| place.mailbox);
-        let stage = self.stage_for(append.mailbox);
+        let stage = self.staging_mailbox(append.mailbox);
         let bytes = Source::Message { mailbox, base: &from };
         match self.setup.format.stage_new(stage, new, bytes) {
             Ok(base) => {
@@ -325,7 +340,11 @@ impl Owner {
     }
 
     /// Stores pending or missing bodies that a peer has sent.
-    pub(crate) fn fill(&mut self, now: Now, bodies: Vec<(EntryId, Arc<Spooled>)>) -> Result<Told, Refused> {
+    pub(crate) fn receive_bodies(
+        &mut self,
+        now: Now,
+        bodies: Vec<(EntryId, Arc<Spooled>)>,
+    ) -> Result<SyncReply, Refused> {
         let mut filled = Vec::new();
         self.discard_damaged(&bodies)?;
         for (entry, body) in bodies {
@@ -333,79 +352,80 @@ impl Owner {
             let Some(header) = self.image.state.entry(entry).map(|known| known.header().clone()) else {
                 continue;
             };
-            let awaited = !self.image.building.awaited.has_bytes(entry);
+            let awaited = !self.image.building.awaited.has_body(entry);
             if awaited && (body.content, body.size) == (header.content, header.size) {
-                filled.push((entry, self.stage_awaited(now, (entry, place.mailbox), &header, &body)?));
+                filled.push((entry, self.stage_pending(now, (entry, place.mailbox), &header, &body)?));
             }
         }
         if !filled.is_empty() {
-            self.note_filling(now);
+            self.extend_body_wait(now);
             let stamp = self.stamp(now);
             let entries = filled.iter().map(|(entry, _)| *entry).collect();
             let bases: Vec<&str> = filled.iter().map(|(_, (_, base))| &**base).collect();
-            self.issue_kept(stamp, Op::Filled { entries }, Kept::of_filled(&bases));
-            filled.into_iter().for_each(|(entry, (stage, _))| self.came_from(entry, stage));
-            self.settle_numbers(now)?;
+            self.issue_with_bodies(stamp, Op::Filled { entries }, BodyLocation::of_filled(&bases));
+            filled.into_iter().for_each(|(entry, (stage, _))| self.note_staged_in(entry, stage));
+            self.resolve_uids(now)?;
         }
-        Ok(self.joined())
+        Ok(self.sync_status())
     }
 
     /// Merges a peer's state. The merge is committed by a checkpoint, which replaces all earlier operations.
-    pub(crate) fn merge(&mut self, now: Now, theirs: &Parts) -> Result<Told, Refused> {
+    pub(crate) fn merge(&mut self, now: Now, theirs: &PartialState) -> Result<SyncReply, Refused> {
         if theirs.account() != self.setup.account {
             return Err(Refused::Unavailable("the peer site sent the state of another account".to_owned()));
         }
         self.receive_stamp(now, theirs.site(), theirs.newest_stamp())?;
-        self.doubt(theirs)?;
-        if let Some(lost) = lost_by(self.setup.site, theirs.version(), self.image.state.version()) {
+        self.check_removals(theirs)?;
+        if let Some(lost) = lost_incarnation(self.setup.site, theirs.version(), self.image.state.version()) {
             // Mod-sequences that this site announced before its loss can be above every operation's stamp,
             // and must not be reused. The peer's clock has passed them. A clock that is too far ahead is
             // ignored, and does not delay the recovery.
             let _ = self.receive_stamp(now, theirs.site(), theirs.clock());
-            self.note_own_past(now, lost);
+            self.handle_rollback(now, lost);
         }
         self.leave_fork(now, theirs.version());
-        self.tell_of_fork(theirs.version());
+        self.report_fork(theirs.version());
         let before = self.image.state.version().clone();
         // A checkpoint is named after the last record, so write a new record to get an unused name.
         let stamp = self.stamp(now);
         self.issue(stamp, Op::Filled { entries: Vec::new() });
-        self.finish_turn(now, Vec::new());
-        self.check_sound()?;
+        self.finish_batch(now, Vec::new());
+        self.check_healthy()?;
         let (format, epoch) = (Arc::clone(&self.setup.format), self.setup.tenure.epoch);
-        let base = |entry: EntryId, header: &Header| {
+        let base = |entry: EntryId, header: &EntryHeader| {
             let (size, wire_size) = (header.size, header.wire_size);
-            format.base(New { entry, epoch, unix_us: now.unix_us, size, wire_size })
+            format.base(NewBody { entry, epoch, unix_us: now.unix_us, size, wire_size })
         };
         let conflicts = ConflictFinder::find_between(&self.image.state, theirs);
         let modseq = self.stamp(now).into();
         let merged = self.image.merge(theirs, &before, modseq, &base);
         merged.map_err(|unmerged| Refused::Unavailable(unmerged.to_string()))?;
-        self.found_conflicts(theirs.site(), conflicts);
-        self.doubts = Doubts::default();
-        self.note_filling(now);
-        let counts = self.settle_merged(now);
+        self.add_conflicts(theirs.site(), conflicts);
+        self.doubts = RemovalGuard::default();
+        self.extend_body_wait(now);
+        let counts = self.commit_merge(now);
         if let Err(refused) = counts {
             // The merged state is uncommitted, and no client has seen it.
-            self.end(&Failure::NotStored { full: false, what: refused.to_string() });
+            self.stop(&CommitFailure::NotStored { full: false, what: refused.to_string() });
             return Err(refused);
         }
-        self.feed = Feed::after(self.image.state.version());
-        Ok(self.joined())
+        self.feed = OutboundBuffer::after(self.image.state.version());
+        Ok(self.sync_status())
     }
 
-    fn settle_merged(&mut self, now: Now) -> Result<(), Refused> {
-        self.look_for_returned(now);
+    fn commit_merge(&mut self, now: Now) -> Result<(), Refused> {
+        self.restore_revived(now);
         self.publish();
-        self.carry_out(now);
+        self.apply_writeback(now);
         let failed = |what: String| Refused::NotStored(what);
         self.sync_placed(now).map_err(|error| failed(error.to_string()))?;
-        let encoded = self.encode().map_err(failed)?;
-        self.log.rise(&Heights::of(&self.image.state));
-        let came: Vec<_> = self.image.state.twinned().map(|entry| self.came(entry)).collect();
-        self.treat_as_one(now, &came);
-        self.note_conflicts(now);
-        self.settle_numbers(now)?;
+        let encoded = self.encode_checkpoint().map_err(failed)?;
+        self.log.raise_high_water(&HighWaterMarks::from_state(&self.image.state));
+        let came: Vec<_> =
+            self.image.state.duplicate_candidates().map(|entry| self.merged_candidate(entry)).collect();
+        self.reconcile_duplicates(now, &came);
+        self.record_conflicts(now);
+        self.resolve_uids(now)?;
         let records = self.take_records().map_err(failed)?;
         match self.write_checkpoint(encoded, &records) {
             Ok(()) => {}
@@ -417,14 +437,18 @@ impl Owner {
     }
 
     /// Returns the merge that was blocked since the last call, if any.
-    pub fn take_guarded(&mut self) -> Option<Guarded> {
+    pub fn take_blocked_merge(&mut self) -> Option<BlockedMerge> {
         self.guarded.take()
     }
 }
 
 /// If the peer has operations of `site` that `ours` lacks, returns the latest incarnation of `site` that the
 /// peer knows.
-pub(crate) fn lost_by(site: SiteId, theirs: &VersionVector, ours: &VersionVector) -> Option<ReplicaId> {
+pub(crate) fn lost_incarnation(
+    site: SiteId,
+    theirs: &VersionVector,
+    ours: &VersionVector,
+) -> Option<ReplicaId> {
     let lost = ours.lacks_some_of(site, theirs);
     theirs.of(site).map(|(replica, _)| replica).max().filter(|_| lost)
 }

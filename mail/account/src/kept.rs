@@ -1,4 +1,4 @@
-//! Encodes an [`Image`] as a checkpoint. A full checkpoint holds everything. An incremental checkpoint omits
+//! Encodes an [`AccountImage`] as a checkpoint. A full checkpoint holds everything. An incremental checkpoint omits
 //! unchanged messages.
 //!
 //! Invariants:
@@ -17,85 +17,88 @@ use std::sync::Arc;
 use bincode::Options;
 use bytes::Bytes;
 use model::spill::Spill;
-use model::state::{self, Layer, Touched};
+use model::state::{self, DirtyEntries, StateLayer};
 use model::{AccountState, EntryId, MailboxId, Record, Uid};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use store::index::checkpoint::{self, CheckpointRef, New};
+use store::index::checkpoint::{self, CheckpointRef, NewCheckpoint};
 
-use crate::building::{self, Building, KeptView};
-use crate::dues::{Departed, Dues, KeptDues};
-use crate::image::{Image, options};
+use crate::building::{self, SavedView, ViewBuilder};
+use crate::dues::{FileInMailbox, SavedWriteback, WritebackQueue};
+use crate::image::{AccountImage, options};
 use crate::log::CheckpointFailure;
 use crate::owner::Owner;
-use crate::roaming::{self, Roaming};
+use crate::roaming::{self, ModSeqMap};
 
 const PAYLOAD_VERSION: u16 = 2;
 
-type Views = BTreeMap<MailboxId, KeptView>;
+type Views = BTreeMap<MailboxId, SavedView>;
 /// The UIDNEXT announced to clients for each mailbox.
-type Told = BTreeMap<MailboxId, Uid>;
+type AnnouncedUidNext = BTreeMap<MailboxId, Uid>;
 
 /// One checkpoint of a chain that the next increment can extend.
 #[derive(Clone, Serialize, Deserialize)]
-pub(crate) struct Link {
+pub(crate) struct CheckpointLink {
     pub(crate) file: CheckpointRef,
     /// The number of messages that an increment covers, or 0 for a full checkpoint.
     entries: usize,
 }
 
-impl Link {
-    pub(crate) fn whole(file: CheckpointRef) -> Self {
+impl CheckpointLink {
+    pub(crate) fn full(file: CheckpointRef) -> Self {
         Self { file, entries: 0 }
     }
 }
 
 /// Reads the ids of the messages that an increment covers.
-type ToldOf<'a> = &'a dyn Fn(&CheckpointRef) -> Option<BTreeSet<EntryId>>;
+type ReadCoveredIds<'a> = &'a dyn Fn(&CheckpointRef) -> Option<BTreeSet<EntryId>>;
 
 /// A checkpoint that is not written yet.
-pub(crate) struct Encoded {
+pub(crate) struct EncodedCheckpoint {
     payload: Vec<u8>,
-    rests_on: Vec<Link>,
+    rests_on: Vec<CheckpointLink>,
     entries: usize,
 }
 
 impl Owner {
     /// Encodes the next checkpoint. The views must have no pending edits. If the result is not written, the
     /// following checkpoint is a full one.
-    pub(crate) fn encode(&mut self) -> Result<Encoded, String> {
+    pub(crate) fn encode_checkpoint(&mut self) -> Result<EncodedCheckpoint, String> {
         // After a failed commit, the image holds operations that the journal lacks.
-        self.check_sound().map_err(|refused| refused.to_string())?;
+        self.check_healthy().map_err(|refused| refused.to_string())?;
         let (fs, directory) = (&*self.setup.fs, self.setup.home.checkpoints());
         let is_touched =
-            |file| self.image.spilled.as_ref().is_some_and(|spilled| spilled.is_touched(&self.setup, file));
+            |file| self.image.spilled.as_ref().is_some_and(|spilled| spilled.is_modified(&self.setup, file));
         if self
             .image
             .links
             .iter()
-            .any(|link| !checkpoint::bears(fs, &directory, &link.file) || is_touched(&link.file))
+            .any(|link| !checkpoint::is_mirrored(fs, &directory, &link.file) || is_touched(&link.file))
         {
             self.image.links.clear();
         }
-        self.image.encode_next(&|run| more(&mut &checkpoint::read_alone(fs, &directory, run).ok()?[..]).ok())
+        self.image.encode_next(&|run| {
+            decode_next(&mut &checkpoint::read_payload(fs, &directory, run).ok()?[..]).ok()
+        })
     }
 
     /// Commits the checkpoint together with the records in `next`.
     pub(crate) fn write_checkpoint(
         &mut self,
-        encoded: Encoded,
+        encoded: EncodedCheckpoint,
         next: &[Record],
     ) -> Result<(), CheckpointFailure> {
-        let Encoded { payload, mut rests_on, entries } = encoded;
+        let EncodedCheckpoint { payload, mut rests_on, entries } = encoded;
         let files: Vec<_> = rests_on.iter().map(|link| link.file.clone()).collect();
         let bears = !files.is_empty() || payload.len() as u64 > self.setup.limits.whole_checkpoint_bytes;
-        let written = self.log.checkpoint(New { payload: &payload, rests_on: &files, bears }, next)?;
+        let written =
+            self.log.checkpoint(NewCheckpoint { payload: &payload, rests_on: &files, bears }, next)?;
         if let Some(file) = written.filter(|_| bears) {
-            rests_on.push(Link { file, entries });
+            rests_on.push(CheckpointLink { file, entries });
             self.image.links = rests_on;
         }
         if let (Some(spilled), Some(pin)) = (&self.image.spilled, self.log.pinned()) {
-            spilled.rests_on(pin);
+            spilled.set_checkpoint(pin);
         }
         Ok(())
     }
@@ -105,24 +108,28 @@ impl Owner {
         let length: u64 = self.image.links.iter().map(|link| link.file.length).sum();
         // An increment's other data can be large too, after many removals or while many bodies are pending.
         let last_run = self.image.links.iter().skip(1).next_back().map_or(0, |link| link.file.length);
-        length <= self.setup.limits.whole_checkpoint_bytes || self.log.is_worth(last_run)
+        length <= self.setup.limits.whole_checkpoint_bytes || self.log.justifies_checkpoint(last_run)
     }
 }
 
-impl Image {
-    fn encode_next(&mut self, told_of: ToldOf<'_>) -> Result<Encoded, String> {
-        let Some((rests_on, entries)) = self.next_run(told_of) else {
-            return Ok(Encoded { payload: self.encode()?, rests_on: Vec::new(), entries: 0 });
+impl AccountImage {
+    fn encode_next(&mut self, told_of: ReadCoveredIds<'_>) -> Result<EncodedCheckpoint, String> {
+        let Some((rests_on, entries)) = self.next_increment(told_of) else {
+            return Ok(EncodedCheckpoint { payload: self.encode()?, rests_on: Vec::new(), entries: 0 });
         };
-        let (layer, views) = (self.state.layer(&entries), self.building.keep_some(&entries));
-        let payload = self.write(encoded(Vec::new(), &entries)?, &layer, &views)?;
-        Ok(Encoded { payload, rests_on, entries: entries.len() })
+        let (layer, views) = (self.state.layer(&entries), self.building.save_entries(&entries));
+        let payload = self.write(append_encoded(Vec::new(), &entries)?, &layer, &views)?;
+        Ok(EncodedCheckpoint { payload, rests_on, entries: entries.len() })
     }
 
     /// The base chain and the covered messages of the next increment. Returns `None` if a full checkpoint is
     /// needed.
-    fn next_run(&mut self, told_of: ToldOf<'_>) -> Option<(Vec<Link>, BTreeSet<EntryId>)> {
-        let [entries, shown] = [self.state.take_touched(), self.building.take_touched()].map(Touched::few);
+    fn next_increment(
+        &mut self,
+        told_of: ReadCoveredIds<'_>,
+    ) -> Option<(Vec<CheckpointLink>, BTreeSet<EntryId>)> {
+        let [entries, shown] =
+            [self.state.take_dirty(), self.building.take_touched()].map(DirtyEntries::into_tracked);
         let (mut rests_on, mut entries) = (std::mem::take(&mut self.links), entries?);
         entries.extend(shown?);
         while rests_on.len() > 1
@@ -131,45 +138,47 @@ impl Image {
             entries.extend(told_of(&last.file)?);
         }
         let in_runs = entries.len() + rests_on.iter().map(|link| link.entries).sum::<usize>();
-        (!rests_on.is_empty() && in_runs <= self.state.entry_count() / Touched::SHARE)
+        (!rests_on.is_empty() && in_runs <= self.state.entry_count() / DirtyEntries::SHARE)
             .then_some((rests_on, entries))
     }
 
     /// Encodes everything that is not stored in pages ([`crate::spilled`]).
-    pub(crate) fn encode_rest(&mut self) -> Result<Vec<u8>, String> {
+    pub(crate) fn encode_unpaged(&mut self) -> Result<Vec<u8>, String> {
         let none = BTreeSet::new();
         let layer = self.state.layer(&none);
-        self.write(Vec::new(), &layer, &self.building.keep_some(&none))
+        self.write(Vec::new(), &layer, &self.building.save_entries(&none))
     }
 
-    /// Restores an image from the output of `encode_rest` and the pages in a spill file.
+    /// Restores an image from the output of `encode_unpaged` and the pages in a spill file.
     pub(crate) fn decode_paged(
         rest: &[u8],
         spill: &Arc<dyn Spill>,
-        pages: state::Spilled,
-        shown: building::Spilled,
+        pages: state::SpilledAccountState,
+        shown: building::SpilledViews,
     ) -> Result<Self, String> {
-        let Kept { state, views, rest } = Kept::read(rest)?;
-        let building =
-            |state: &AccountState, hollow, _: Option<&Told>| Building::at(spill, state, views, hollow, shown);
-        Self::around(AccountState::at(spill, state, pages), rest, building)
+        let CheckpointPayload { state, views, rest } = CheckpointPayload::read(rest)?;
+        let building = |state: &AccountState, hollow, _: Option<&AnnouncedUidNext>| {
+            ViewBuilder::from_spill(spill, state, views, hollow, shown)
+        };
+        Self::from_payload(AccountState::from_spill(spill, state, pages), rest, building)
     }
 
     /// Encodes a full checkpoint.
     pub(crate) fn encode(&self) -> Result<Vec<u8>, String> {
-        self.write(Vec::new(), &self.state, &self.building.keep())
+        self.write(Vec::new(), &self.state, &self.building.save())
     }
 
     fn write(&self, bytes: Vec<u8>, state: &impl Serialize, views: &Views) -> Result<Vec<u8>, String> {
         let (awaited, roaming) = (&self.building.awaited, &self.roaming);
-        let bytes = encoded(bytes, &(PAYLOAD_VERSION, state, views, self.dues.keep(), &awaited.hollow))?;
+        let bytes =
+            append_encoded(bytes, &(PAYLOAD_VERSION, state, views, self.dues.save(), &awaited.hollow))?;
         // These fields are optional. Checkpoints from earlier builds lack some, and earlier builds ignore
         // those that they do not know.
-        encoded(
+        append_encoded(
             bytes,
             &(
-                self.building.told(),
-                roaming.as_former(),
+                self.building.announced_uid_next(),
+                roaming.to_old_format(),
                 roaming,
                 &awaited.lost,
                 &self.deleted,
@@ -180,80 +189,83 @@ impl Image {
 
     /// Decodes a full checkpoint.
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, String> {
-        Kept::read(bytes)?.into_image()
+        CheckpointPayload::read(bytes)?.into_image()
     }
 
     /// Decodes a full checkpoint and its increments.
     pub(crate) fn decode_chain(chain: &[(CheckpointRef, Bytes)]) -> Result<Self, String> {
         let ((file, whole), runs) = chain.split_first().ok_or("the checkpoint chain is empty")?;
-        let (mut kept, mut links) = (Kept::read(whole)?, vec![Link::whole(file.clone())]);
+        let (mut kept, mut links) =
+            (CheckpointPayload::read(whole)?, vec![CheckpointLink::full(file.clone())]);
         for (file, run) in runs {
             let mut run = &run[..];
-            let entries: BTreeSet<_> = more(&mut run)?;
-            kept = kept.under(Kept::read(run)?, &entries);
-            links.push(Link { file: file.clone(), entries: entries.len() });
+            let entries: BTreeSet<_> = decode_next(&mut run)?;
+            kept = kept.with_increment(CheckpointPayload::read(run)?, &entries);
+            links.push(CheckpointLink { file: file.clone(), entries: entries.len() });
         }
         Ok(Self { links, ..kept.into_image()? })
     }
 }
 
 /// A partly decoded payload. Later increments add to `state` and `views`, and replace `rest`.
-struct Kept<'a> {
-    state: Layer,
+struct CheckpointPayload<'a> {
+    state: StateLayer,
     views: Views,
     rest: &'a [u8],
 }
 
-impl<'a> Kept<'a> {
+impl<'a> CheckpointPayload<'a> {
     fn read(mut bytes: &'a [u8]) -> Result<Self, String> {
-        match more(&mut bytes)? {
-            PAYLOAD_VERSION => Ok(Self { state: more(&mut bytes)?, views: more(&mut bytes)?, rest: bytes }),
+        match decode_next(&mut bytes)? {
+            PAYLOAD_VERSION => {
+                Ok(Self { state: decode_next(&mut bytes)?, views: decode_next(&mut bytes)?, rest: bytes })
+            }
             other => Err(format!("unsupported checkpoint version {other}")),
         }
     }
 
-    fn under(mut self, mut run: Self, entries: &BTreeSet<EntryId>) -> Self {
+    fn with_increment(mut self, mut run: Self, entries: &BTreeSet<EntryId>) -> Self {
         for (id, view) in &mut run.views {
-            view.lay_over(self.views.remove(id).unwrap_or_default());
+            view.overlay(self.views.remove(id).unwrap_or_default());
         }
-        Self { state: self.state.under(run.state, entries), ..run }
+        Self { state: self.state.overlay(run.state, entries), ..run }
     }
 
-    fn into_image(self) -> Result<Image, String> {
-        let building = |state: &AccountState, hollow, told: Option<&Told>| {
-            Building::load(state, self.views, hollow, told)
+    fn into_image(self) -> Result<AccountImage, String> {
+        let building = |state: &AccountState, hollow, told: Option<&AnnouncedUidNext>| {
+            ViewBuilder::load(state, self.views, hollow, told)
         };
-        Image::around(self.state.into(), self.rest, building)
+        AccountImage::from_payload(self.state.into(), self.rest, building)
     }
 }
 
-impl Image {
+impl AccountImage {
     /// Builds an image from the state and the payload bytes that follow the state and views.
-    fn around(
+    fn from_payload(
         state: AccountState,
         mut bytes: &[u8],
-        building: impl FnOnce(&AccountState, BTreeSet<EntryId>, Option<&Told>) -> Building,
+        building: impl FnOnce(&AccountState, BTreeSet<EntryId>, Option<&AnnouncedUidNext>) -> ViewBuilder,
     ) -> Result<Self, String> {
-        let (dues, hollow): (KeptDues, _) = more(&mut bytes)?;
-        let told = if bytes.is_empty() { None } else { Some(more(&mut bytes)?) };
+        let (dues, hollow): (SavedWriteback, _) = decode_next(&mut bytes)?;
+        let told = if bytes.is_empty() { None } else { Some(decode_next(&mut bytes)?) };
         if !bytes.is_empty() {
-            let _: roaming::Former = more(&mut bytes)?;
+            let _: roaming::OldModSeqMap = decode_next(&mut bytes)?;
         }
         // Earlier builds did not give a new modseq to everything that an operation touched, so their history
         // cannot be translated.
-        let unknown = || Roaming::from(state.clock().last().into());
-        let roaming = if bytes.is_empty() { unknown() } else { more(&mut bytes)? };
+        let unknown = || ModSeqMap::starting_at(state.clock().last().into());
+        let roaming = if bytes.is_empty() { unknown() } else { decode_next(&mut bytes)? };
         let mut building = building(&state, hollow, told.as_ref());
         if !bytes.is_empty() {
-            building.awaited.lost = more(&mut bytes)?;
+            building.awaited.lost = decode_next(&mut bytes)?;
         }
-        let deleted = if bytes.is_empty() { BTreeMap::new() } else { more(&mut bytes)? };
-        let expunged = if bytes.is_empty() { BTreeMap::new() } else { more(&mut bytes)? };
-        let mut dues = Dues::load(dues);
+        let deleted = if bytes.is_empty() { BTreeMap::new() } else { decode_next(&mut bytes)? };
+        let expunged = if bytes.is_empty() { BTreeMap::new() } else { decode_next(&mut bytes)? };
+        let mut dues = WritebackQueue::load(dues);
         let lies = |(entry, mailbox): (EntryId, MailboxId)| {
-            Some((entry, Departed { mailbox, base: Arc::clone(&state.entry(entry)?.header().base) }))
+            Some((entry, FileInMailbox { mailbox, base: Arc::clone(&state.entry(entry)?.header().base) }))
         };
-        let twins = state.twinned().filter(|entry| state.twin_shown(*entry).is_some());
+        let twins = state.duplicate_candidates().filter(|entry| state.shown_duplicate(*entry).is_some());
         let twins = twins.filter_map(|entry| Some((entry, state.place_of(entry)?.mailbox)));
         let waiting = std::mem::take(&mut building.awaited.hidden);
         dues.hide(waiting.into_iter().chain(twins).filter_map(lies));
@@ -262,12 +274,12 @@ impl Image {
 }
 
 /// Appends the encoding of `value`.
-fn encoded(mut bytes: Vec<u8>, value: &impl Serialize) -> Result<Vec<u8>, String> {
+fn append_encoded(mut bytes: Vec<u8>, value: &impl Serialize) -> Result<Vec<u8>, String> {
     options().serialize_into(&mut bytes, value).map_err(|error| error.to_string())?;
     Ok(bytes)
 }
 
-fn more<T: DeserializeOwned>(bytes: &mut &[u8]) -> Result<T, String> {
+fn decode_next<T: DeserializeOwned>(bytes: &mut &[u8]) -> Result<T, String> {
     // Without a limit, bincode allocates a string's declared length before reading it.
     options().with_limit(bytes.len() as u64).deserialize_from(bytes).map_err(|error| error.to_string())
 }
@@ -277,8 +289,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_text_that_says_it_is_longer_than_its_checkpoint_is_an_error_and_takes_no_memory() {
-        let payload = encoded(Vec::new(), &(1_u64 << 60)).unwrap();
-        assert!(more::<String>(&mut &payload[..]).is_err());
+    fn an_oversized_string_length_fails_without_allocating() {
+        let payload = append_encoded(Vec::new(), &(1_u64 << 60)).unwrap();
+        assert!(decode_next::<String>(&mut &payload[..]).is_err());
     }
 }

@@ -94,12 +94,12 @@ mod unread;
 pub mod verify;
 
 pub use chunks::VANISHED_MAX;
-pub use described::Described;
+pub use described::CachedFields;
 pub use door::{Refused, Reply, Request, Ticket};
 pub use fields::Fields;
 pub use open::OpenError;
 pub use owner::{Limits, Now, Owner, Setup};
-pub use patience::{Patience, Shortfall};
+pub use patience::{OpenRetry, Shortfall};
 pub use reader::{ReadError, Reader};
-pub use snapshot::{MailboxView, Marks, MessageView, Snapshot};
-pub use tenure::{Tenure, Witness};
+pub use snapshot::{MailboxView, MessageFlags, MessageView, Snapshot};
+pub use tenure::{Fencing, Witness};

@@ -6,7 +6,7 @@
 //! - A segment whose write or sync failed is never written again (L-FS2).
 //! - After a shared volume stalls, nothing is committed until the volume is confirmed to still have the
 //!   earlier commits.
-//! - [`Failure::NotStored`] is returned only if no reader of the journal can ever find the records.
+//! - [`CommitFailure::NotStored`] is returned only if no reader of the journal can ever find the records.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -18,32 +18,32 @@ use nfs_compat::Fs;
 use store::index::checkpoint::{self, CheckpointError, CheckpointRef};
 
 use crate::door::Refused;
-use crate::heights::Heights;
-use crate::tenure::{Tenure, Volume, WitnessError, Witnessed};
+use crate::heights::HighWaterMarks;
+use crate::tenure::{Fencing, Volume, WitnessError, Witnessed};
 
 /// A checkpoint is due after this many records, or after `CHECKPOINT_BYTES`.
 const CHECKPOINT_RECORDS: u64 = 2000;
 const CHECKPOINT_BYTES: u64 = 1 << 20;
 /// Bounds the replay when an account is opened. At this point a checkpoint is written whatever it costs.
-const UNKEPT_RECORDS_MAX: u64 = 20_000;
-const UNKEPT_SEGMENTS_MAX: usize = 100;
+const REPLAY_RECORDS_MAX: u64 = 20_000;
+const REPLAY_SEGMENTS_MAX: usize = 100;
 /// A segment longer than this is rotated before the next batch.
 const SEGMENT_BYTES_HIGH: u64 = 16 << 20;
 /// Maximum names tried for a new segment. A name that is taken comes from an aborted start in this epoch.
 const NAMES_MAX: u32 = 1000;
 /// Maximum journal size retained for lagging peers. Beyond it they get the full state (R-JR4).
-const KEPT_FOR_SITES_BYTES: u64 = 64 << 20;
+const PEER_RETENTION_BYTES: u64 = 64 << 20;
 /// Maximum time for which segments are retained for lagging peers.
-const KEPT_FOR_SITES: Duration = Duration::from_secs(14 * 24 * 60 * 60);
+const PEER_RETENTION: Duration = Duration::from_secs(14 * 24 * 60 * 60);
 /// How long orphaned segments are retained for inspection.
-const ORPHANS_KEPT: Duration = Duration::from_secs(7 * 24 * 60 * 60);
+const ORPHAN_RETENTION: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 /// Attempts at a witness request that gets no answer (L-CM3). The witness client has its own timeout for
 /// each.
 const WITNESS_ATTEMPTS: u32 = 3;
 
 /// Why a batch is not committed, or may not be.
 #[derive(Debug)]
-pub(crate) enum Failure {
+pub(crate) enum CommitFailure {
     /// No reader can find any part of the batch.
     NotStored { full: bool, what: String },
     /// The batch was written. Only the next owner can tell whether it is committed (L-CM2).
@@ -53,7 +53,7 @@ pub(crate) enum Failure {
     Deposed,
 }
 
-impl Failure {
+impl CommitFailure {
     pub(crate) fn refused(&self) -> Refused {
         match self {
             Self::NotStored { full: true, what } => Refused::NoSpace(what.clone()),
@@ -67,7 +67,7 @@ impl Failure {
     }
 }
 
-impl std::fmt::Display for Failure {
+impl std::fmt::Display for CommitFailure {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::NotStored { what, .. } => write!(f, "not stored: {what}"),
@@ -77,18 +77,18 @@ impl std::fmt::Display for Failure {
     }
 }
 
-pub(crate) struct Log {
+pub(crate) struct CommitLog {
     fs: Arc<dyn Fs>,
     journal: PathBuf,
     checkpoints: PathBuf,
     account: AccountId,
     node: u8,
-    tenure: Tenure,
+    tenure: Fencing,
     writer: Option<Writer>,
     /// The commit point.
     mark: Option<Mark>,
     /// Covers all submitted records and everything before them.
-    heights: Heights,
+    heights: HighWaterMarks,
     checkpoint: Option<CheckpointPin>,
     /// The earlier files of the current checkpoint chain, once this owner has written a checkpoint.
     rests_on: Vec<CheckpointRef>,
@@ -105,7 +105,7 @@ pub(crate) struct Log {
 
 /// The state of the journal when an owner opens it.
 #[derive(Debug, Default)]
-pub(crate) struct Found {
+pub(crate) struct JournalAtOpen {
     pub(crate) mark: Option<Mark>,
     pub(crate) checkpoint: Option<CheckpointPin>,
     pub(crate) newest: Option<SegmentName>,
@@ -116,15 +116,15 @@ pub(crate) struct Found {
     pub(crate) is_settled: bool,
 }
 
-impl Log {
+impl CommitLog {
     pub(crate) fn new(
         fs: Arc<dyn Fs>,
         home: &store::paths::Home,
         account: AccountId,
         node: u8,
-        tenure: Tenure,
-        found: Found,
-        (heights, stalls): (Heights, u64),
+        tenure: Fencing,
+        found: JournalAtOpen,
+        (heights, stalls): (HighWaterMarks, u64),
     ) -> Self {
         Self {
             fs,
@@ -154,7 +154,7 @@ impl Log {
 
     /// After a stall, rereads the journal's end and checks it against the commit point and against `newest`,
     /// which is about to be committed. Lost writes are thus detected now rather than by the next owner.
-    pub(crate) fn check_after_stall(&mut self, newest: Option<&Mark>) -> Result<(), Failure> {
+    pub(crate) fn check_after_stall(&mut self, newest: Option<&Mark>) -> Result<(), CommitFailure> {
         let stalls = self.tenure.watched.stalls();
         if stalls == self.stalls {
             return Ok(());
@@ -162,7 +162,7 @@ impl Log {
         // Checking a new segment proves nothing about the end of the previous one.
         let counted = self.mark.filter(|mark| newest.is_none_or(|newest| newest.name() != mark.name()));
         for mark in counted.iter().chain(newest) {
-            self.holds(mark).map_err(|error| Failure::NotStored {
+            self.verify_mark(mark).map_err(|error| CommitFailure::NotStored {
                 full: false,
                 what: format!("committed records are missing from the volume after a stall: {error}"),
             })?;
@@ -171,14 +171,14 @@ impl Log {
         Ok(())
     }
 
-    fn holds(&self, mark: &Mark) -> Result<(), ReadError> {
+    fn verify_mark(&self, mark: &Mark) -> Result<(), ReadError> {
         // Bypass this host's cache, which holds its own writes.
         self.fs.revalidate(&self.journal.join(mark.name().to_string()))?;
-        journal::holds(&*self.fs, &self.journal, self.account, mark)
+        journal::verify_mark(&*self.fs, &self.journal, self.account, mark)
     }
 
     /// Raises the high-water marks to cover numbers that another site assigned.
-    pub(crate) fn rise(&mut self, heights: &Heights) {
+    pub(crate) fn raise_high_water(&mut self, heights: &HighWaterMarks) {
         self.heights.join(heights);
     }
 
@@ -207,30 +207,30 @@ impl Log {
     }
 
     /// Whether enough has been journaled since the last checkpoint to need another.
-    pub(crate) fn is_long(&self) -> bool {
+    pub(crate) fn is_checkpoint_due(&self) -> bool {
         self.records_since_checkpoint >= CHECKPOINT_RECORDS || self.bytes_since_checkpoint >= CHECKPOINT_BYTES
     }
 
     /// Whether a checkpoint was already written for the current epoch and LSN.
-    pub(crate) fn has_checkpoint_here(&self) -> bool {
+    pub(crate) fn is_checkpoint_name_taken(&self) -> bool {
         self.named == Some(CheckpointName { epoch: self.tenure.epoch, lsn: self.lsn() })
     }
 
     /// Whether the records since the last checkpoint justify one of about `length` bytes, or are too many to
     /// replay at each open.
-    pub(crate) fn is_worth(&self, length: u64) -> bool {
+    pub(crate) fn justifies_checkpoint(&self, length: u64) -> bool {
         /// A checkpoint may be this many times larger than the records that it replaces.
-        const TIMES: u64 = 8;
+        const SIZE_RATIO_MAX: u64 = 8;
         /// Approximate size of a record.
         const RECORD_BYTES: u64 = 150;
         let since = self.bytes_since_checkpoint.max(self.records_since_checkpoint * RECORD_BYTES);
-        self.is_long() && since * TIMES >= length
-            || self.records_since_checkpoint >= UNKEPT_RECORDS_MAX
-            || self.segments_since_checkpoint >= UNKEPT_SEGMENTS_MAX
+        self.is_checkpoint_due() && since * SIZE_RATIO_MAX >= length
+            || self.records_since_checkpoint >= REPLAY_RECORDS_MAX
+            || self.segments_since_checkpoint >= REPLAY_SEGMENTS_MAX
     }
 
     /// Rereads the committed journal, and returns the error if any of it is unreadable.
-    pub(crate) fn lacks(&self) -> Option<String> {
+    pub(crate) fn reread_error(&self) -> Option<String> {
         let read = journal::read_exact(&*self.fs, &self.journal, self.account, self.mark.as_ref()?);
         read.err().map(|error| error.to_string())
     }
@@ -259,11 +259,11 @@ impl Log {
     }
 
     /// Commits records. On success they are durable and, on a shared volume, witnessed.
-    pub(crate) fn commit(&mut self, records: &[Record]) -> Result<(), Failure> {
+    pub(crate) fn commit(&mut self, records: &[Record]) -> Result<(), CommitFailure> {
         if self.writer.as_ref().is_some_and(|writer| writer.len() > SEGMENT_BYTES_HIGH || writer.is_dead()) {
             self.writer = None;
         }
-        records.iter().for_each(|record| self.heights.note(record));
+        records.iter().for_each(|record| self.heights.include(record));
         let mark = self.append(records)?;
         self.witness(mark)?;
         self.mark = Some(mark);
@@ -271,7 +271,7 @@ impl Log {
         Ok(())
     }
 
-    fn append(&mut self, records: &[Record]) -> Result<Mark, Failure> {
+    fn append(&mut self, records: &[Record]) -> Result<Mark, CommitFailure> {
         let counted = self.mark;
         let appended = self.append_parts(records);
         // No part of an unwitnessed batch is committed, however many segments it reached. The next segment
@@ -282,20 +282,20 @@ impl Log {
         appended
     }
 
-    fn append_parts(&mut self, records: &[Record]) -> Result<Mark, Failure> {
-        let mut before = self.ready()?.len();
+    fn append_parts(&mut self, records: &[Record]) -> Result<Mark, CommitFailure> {
+        let mut before = self.ensure_writer()?.len();
         // If a full segment forces an early sync, the next owner of a private volume can find that part.
         let mut synced_part = false;
         for record in records {
-            match self.ready()?.append(record) {
+            match self.ensure_writer()?.append(record) {
                 Ok(_) => {}
                 Err(WriteError::Full(_)) => {
                     // The next segment continues from here, although the mark is not witnessed yet.
                     self.mark = Some(self.sync(synced_part)?);
                     (synced_part, self.writer, before) = (true, None, 0);
-                    self.go_on(record)?;
+                    self.continue_batch(record)?;
                 }
-                Err(error) => return Err(self.failed(error, synced_part)),
+                Err(error) => return Err(self.handle_write_error(error, synced_part)),
             }
         }
         let mark = self.sync(synced_part)?;
@@ -304,18 +304,18 @@ impl Log {
     }
 
     /// Starts a new segment in the middle of a batch, and appends its first record.
-    fn go_on(&mut self, record: &Record) -> Result<(), Failure> {
+    fn continue_batch(&mut self, record: &Record) -> Result<(), CommitFailure> {
         let shared = self.tenure.volume == Volume::Shared;
-        let begun = match self.ready() {
+        let begun = match self.ensure_writer() {
             // The next owner of a private volume will find the part that was synced.
-            Err(Failure::NotStored { what, .. }) if !shared => Err(Failure::Unknown(what)),
+            Err(CommitFailure::NotStored { what, .. }) if !shared => Err(CommitFailure::Unknown(what)),
             begun => begun,
         };
-        begun?.append(record).map(drop).map_err(|error| Failure::Unknown(error.to_string()))
+        begun?.append(record).map(drop).map_err(|error| CommitFailure::Unknown(error.to_string()))
     }
 
-    fn sync(&mut self, synced_part: bool) -> Result<Mark, Failure> {
-        let synced = self.ready()?.sync();
+    fn sync(&mut self, synced_part: bool) -> Result<Mark, CommitFailure> {
+        let synced = self.ensure_writer()?.sync();
         match synced {
             Ok(mark) => {
                 // On a private volume, synced records are committed (L-CM4).
@@ -324,14 +324,14 @@ impl Log {
                 }
                 Ok(mark)
             }
-            Err(error) => Err(self.failed(error, synced_part)),
+            Err(error) => Err(self.handle_write_error(error, synced_part)),
         }
     }
 
     /// Handles a failed write or sync. On a shared volume, unwitnessed records are ignored. On a private
     /// volume the next owner would read whatever reached the disk, unless a new durable segment pins the
     /// previous mark.
-    fn failed(&mut self, error: WriteError, synced_part: bool) -> Failure {
+    fn handle_write_error(&mut self, error: WriteError, synced_part: bool) -> CommitFailure {
         let unwritten = self.writer.take().is_some_and(|writer| !writer.is_dead());
         let full = match &error {
             WriteError::Fs(error) => error.is_full(),
@@ -345,14 +345,14 @@ impl Log {
             Volume::Private => self.seal(),
         };
         match sealed {
-            Ok(()) => Failure::NotStored { full, what },
-            Err(why) => Failure::Unknown(format!("{what}; {why}")),
+            Ok(()) => CommitFailure::NotStored { full, what },
+            Err(why) => CommitFailure::Unknown(format!("{what}; {why}")),
         }
     }
 
     /// Starts and syncs a new segment, so that nothing after the last mark is ever read.
     fn seal(&mut self) -> Result<(), String> {
-        let begun = self.ready().map_err(|error| error.to_string())?.sync();
+        let begun = self.ensure_writer().map_err(|error| error.to_string())?.sync();
         let mark = begun.map_err(|error| {
             self.writer = None;
             error.to_string()
@@ -362,12 +362,12 @@ impl Log {
     }
 
     /// Returns the open segment, starting one if necessary.
-    fn ready(&mut self) -> Result<&mut Writer, Failure> {
+    fn ensure_writer(&mut self) -> Result<&mut Writer, CommitFailure> {
         if self.writer.is_none() {
-            let writer = self.begin().map_err(|error| match error {
-                WriteError::Fs(error) => Failure::not_stored(&error),
+            let writer = self.create_segment().map_err(|error| match error {
+                WriteError::Fs(error) => CommitFailure::not_stored(&error),
                 other @ (WriteError::Record(_) | WriteError::Full(_) | WriteError::Dead(_)) => {
-                    Failure::NotStored { full: false, what: other.to_string() }
+                    CommitFailure::NotStored { full: false, what: other.to_string() }
                 }
             })?;
             self.writer = Some(writer);
@@ -375,7 +375,7 @@ impl Log {
         self.writer.as_mut().ok_or_else(|| unreachable!("the writer was set above"))
     }
 
-    fn begin(&mut self) -> Result<Writer, WriteError> {
+    fn create_segment(&mut self) -> Result<Writer, WriteError> {
         let first = SegmentName::first(self.tenure.epoch);
         let mut name = match self.newest.filter(|newest| newest.epoch == self.tenure.epoch) {
             Some(newest) => newest.next().ok_or(WriteError::Full(newest))?,
@@ -398,7 +398,7 @@ impl Log {
         Err(WriteError::Full(name))
     }
 
-    fn witness(&mut self, mark: Mark) -> Result<(), Failure> {
+    fn witness(&mut self, mark: Mark) -> Result<(), CommitFailure> {
         // On a private volume the sync has already committed the records, and no file server can fail over.
         if self.tenure.volume == Volume::Shared {
             self.check_after_stall(Some(&mark))?;
@@ -414,11 +414,11 @@ impl Log {
                 for _ in 0..WITNESS_ATTEMPTS {
                     match tenure.witness.accept(self.account, tenure.epoch, witnessed) {
                         Ok(()) => return Ok(()),
-                        Err(WitnessError::StaleEpoch) => return Err(Failure::Deposed),
+                        Err(WitnessError::StaleEpoch) => return Err(CommitFailure::Deposed),
                         Err(WitnessError::Unknown) => {}
                     }
                 }
-                Err(Failure::Unknown("the witness request got no answer".to_owned()))
+                Err(CommitFailure::Unknown("the witness request got no answer".to_owned()))
             }
         }
     }
@@ -430,7 +430,7 @@ impl Log {
     /// journal is empty.
     pub(crate) fn checkpoint(
         &mut self,
-        new: checkpoint::New<'_>,
+        new: checkpoint::NewCheckpoint<'_>,
         next: &[Record],
     ) -> Result<Option<CheckpointRef>, CheckpointFailure> {
         let Some(mark) = self.mark else { return Ok(None) };
@@ -442,15 +442,15 @@ impl Log {
         let before =
             self.checkpoint.replace(CheckpointPin { name, length: written.length, hash: written.hash });
         self.writer = None;
-        next.iter().for_each(|record| self.heights.note(record));
-        let begun = self.ready().map(|writer| {
+        next.iter().for_each(|record| self.heights.include(record));
+        let begun = self.ensure_writer().map(|writer| {
             next.iter().try_for_each(|record| writer.append(record).map(drop))?;
             writer.sync()
         });
         let mark = match begun {
             Ok(Ok(mark)) => mark,
-            Ok(Err(error)) => return Err(self.kept(before, error.to_string())),
-            Err(error) => return Err(self.kept(before, error.to_string())),
+            Ok(Err(error)) => return Err(self.revert_checkpoint(before, error.to_string())),
+            Err(error) => return Err(self.revert_checkpoint(before, error.to_string())),
         };
         self.witness(mark).map_err(CheckpointFailure::Broken)?;
         self.mark = Some(mark);
@@ -466,7 +466,7 @@ impl Log {
         self.checkpoint
     }
 
-    fn kept(&mut self, before: Option<CheckpointPin>, what: String) -> CheckpointFailure {
+    fn revert_checkpoint(&mut self, before: Option<CheckpointPin>, what: String) -> CheckpointFailure {
         self.checkpoint = before;
         self.writer = None;
         CheckpointFailure::Kept(what)
@@ -497,24 +497,24 @@ impl Log {
             journal::trim::checkpoint_names(fs, &self.checkpoints).map_err(|error| error.to_string())?;
         let spare = names.iter().map(|name| name.lsn).filter(|lsn| *lsn < newest.name.lsn).max();
         let keeps =
-            keep_for_sites && self.journal_bytes().map_err(|error| error.to_string())? < KEPT_FOR_SITES_BYTES;
+            keep_for_sites && self.journal_bytes().map_err(|error| error.to_string())? < PEER_RETENTION_BYTES;
         let spare = spare.unwrap_or(0);
         let passed_lsn = if keeps { 0 } else { spare };
         let before = |age| now.checked_sub(age).unwrap_or(SystemTime::UNIX_EPOCH);
-        let (orphans_before, kept_since) = (before(ORPHANS_KEPT), before(KEPT_FOR_SITES));
+        let (orphans_before, kept_since) = (before(ORPHAN_RETENTION), before(PEER_RETENTION));
         let retention = journal::trim::Retention { passed_lsn, spare_lsn: spare, kept_since, orphans_before };
         let (journal, checkpoints) = (&self.journal, &self.checkpoints);
         let plan = journal::trim::plan(fs, journal, checkpoints, self.account, &mark, &retention);
         let mut plan = plan.map_err(|error| error.to_string())?;
         plan.checkpoints.retain(|name| name.lsn < spare);
         let staying = names.iter().filter(|name| name.lsn >= spare);
-        self.spare_what_bears(staying, &mut plan.checkpoints).map_err(|error| error.to_string())?;
+        self.keep_chain_bases(staying, &mut plan.checkpoints).map_err(|error| error.to_string())?;
         journal::trim::remove(fs, journal, checkpoints, &plan).map_err(|error| error.to_string())
     }
 
     /// Drops from `going` the checkpoints that remaining increments depend on, and removes the `.twin` copies
     /// of the rest.
-    fn spare_what_bears<'a>(
+    fn keep_chain_bases<'a>(
         &self,
         staying: impl Iterator<Item = &'a CheckpointName>,
         going: &mut Vec<CheckpointName>,
@@ -524,12 +524,12 @@ impl Log {
         }
         let mut bearing = self.rests_on.clone();
         for name in staying.filter(|name| self.checkpoint.is_none_or(|newest| newest.name != **name)) {
-            bearing.extend(checkpoint::rests_on(&*self.fs, &self.checkpoints, &name.to_string())?);
+            bearing.extend(checkpoint::dependencies(&*self.fs, &self.checkpoints, &name.to_string())?);
         }
         going.retain(|name| bearing.iter().all(|file| file.name != name.to_string()));
         going
             .iter()
-            .try_for_each(|name| checkpoint::remove_twin(&*self.fs, &self.checkpoints, &name.to_string()))
+            .try_for_each(|name| checkpoint::remove_mirror(&*self.fs, &self.checkpoints, &name.to_string()))
     }
 }
 
@@ -539,7 +539,7 @@ pub(crate) enum CheckpointFailure {
     /// The previous checkpoint is still valid.
     Kept(String),
     /// The owner cannot continue.
-    Broken(Failure),
+    Broken(CommitFailure),
 }
 
 #[cfg(test)]
@@ -553,9 +553,9 @@ mod tests {
 
     use super::*;
 
-    struct Agrees;
+    struct AcceptingWitness;
 
-    impl crate::tenure::Witness for Agrees {
+    impl crate::tenure::Witness for AcceptingWitness {
         fn read(&self, _: AccountId) -> Result<Option<Witnessed>, WitnessError> {
             Ok(None)
         }
@@ -567,7 +567,7 @@ mod tests {
         fn note(&self, _: AccountId, _: Epoch, _: Witnessed) {}
     }
 
-    impl crate::tenure::WatchedVolume for Agrees {
+    impl crate::tenure::WatchedVolume for AcceptingWitness {
         fn stalls(&self) -> u64 {
             0
         }
@@ -585,17 +585,24 @@ mod tests {
         Record { dot: Dot::new(replica, number).unwrap(), stamp, modseq: stamp.into(), op, kept: None }
     }
 
-    fn log(sim: &SimFs, volume: Volume) -> (Log, AccountId) {
+    fn log(sim: &SimFs, volume: Volume) -> (CommitLog, AccountId) {
         let home = store::paths::Home::recognise(sim, Path::new("/mail/ada")).unwrap();
         let account = AccountId::from_bytes([3; AccountId::BYTES]);
-        let tenure =
-            Tenure { epoch: Epoch::new(1, 1), volume, watched: Arc::new(Agrees), witness: Arc::new(Agrees) };
-        let start = (Heights::default(), 0);
-        (Log::new(Arc::new(sim.clone()), &home, account, 1, tenure, Found::default(), start), account)
+        let tenure = Fencing {
+            epoch: Epoch::new(1, 1),
+            volume,
+            watched: Arc::new(AcceptingWitness),
+            witness: Arc::new(AcceptingWitness),
+        };
+        let start = (HighWaterMarks::default(), 0);
+        (
+            CommitLog::new(Arc::new(sim.clone()), &home, account, 1, tenure, JournalAtOpen::default(), start),
+            account,
+        )
     }
 
     /// The sequence numbers of the records that a reader finds.
-    fn found(sim: &SimFs, log: &Log, account: AccountId) -> Vec<u64> {
+    fn committed_seqs(sim: &SimFs, log: &CommitLog, account: AccountId) -> Vec<u64> {
         let replay = journal::read_exact(sim, &log.journal, account, &log.mark.unwrap()).unwrap();
         replay.entries.iter().map(|entry: &Entry| entry.record.dot.seq()).collect()
     }
@@ -606,26 +613,26 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_that_needs_two_segments_counts_whole() {
+    fn a_batch_that_spans_two_segments_commits_completely() {
         for volume in [Volume::Private, Volume::Shared] {
             let sim = SimFs::new(1);
             let (mut log, account) = log(&sim, volume);
             log.commit(&[record(1, 1)]).unwrap();
             log.commit(&huge()).unwrap();
             log.commit(&[record(7, 1)]).unwrap();
-            assert_eq!(found(&sim, &log, account), [1, 2, 3, 4, 5, 6, 7], "{volume:?}");
+            assert_eq!(committed_seqs(&sim, &log, account), [1, 2, 3, 4, 5, 6, 7], "{volume:?}");
         }
     }
 
     #[test]
-    fn nothing_of_a_batch_is_found_whose_second_segment_was_refused() {
+    fn a_batch_whose_second_segment_fails_leaves_no_records() {
         let sim = SimFs::new(1);
         let (mut log, account) = log(&sim, Volume::Shared);
         log.commit(&[record(1, 1)]).unwrap();
         sim.fail(Operation::Create, 1, ErrorKind::NoSpace);
-        assert!(matches!(log.commit(&huge()), Err(Failure::NotStored { full: true, .. })));
+        assert!(matches!(log.commit(&huge()), Err(CommitFailure::NotStored { full: true, .. })));
         sim.clear_faults();
         log.commit(&[record(7, 1)]).unwrap();
-        assert_eq!(found(&sim, &log, account), [1, 7]);
+        assert_eq!(committed_seqs(&sim, &log, account), [1, 7]);
     }
 }

@@ -1,9 +1,9 @@
 //! Assesses an account whose volume lost acknowledged changes, and lets the operator accept the loss.
 //!
 //! Invariants:
-//! - [`Missing`] is the only way to open an account with known data loss, and it cannot be constructed for an
+//! - [`LossReport`] is the only way to open an account with known data loss, and it cannot be constructed for an
 //!   intact account. If the witness was restored from the same backup, only the operator knows of the loss
-//!   and uses [`put_back`].
+//!   and uses [`open_after_restore`].
 //! - Assessing changes nothing that is committed. Accepting is atomic, with one witness under the owner's
 //!   epoch: after a crash the account is either unchanged or recovered.
 //! - If the lost data is restored later, the newer journal is then missing and the account goes offline
@@ -14,20 +14,20 @@
 
 use std::collections::HashSet;
 
-use journal::{ReadError, read_left, read_tail};
+use journal::{ReadError, read_remaining, read_tail};
 use model::ModSeq;
 use store::format::Format;
 
-use crate::open::{OpenError, Start};
+use crate::open::{LoadedAccount, OpenError};
 use crate::owner::Owner;
-use crate::recover::{Loss, is_lost};
+use crate::recover::{JournalLoss, is_unrecorded};
 use crate::setup::{Now, Setup};
 use crate::snapshot::{MailboxView, Snapshot};
 use crate::tenure::{Volume, Witnessed};
 
 /// What an account has lost, and what remains.
 #[derive(Clone, Debug)]
-pub struct Missing {
+pub struct LossReport {
     /// The recorded commit point. `None` if there is none, which is possible on a private volume.
     pub witness: Option<Witnessed>,
     /// A description of what the volume has instead.
@@ -43,11 +43,11 @@ pub struct Missing {
     pub unnamed: u64,
 }
 
-impl Missing {
+impl LossReport {
     /// Examines an account that is not open. Returns `None` if it is intact.
-    pub fn of(setup: &Setup) -> Result<Option<Self>, OpenError> {
+    pub fn assess(setup: &Setup) -> Result<Option<Self>, OpenError> {
         let witness = setup.tenure.witness.read(setup.account)?;
-        let found = match Start::counted(&setup.unspilled(), witness.as_ref()) {
+        let found = match LoadedAccount::read_committed(&setup.without_paging(), witness.as_ref()) {
             Ok(_) => return Ok(None),
             Err(OpenError::Durability(found)) => found,
             Err(OpenError::Behind(shortfall)) => shortfall.found,
@@ -58,7 +58,7 @@ impl Missing {
                 | OpenError::NotStored(_)),
             ) => return Err(error),
         };
-        let mut left = Start::left(&setup.unspilled(), witness.as_ref())?;
+        let mut left = LoadedAccount::read_remaining(&setup.without_paging(), witness.as_ref())?;
         let proven_lsn = left.loss.as_ref().map_or(0, |loss| loss.proven_lsn);
         let snapshot = left.image.building.snapshot(
             &left.image.state,
@@ -75,7 +75,7 @@ impl Missing {
             unnamed: 0,
         };
         let state = &left.image.state;
-        setup.format.search(&|base| is_lost(state, base))?;
+        setup.format.search(&|base| is_unrecorded(state, base))?;
         for view in snapshot.mailboxes.values().filter_map(|entry| entry.view.as_ref()) {
             missing.mailboxes += 1;
             match missing.count_files(&*setup.format, view) {
@@ -114,7 +114,7 @@ impl Missing {
         let staged: HashSet<_> = format.staged(view.id)?.into_iter().collect();
         self.unnamed += files.union(&staged).filter(|base| !named.contains(*base)).count() as u64;
         let absent: HashSet<_> = named.difference(&files).cloned().collect();
-        let held = format.held(&absent)?;
+        let held = format.in_hold(&absent)?;
         for base in absent.difference(&held) {
             self.without_bytes += u64::from(!format.has(view.id, base)?);
         }
@@ -123,33 +123,33 @@ impl Missing {
 
     /// Opens the account with the remaining data, on the operator's instruction.
     pub fn accept(self, setup: Setup, now: Now) -> Result<Owner, OpenError> {
-        go_on(setup, self.witness.as_ref(), now)
+        open_with_loss(setup, self.witness.as_ref(), now)
     }
 }
 
 /// Runs loss recovery on an account that looks intact, because everything was restored from a backup and
 /// clients have seen later changes. UIDs that may have been assigned since are skipped, and clients
 /// resynchronize all flags and removals.
-pub fn put_back(setup: Setup, now: Now) -> Result<Owner, OpenError> {
+pub fn open_after_restore(setup: Setup, now: Now) -> Result<Owner, OpenError> {
     let witness = setup.tenure.witness.read(setup.account)?;
-    go_on(setup, witness.as_ref(), now)
+    open_with_loss(setup, witness.as_ref(), now)
 }
 
-fn go_on(setup: Setup, witness: Option<&Witnessed>, now: Now) -> Result<Owner, OpenError> {
+fn open_with_loss(setup: Setup, witness: Option<&Witnessed>, now: Now) -> Result<Owner, OpenError> {
     let stalls = setup.tenure.watched.stalls();
-    let mut start = Start::left(&setup, witness)?;
+    let mut start = LoadedAccount::read_remaining(&setup, witness)?;
     // The lost segments may be from the current epoch, and their names must not be reused.
     let named = witness.map(|witness| witness.mark().name());
     start.found.newest = start.found.newest.max(named);
-    Owner::begin(setup, start, witness, stalls, now)
+    Owner::from_loaded(setup, start, witness, stalls, now)
 }
 
-impl Start {
+impl LoadedAccount {
     /// Reads the part of the journal that is still provably committed.
-    fn left(setup: &Setup, witness: Option<&Witnessed>) -> Result<Self, OpenError> {
+    fn read_remaining(setup: &Setup, witness: Option<&Witnessed>) -> Result<Self, OpenError> {
         let (journal, mark) = (setup.home.journal(), witness.map(Witnessed::mark));
         let read = match (setup.tenure.volume, &mark) {
-            (Volume::Shared, Some(mark)) => read_left(&*setup.fs, &journal, setup.account, mark),
+            (Volume::Shared, Some(mark)) => read_remaining(&*setup.fs, &journal, setup.account, mark),
             // Everything that was synced is treated as committed.
             (Volume::Shared, None) | (Volume::Private, _) => {
                 read_tail(&*setup.fs, &journal, setup.account, None)
@@ -157,18 +157,20 @@ impl Start {
         };
         let (checkpoint, entries) = match read {
             Ok(tail) => (tail.checkpoint, tail.entries),
-            Err(ReadError::Garbled(garbled)) => return Self::around(setup, &garbled, mark.as_ref()),
+            Err(ReadError::Garbled(garbled)) => {
+                return Self::read_around_damage(setup, &garbled, mark.as_ref());
+            }
             Err(ReadError::Stale { .. } | ReadError::Mismatch { .. }) => (None, Vec::new()),
             Err(error @ ReadError::Foreign { .. }) => return Err(OpenError::Newer(error.to_string())),
             Err(ReadError::Fs(error)) => return Err(OpenError::Fs(error)),
         };
-        let loss = Loss {
+        let loss = JournalLoss {
             what: "the operator accepted the loss".to_owned(),
             segment: None,
             after: Vec::new(),
             after_lsns: Vec::new(),
             has_gap: false,
-            lsn: Loss::lsn_after(entries.iter(), mark.as_ref()),
+            lsn: JournalLoss::highest_lsn(entries.iter(), mark.as_ref()),
             proven_lsn: 0,
         };
         Self::with_loss(setup, checkpoint, &entries, loss)

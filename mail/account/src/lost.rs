@@ -16,9 +16,9 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
 
 use model::removals::is_mass_removal;
-use model::{EntryId, Kept, MailboxId, MailboxName, Op, Uid};
-use store::format::dbox::is_out_of_reach;
-use store::healed::{Harm, Healed};
+use model::{BodyLocation, EntryId, MailboxId, MailboxName, Op, Uid};
+use store::format::dbox::is_unmounted;
+use store::healed::{DamageKind, Healed};
 use store::spool::Spooled;
 
 use crate::append::refused_by_disk;
@@ -30,11 +30,11 @@ use crate::unread::SALVAGED;
 
 /// The window over which external removals are added up. Deleting thousands of files takes time and spans
 /// mailboxes.
-const TOGETHER_US: u64 = 60_000_000;
+const REMOVAL_WINDOW_US: u64 = 60_000_000;
 
 /// Tracks files and directories that disappeared recently.
 #[derive(Default)]
-pub(crate) struct Vanished {
+pub(crate) struct VanishedFiles {
     /// The start of the window in which `removed` counts external removals.
     since_us: u64,
     removed: u64,
@@ -42,20 +42,20 @@ pub(crate) struct Vanished {
     emptied: BTreeSet<MailboxId>,
 }
 
-impl Vanished {
-    fn lately(&mut self, now: Now) -> u64 {
-        if now.unix_us.saturating_sub(self.since_us) >= TOGETHER_US {
+impl VanishedFiles {
+    fn recent_removals(&mut self, now: Now) -> u64 {
+        if now.unix_us.saturating_sub(self.since_us) >= REMOVAL_WINDOW_US {
             (self.since_us, self.removed) = (now.unix_us, 0);
         }
         self.removed
     }
 
     /// Records that all missing bodies of this mailbox have been identified.
-    pub(crate) fn is_settled(&mut self, mailbox: MailboxId) {
+    pub(crate) fn mark_checked(&mut self, mailbox: MailboxId) {
         self.emptied.remove(&mailbox);
     }
 
-    pub(crate) fn has_emptied(&self) -> bool {
+    pub(crate) fn has_recreated(&self) -> bool {
         !self.emptied.is_empty()
     }
 }
@@ -63,7 +63,7 @@ impl Vanished {
 impl Owner {
     /// Returns the messages whose files were removed deliberately, and journals the others as having missing
     /// bodies.
-    pub(crate) fn keep_lost(
+    pub(crate) fn classify_missing(
         &mut self,
         now: Now,
         id: MailboxId,
@@ -72,29 +72,32 @@ impl Owner {
         if !self.has_journal() {
             return Err(Refused::NotStored("the account is missing from the mail volume".to_owned()));
         }
-        let (lately, messages) = (self.vanished.lately(now), self.image.building.used().messages);
+        let (lately, messages) = (self.vanished.recent_removals(now), self.image.building.used().messages);
         let is_mass = |missing: usize| is_mass_removal(lately + missing as u64, lately + messages);
         let is_emptied = self.vanished.emptied.contains(&id);
         if !is_emptied && !is_mass(missing.len()) {
             self.vanished.removed += missing.len() as u64;
             return Ok(missing);
         }
-        let elsewhere = self.lying_elsewhere(id, &missing)?;
+        let elsewhere = self.found_elsewhere(id, &missing)?;
         let (moved, lost): (Vec<_>, Vec<_>) =
             missing.into_iter().partition(|message| elsewhere.contains(&*message.base));
-        self.settle_emptied(id);
+        self.finish_recreated(id);
         if !is_emptied && !is_mass(lost.len()) {
             self.vanished.removed += lost.len() as u64;
             return Ok([moved, lost].concat());
         }
-        self.note_lost(now, lost.iter().map(|message| (message.entry, message.base.shared())).collect());
-        self.tell_of_lost(id, lost.len());
+        self.record_missing_bodies(
+            now,
+            lost.iter().map(|message| (message.entry, message.base.shared())).collect(),
+        );
+        self.report_lost_files(id, lost.len());
         Ok(moved)
     }
 
     /// Whether more files are missing than a moment ago. A deletion is then in progress, and the next scan
     /// will show its extent.
-    pub(crate) fn more_vanish(
+    pub(crate) fn is_deletion_ongoing(
         &mut self,
         now: Now,
         id: MailboxId,
@@ -102,9 +105,11 @@ impl Owner {
         seen: &HashSet<&str>,
     ) -> bool {
         let Some(view) = self.image.building.view(&self.image.state, id) else { return false };
-        let more =
-            view.iter().filter(|message| !seen.contains(&*message.base) && self.is_missed(message)).count()
-                > missing.len();
+        let more = view
+            .iter()
+            .filter(|message| !seen.contains(&*message.base) && self.expects_file(message))
+            .count()
+            > missing.len();
         if more {
             // Recheck these files even if the directory does not change again.
             for message in missing {
@@ -114,16 +119,16 @@ impl Owner {
         more
     }
 
-    fn tell_of_lost(&mut self, id: MailboxId, count: usize) {
+    fn report_lost_files(&mut self, id: MailboxId, count: usize) {
         if count == 0 {
             return;
         }
         let wrong = format!(
             "ALARM: message files are gone, and this is not taken for a removal: {count} messages of mailbox {} are without their bytes",
-            self.called(id)
+            self.display_name(id)
         );
         let directory = self.maildir_of(id);
-        self.heal_hollow(Harm::BodyGone, &directory, wrong);
+        self.report_missing_bodies(DamageKind::BodyGone, &directory, wrong);
     }
 
     pub(crate) fn has_journal(&self) -> bool {
@@ -132,14 +137,14 @@ impl Owner {
 
     /// The base names of missing messages that are in other mailboxes, for example because a script moved
     /// them.
-    fn lying_elsewhere(
+    fn found_elsewhere(
         &mut self,
         id: MailboxId,
         missing: &[MessageView],
     ) -> Result<HashSet<Arc<str>>, Refused> {
         let bases: HashSet<&str> = missing.iter().map(|message| &*message.base).collect();
         let mut elsewhere = HashSet::new();
-        for (other, _) in self.wanted().into_iter().filter(|(other, _)| *other != id) {
+        for (other, _) in self.existing_mailboxes().into_iter().filter(|(other, _)| *other != id) {
             match self.setup.format.list(other) {
                 // That directory is lost too.
                 Err(error) if error.is_not_found() => {}
@@ -150,12 +155,12 @@ impl Owner {
         Ok(elsewhere)
     }
 
-    pub(crate) fn note_lost(&mut self, now: Now, lost: Vec<(EntryId, Arc<str>)>) {
+    pub(crate) fn record_missing_bodies(&mut self, now: Now, lost: Vec<(EntryId, Arc<str>)>) {
         let stamp = self.stamp(now);
         for some in lost.chunks(OP_ENTRIES_MAX) {
             let bases: Vec<&str> = some.iter().map(|(_, base)| &**base).collect();
             let entries = some.iter().map(|(entry, _)| *entry).collect();
-            self.issue_kept(stamp, Op::Filled { entries }, Kept::of_lost(&bases));
+            self.issue_with_bodies(stamp, Op::Filled { entries }, BodyLocation::of_missing(&bases));
         }
     }
 
@@ -165,7 +170,7 @@ impl Owner {
         for (entry, body) in
             bodies.iter().filter(|(entry, _)| self.image.building.awaited.lost.contains(entry))
         {
-            if let Some((mailbox, message)) = self.image.shown(*entry)
+            if let Some((mailbox, message)) = self.image.visible(*entry)
                 && (body.content, body.size) == (message.content.id(), message.size)
             {
                 lost.entry(mailbox).or_default().push(message.base.shared());
@@ -185,21 +190,26 @@ impl Owner {
     }
 
     /// Recovers missing bodies whose files are listed again, after a restore or a remount.
-    pub(crate) fn find_again(&mut self, now: Now, id: MailboxId, there: impl Iterator<Item = MessageView>) {
+    pub(crate) fn recover_listed_bodies(
+        &mut self,
+        now: Now,
+        id: MailboxId,
+        there: impl Iterator<Item = MessageView>,
+    ) {
         let lost = &self.image.building.awaited.lost;
         if lost.is_empty() {
             return;
         }
         let there = there.filter(|message| lost.contains(&message.entry));
-        self.take_back(now, id, there.collect());
+        self.record_recovered_bodies(now, id, there.collect());
     }
 
     /// Rechecks all missing bodies, including those whose return no listing shows: shared files and files
     /// overwritten in place.
-    pub(crate) fn find_all_again(&mut self, now: Now) {
+    pub(crate) fn recheck_missing_bodies(&mut self, now: Now) {
         let mut lost: BTreeMap<MailboxId, Vec<MessageView>> = BTreeMap::new();
         for (id, message) in
-            self.image.building.awaited.lost.iter().filter_map(|entry| self.image.shown(*entry))
+            self.image.building.awaited.lost.iter().filter_map(|entry| self.image.visible(*entry))
         {
             lost.entry(id).or_default().push(message.clone());
         }
@@ -209,12 +219,12 @@ impl Owner {
             messages.retain(|message| {
                 listed.contains(&*message.base) || !self.setup.format.is_listed(&message.base)
             });
-            self.take_back(now, id, messages);
+            self.record_recovered_bodies(now, id, messages);
         }
     }
 
     /// Journals that the bodies are back, for those of the messages that are intact.
-    fn take_back(&mut self, now: Now, id: MailboxId, mut back: Vec<MessageView>) {
+    fn record_recovered_bodies(&mut self, now: Now, id: MailboxId, mut back: Vec<MessageView>) {
         back.retain(|message| {
             let examined = self.setup.format.examine(id, &message.base);
             examined.is_ok_and(|found| (found.content, found.size) == (message.content.id(), message.size))
@@ -227,7 +237,7 @@ impl Owner {
         for some in back.chunks(OP_ENTRIES_MAX) {
             let bases: Vec<&str> = some.iter().map(|message| &*message.base).collect();
             let entries = some.iter().map(|message| message.entry).collect();
-            self.issue_kept(stamp, Op::Filled { entries }, Kept::of_filled(&bases));
+            self.issue_with_bodies(stamp, Op::Filled { entries }, BodyLocation::of_filled(&bases));
         }
     }
 }
@@ -236,7 +246,7 @@ impl Owner {
 impl Owner {
     /// Records that these directories had to be created. Their messages' bodies are missing, except for those
     /// still to be placed. After opening, that can be all of them, whether or not their files exist.
-    pub(crate) fn note_made(&mut self, made: &[MailboxId]) {
+    pub(crate) fn note_recreated(&mut self, made: &[MailboxId]) {
         for id in made {
             let view = self.image.building.view(&self.image.state, *id);
             if view.is_some_and(|view| view.iter().any(|message| self.has_file(&message))) {
@@ -246,51 +256,51 @@ impl Owner {
     }
 
     /// Marks a recreated directory as checked, unless files are still to be placed in it.
-    pub(crate) fn settle_emptied(&mut self, id: MailboxId) {
+    pub(crate) fn finish_recreated(&mut self, id: MailboxId) {
         if !self.image.dues.place.values().any(|placing| placing.mailbox == id) {
-            self.vanished.is_settled(id);
+            self.vanished.mark_checked(id);
         }
     }
 
     /// Recreates a missing or incomplete mailbox directory. Returns whether it exists now.
-    pub(crate) fn make_directory(&mut self, now: Now, id: MailboxId) -> Result<bool, Refused> {
+    pub(crate) fn recreate_directory(&mut self, now: Now, id: MailboxId) -> Result<bool, Refused> {
         // On a shared volume this host may only have a stale view ([`crate::astray`]).
         if self.is_shared() || !self.has_journal() {
             return Ok(false);
         }
-        self.finish_turn(now, Vec::new());
-        self.check_sound()?;
+        self.finish_batch(now, Vec::new());
+        self.check_healthy()?;
         self.image.dues.arrange = true;
-        self.carry_out(now);
+        self.apply_writeback(now);
         if self.setup.format.list(id).is_ok() {
             return Ok(true);
         }
         let Some(name) = self.image.building.name_of(&self.image.state, id) else { return Ok(false) };
         self.setup.format.adopt(&name, id).map_err(|error| refused_by_disk(&error))?;
-        self.note_made(&[id]);
+        self.note_recreated(&[id]);
         Ok(true)
     }
 
     /// Scans recreated directories for missing bodies, before those can be mistaken for removals.
-    pub(crate) fn look_at_emptied(&mut self, now: Now) {
+    pub(crate) fn scan_recreated(&mut self, now: Now) {
         for id in self.vanished.emptied.clone() {
             if self.image.building.name_of(&self.image.state, id).is_none() {
-                self.vanished.is_settled(id);
-            } else if let Err(refused) = self.observe_mailbox(now, id, true) {
+                self.vanished.mark_checked(id);
+            } else if let Err(refused) = self.rescan_mailbox(now, id, true) {
                 tracing::warn!(account = %self.setup.account, mailbox = %id, %refused, "cannot scan a recreated mailbox directory for missing files; will retry");
             }
         }
-        self.finish_turn(now, Vec::new());
+        self.finish_batch(now, Vec::new());
     }
 }
 
 /// Operator requests.
 impl Owner {
     /// The number of messages with missing bodies in each mailbox.
-    pub(crate) fn lost(&mut self) -> BTreeMap<MailboxName, u64> {
+    pub(crate) fn count_missing_bodies(&mut self) -> BTreeMap<MailboxName, u64> {
         let mut by_mailbox: BTreeMap<MailboxId, u64> = BTreeMap::new();
         for entry in &self.image.building.awaited.lost {
-            if let Some((mailbox, _)) = self.image.shown(*entry) {
+            if let Some((mailbox, _)) = self.image.visible(*entry) {
                 *by_mailbox.entry(mailbox).or_default() += 1;
             }
         }
@@ -302,9 +312,9 @@ impl Owner {
         named.collect()
     }
 
-    pub(crate) fn give_up_lost(&mut self, now: Now) -> BTreeMap<MailboxName, u64> {
-        let lost = self.lost();
-        let shown = |entry: &&EntryId| self.image.shown(**entry).is_some();
+    pub(crate) fn expunge_missing_bodies(&mut self, now: Now) -> BTreeMap<MailboxName, u64> {
+        let lost = self.count_missing_bodies();
+        let shown = |entry: &&EntryId| self.image.visible(**entry).is_some();
         let entries: Vec<_> = self.image.building.awaited.lost.iter().filter(shown).copied().collect();
         if !entries.is_empty() {
             let stamp = self.stamp(now);
@@ -315,13 +325,13 @@ impl Owner {
 
     /// Salvages these messages from their files where possible, and requests the rest from peer sites.
     /// Without peers, damaged bodies stay in use.
-    pub(crate) fn fetch(&mut self, now: Now, messages: &[(MailboxName, Uid)]) {
+    pub(crate) fn repair_bodies(&mut self, now: Now, messages: &[(MailboxName, Uid)]) {
         let mut damaged: BTreeMap<MailboxId, Vec<MessageView>> = BTreeMap::new();
         for (name, uid) in messages {
             let Some(named) = self.image.building.named(&self.image.state, name) else { continue };
             let Some(message) = self.image.building.message(named.id, *uid) else { continue };
             // An unreachable volume does not mean that the body is lost.
-            if !self.setup.format.has(named.id, &message.base).is_err_and(|error| is_out_of_reach(&error)) {
+            if !self.setup.format.has(named.id, &message.base).is_err_and(|error| is_unmounted(&error)) {
                 damaged.entry(named.id).or_default().push(message.clone());
             }
         }
@@ -330,20 +340,20 @@ impl Owner {
             let (found, lost): (Vec<_>, Vec<_>) =
                 messages.into_iter().partition(|message| self.salvage(id, message));
             let wrong = |owner: &mut Self, messages: &[MessageView]| {
-                let which = owner.which(id, messages.iter().map(|message| message.uid));
+                let which = owner.describe_uids(id, messages.iter().map(|message| message.uid));
                 format!("`roost verify` found damaged or missing messages, and lists their files: {which}")
             };
             if !found.is_empty() {
                 let wrong = wrong(self, &found);
-                self.heal(Healed::new(Harm::BodyFound, home.display(), wrong, SALVAGED));
+                self.report_damage(Healed::new(DamageKind::BodyFound, home.display(), wrong, SALVAGED));
             }
-            if !lost.is_empty() && !self.is_alone() {
+            if !lost.is_empty() && !self.has_no_peers() {
                 let wrong = wrong(self, &lost);
-                self.note_lost(
+                self.record_missing_bodies(
                     now,
                     lost.into_iter().map(|message| (message.entry, message.base.shared())).collect(),
                 );
-                self.heal_hollow(Harm::BodyDamaged, &home, wrong);
+                self.report_missing_bodies(DamageKind::BodyDamaged, &home, wrong);
             }
         }
     }

@@ -11,7 +11,7 @@ use model::{AccountState, MailboxId, MailboxName, Op, SpecialUse, Stamp};
 use rpds::RedBlackTreeMapSync;
 
 use crate::door::{Refused, Reply};
-use crate::former::Former;
+use crate::former::LegacyMetadata;
 use crate::owner::Owner;
 use crate::setup::Now;
 
@@ -30,7 +30,7 @@ const RESERVED: &str = "/vendor/roost/";
 
 /// A metadata entry name, such as `/private/comment`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Key(Arc<str>);
+pub struct MetadataKey(Arc<str>);
 
 /// Why a string is not an entry name that users may use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -45,7 +45,7 @@ pub enum KeyError {
     Reserved,
 }
 
-impl Key {
+impl MetadataKey {
     /// Validates and normalizes a name (RFC 5464 §4.1).
     pub fn new(text: &str) -> Result<Self, KeyError> {
         if text.len() > KEY_BYTES_MAX {
@@ -78,7 +78,7 @@ impl Key {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Annotation {
     /// Sets an entry, or removes it if `value` is `None`.
-    Value { key: Key, value: Option<Vec<u8>> },
+    Value { key: MetadataKey, value: Option<Vec<u8>> },
     /// RFC 6154 §5: a mailbox's special use can be set as metadata. Ignored for the account itself.
     SpecialUse(Option<SpecialUse>),
 }
@@ -99,17 +99,18 @@ pub enum AnnotationRefused {
 pub struct Metadata {
     values: RedBlackTreeMapSync<Option<MailboxId>, Values>,
     /// Internal metadata adopted from a legacy server.
-    pub former: Former,
+    pub former: LegacyMetadata,
 }
 
 /// Values by name.
-pub type Values = BTreeMap<Key, Arc<[u8]>>;
+pub type Values = BTreeMap<MetadataKey, Arc<[u8]>>;
 
 impl Metadata {
     /// Reloads the values of one mailbox, or of the account if `of` is `None`.
     pub(crate) fn update(&mut self, state: &AccountState, of: Option<MailboxId>) {
-        let values: Values =
-            all(state, of).filter_map(|(key, value)| Some((Key::new(key).ok()?, value.into()))).collect();
+        let values: Values = raw_entries(state, of)
+            .filter_map(|(key, value)| Some((MetadataKey::new(key).ok()?, value.into())))
+            .collect();
         if values.is_empty() {
             self.values.remove_mut(&of);
         } else {
@@ -119,11 +120,11 @@ impl Metadata {
     }
 
     /// The entries of a mailbox, or of the account if `of` is `None`.
-    pub fn values(&self, of: Option<MailboxId>) -> impl Iterator<Item = (&Key, &Arc<[u8]>)> {
+    pub fn values(&self, of: Option<MailboxId>) -> impl Iterator<Item = (&MetadataKey, &Arc<[u8]>)> {
         self.values.get(&of).into_iter().flatten()
     }
 
-    pub fn get(&self, of: Option<MailboxId>, key: &Key) -> Option<&Arc<[u8]>> {
+    pub fn get(&self, of: Option<MailboxId>, key: &MetadataKey) -> Option<&Arc<[u8]>> {
         self.values.get(&of)?.get(key)
     }
 
@@ -134,15 +135,18 @@ impl Metadata {
 }
 
 /// Every value of a mailbox, or of the account, including Roost's own.
-pub(crate) fn all(state: &AccountState, of: Option<MailboxId>) -> impl Iterator<Item = (&str, &[u8])> {
+pub(crate) fn raw_entries(
+    state: &AccountState,
+    of: Option<MailboxId>,
+) -> impl Iterator<Item = (&str, &[u8])> {
     let of_account = of.is_none().then(|| state.metadata());
     let of_mailbox = of.and_then(|id| state.mailbox(id)).map(|mailbox| mailbox.metadata());
     of_account.into_iter().flatten().chain(of_mailbox.into_iter().flatten())
 }
 
 /// Each item starts with its mailbox, or with `None` for the account.
-impl FromIterator<(Option<MailboxId>, Key, Arc<[u8]>)> for Metadata {
-    fn from_iter<I: IntoIterator<Item = (Option<MailboxId>, Key, Arc<[u8]>)>>(values: I) -> Self {
+impl FromIterator<(Option<MailboxId>, MetadataKey, Arc<[u8]>)> for Metadata {
+    fn from_iter<I: IntoIterator<Item = (Option<MailboxId>, MetadataKey, Arc<[u8]>)>>(values: I) -> Self {
         let mut metadata = Self::default();
         for (of, key, value) in values {
             match metadata.values.get_mut(&of) {
@@ -162,13 +166,13 @@ impl Owner {
         mailbox: Option<&MailboxName>,
         changes: Vec<Annotation>,
     ) -> Result<Reply, Refused> {
-        let of = mailbox.map(|name| self.existing(name)).transpose()?;
+        let of = mailbox.map(|name| self.writable_mailbox(name)).transpose()?;
         // The caller only wants a current snapshot.
         if changes.is_empty() {
             return Ok(Reply::Done);
         }
         let metadata = self.image.building.metadata(&self.image.state);
-        check(&metadata, of, &changes).map_err(Refused::Annotation)?;
+        check_limits(&metadata, of, &changes).map_err(Refused::Annotation)?;
         if changes.iter().any(|change| matches!(change, Annotation::Value { value: Some(_), .. })) {
             self.check_space()?;
         }
@@ -195,7 +199,7 @@ impl Owner {
     pub(crate) fn remove_metadata(&mut self, stamp: Stamp, mailbox: MailboxId) {
         let known = self.image.state.mailbox(mailbox);
         let keys = known.into_iter().flat_map(|known| known.metadata()).map(|(key, _)| key.to_owned());
-        let keys: Vec<_> = keys.filter(|key| Key::new(key).is_ok()).collect();
+        let keys: Vec<_> = keys.filter(|key| MetadataKey::new(key).is_ok()).collect();
         for key in keys {
             self.issue(stamp, Op::Metadata { mailbox: Some(mailbox), key, value: None });
         }
@@ -203,7 +207,7 @@ impl Owner {
 }
 
 /// Checks that the metadata stays within its limits after the changes.
-fn check(
+fn check_limits(
     metadata: &Metadata,
     of: Option<MailboxId>,
     changes: &[Annotation],

@@ -18,82 +18,82 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
-use model::op::{Append, Header};
+use model::op::{Append, EntryHeader};
 use model::{ContentId, Dot, EntryId, Flag, MailboxId, MessageId, Op, Stamp, Uid, UidValidity};
 use store::format::maildir::arrival_order;
-use store::format::{Examined, Marks, ObservedFile};
+use store::format::{Examined, LegacyMessageState, ObservedFile};
 
 use crate::append::{new_message_id, refused_by_disk};
-use crate::astray::LATE_US;
+use crate::astray::STALE_WRITE_US;
 use crate::door::{Refused, Reply};
-use crate::dues::{Departed, FlagState, Placing};
-use crate::log::Failure;
+use crate::dues::{FileInMailbox, FlagState, PendingPlacement};
+use crate::log::CommitFailure;
 use crate::owner::Owner;
 use crate::setup::Now;
 use crate::shares;
 use crate::snapshot::{MailboxView, MessageView};
 
 /// Maximum files ingested in one commit.
-const TURN_RECORDS: usize = 2000;
+const BATCH_RECORDS: usize = 2000;
 /// A file that is not a message yet.
-struct Arrival {
+struct DiscoveredFile {
     file: ObservedFile,
     examined: Examined,
     entry: Option<EntryId>,
-    listed: Option<Listed>,
+    listed: Option<ExternalListEntry>,
 }
 
-impl Arrival {
+impl DiscoveredFile {
     /// The legacy server's data for the file, during adoption.
-    fn marks(&self) -> Option<&Marks> {
+    fn legacy_data(&self) -> Option<&LegacyMessageState> {
         self.listed.as_ref()?.marks.as_ref()
     }
 
     /// The message id derived from the legacy GUID, and that GUID.
-    fn former_guid(&self) -> Option<(MessageId, &str)> {
-        let guid = self.marks()?.guid.as_deref()?;
+    fn legacy_guid(&self) -> Option<(MessageId, &str)> {
+        let guid = self.legacy_data()?.guid.as_deref()?;
         Some((imported_message(guid, self.examined.content), guid))
     }
 
     /// The message's GUID. If the UID list has none, the base name is the GUID.
     fn guid(&self) -> &str {
-        self.marks().and_then(|marks| marks.guid.as_ref()).unwrap_or(&self.file.base)
+        self.legacy_data().and_then(|marks| marks.guid.as_ref()).unwrap_or(&self.file.base)
     }
 }
 
 /// A file's entry in the UID list on disk.
 #[derive(Clone)]
-struct Listed {
+struct ExternalListEntry {
     uid: Uid,
     uidl: Option<Arc<str>>,
     /// Legacy data beyond what the file name shows, such as flags from the index.
-    marks: Option<Marks>,
+    marks: Option<LegacyMessageState>,
 }
 
 /// A mailbox's UID list on disk, which another program may have written.
 #[derive(Default)]
-struct Neighbour {
+struct ExternalUidList {
     uid_next: u32,
-    listed: HashMap<Arc<str>, Listed>,
+    listed: HashMap<Arc<str>, ExternalListEntry>,
 }
 
 impl Owner {
-    pub(crate) fn observe(&mut self, now: Now, mailbox: Option<MailboxId>) -> Result<Reply, Refused> {
+    pub(crate) fn rescan(&mut self, now: Now, mailbox: Option<MailboxId>) -> Result<Reply, Refused> {
         match mailbox {
             Some(id) if self.image.building.name_of(&self.image.state, id).is_none() => {
                 return Err(Refused::MailboxGone);
             }
             Some(id) => {
-                self.observe_mailbox(now, id, false)?;
+                self.rescan_mailbox(now, id, false)?;
                 if std::mem::take(&mut self.others_removed) {
                     // Find where another program moved the files now, before a power failure can make their
                     // removal look like Roost's own.
-                    self.observe_all(now, false)?;
+                    self.rescan_all(now, false)?;
                 }
             }
             None => {
-                self.straighten(now)?;
-                self.observe_all(now, false)?;
+                self.repair_directories(now)?;
+                self.rescan_all(now, false)?;
             }
         }
         self.others_removed = false;
@@ -101,10 +101,10 @@ impl Owner {
     }
 
     /// Scans for mailboxes that other programs created.
-    pub(crate) fn look_for_mailboxes(&mut self, now: Now) -> Result<Reply, Refused> {
+    pub(crate) fn scan_for_mailboxes(&mut self, now: Now) -> Result<Reply, Refused> {
         // Files that a power failure restored are found only by scanning all mailboxes.
         if !self.image.dues.departed.is_empty() {
-            return self.observe(now, None);
+            return self.rescan(now, None);
         }
         let listing = self.setup.format.mailboxes(now.unix_us).map_err(|error| refused_by_disk(&error))?;
         if self.image.building.checked_listing.as_ref().is_some_and(|checked| Arc::ptr_eq(checked, &listing))
@@ -113,34 +113,34 @@ impl Owner {
         }
         // Directories are not repaired while changes are uncommitted.
         let is_committed = !self.has_pending();
-        self.straighten(now)?;
+        self.repair_directories(now)?;
         if self.discover(now)? && is_committed && !self.image.dues.arrange {
             self.image.building.checked_listing = Some(listing);
         }
         Ok(Reply::Done)
     }
 
-    pub(crate) fn observe_all(&mut self, now: Now, thorough: bool) -> Result<(), Refused> {
+    pub(crate) fn rescan_all(&mut self, now: Now, thorough: bool) -> Result<(), Refused> {
         self.discover(now)?;
         if self.lacks_subscriptions {
-            self.look_for_subscriptions(now);
+            self.try_adopt_subscriptions(now);
         }
-        for (id, _) in self.wanted() {
-            self.observe_mailbox(now, id, thorough)?;
+        for (id, _) in self.existing_mailboxes() {
+            self.rescan_mailbox(now, id, thorough)?;
         }
         Ok(())
     }
 
-    pub(crate) fn observe_mailbox(&mut self, now: Now, id: MailboxId, thorough: bool) -> Result<(), Refused> {
+    pub(crate) fn rescan_mailbox(&mut self, now: Now, id: MailboxId, thorough: bool) -> Result<(), Refused> {
         let format = Arc::clone(&self.setup.format);
         let observed = match format.observe(id, now.unix_us, thorough) {
-            Err(error) if error.is_not_found() && self.make_directory(now, id)? => {
+            Err(error) if error.is_not_found() && self.recreate_directory(now, id)? => {
                 format.observe(id, now.unix_us, true)
             }
             observed => observed,
         };
         let observed = observed.map_err(|error| {
-            self.note_missing(&error);
+            self.note_io_error(&error);
             refused_by_disk(&error)
         })?;
         let Some(observed) = observed else {
@@ -149,42 +149,42 @@ impl Owner {
                 && !self.unmatched.contains(&id)
                 && self.image.dues.looked.insert(id)
             {
-                self.forget_departed(now);
+                self.forget_retired(now);
             }
-            return self.miss_again(now, id);
+            return self.recheck_missing(now, id);
         };
         self.unmatched.insert(id);
-        observed.healed.into_iter().for_each(|healed| self.heal(healed));
+        observed.healed.into_iter().for_each(|healed| self.report_damage(healed));
         let Some(view) = self.image.building.view(&self.image.state, id) else { return Ok(()) };
-        let Matched { files, unknown, mut missing } = Matched::of(&view, &observed.files);
+        let FileMatch { files, unknown, mut missing } = FileMatch::of(&view, &observed.files);
         let known = || files.iter().zip(view.iter()).filter_map(|(file, message)| Some(((*file)?, message)));
-        self.observe_flags(now, id, known());
-        self.find_again(now, id, known().map(|(_, message)| message));
-        missing.retain(|message| self.is_missed(message));
+        self.ingest_flags(now, id, known());
+        self.recover_listed_bodies(now, id, known().map(|(_, message)| message));
+        missing.retain(|message| self.expects_file(message));
         if !unknown.is_empty() {
-            self.observe_unknown(now, id, unknown).inspect_err(|_| format.observe_again(id))?;
+            self.ingest_unknown(now, id, unknown).inspect_err(|_| format.observe_again(id))?;
         }
         self.image.dues.looked.insert(id);
-        self.forget_departed(now);
+        self.forget_retired(now);
         if missing.is_empty() {
             self.missed.retain(|_, (mailbox, _)| *mailbox != id);
-            self.settle_emptied(id);
+            self.finish_recreated(id);
             if !self.has_unread {
                 self.unmatched.remove(&id);
             }
             return Ok(());
         }
-        self.observe_missing(now, id, missing)
+        self.handle_missing_files(now, id, missing)
     }
 
     /// Forgets retired files once every mailbox has been scanned and the renames are durable. No crash can
     /// restore them after that.
-    fn forget_departed(&mut self, now: Now) {
+    fn forget_retired(&mut self, now: Now) {
         if self.image.dues.departed.is_empty() {
             return;
         }
         let since = now.unix_us.saturating_sub(self.image.dues.departed_unix_us);
-        if self.is_shared() && since < LATE_US {
+        if self.is_shared() && since < STALE_WRITE_US {
             return;
         }
         let (names, looked) = (self.image.building.names(&self.image.state), &self.image.dues.looked);
@@ -215,9 +215,9 @@ impl Owner {
                 continue;
             }
             if let Err(refused) = self.adopt_mailbox(now, found) {
-                self.check_sound()?;
+                self.check_healthy()?;
                 all = false;
-                self.report(
+                self.log_failure(
                     "a mailbox directory cannot be taken over",
                     &format!("{}: {refused}", found.name),
                 );
@@ -228,22 +228,22 @@ impl Owner {
 
     /// Whether the journal has this mailbox with all its messages.
     fn is_known(&self, id: MailboxId) -> bool {
-        self.image.state.mailbox(id).is_some() && !self.is_taking_over(id)
+        self.image.state.mailbox(id).is_some() && !self.is_adopting(id)
     }
 
     /// Whether the message's file should be in its mailbox directory now.
-    pub(crate) fn is_missed(&self, message: &MessageView) -> bool {
+    pub(crate) fn expects_file(&self, message: &MessageView) -> bool {
         !self.image.dues.place.contains_key(&message.entry) && self.has_file(message)
     }
 
     /// Whether the message has a file of its own, placed or not.
     pub(crate) fn has_file(&self, message: &MessageView) -> bool {
-        self.image.building.awaited.has_bytes(message.entry) && self.setup.format.is_listed(&message.base)
+        self.image.building.awaited.has_body(message.entry) && self.setup.format.is_listed(&message.base)
     }
 }
 
 /// The result of matching a mailbox's messages with its files.
-struct Matched<'a> {
+struct FileMatch<'a> {
     /// Each message's file, by rank.
     files: Vec<Option<&'a ObservedFile>>,
     /// Files without a message.
@@ -252,7 +252,7 @@ struct Matched<'a> {
     missing: Vec<MessageView>,
 }
 
-impl<'a> Matched<'a> {
+impl<'a> FileMatch<'a> {
     fn of(view: &MailboxView, all: &'a [ObservedFile]) -> Self {
         let places: HashMap<&str, usize> = all.iter().map(|file| &*file.base).zip(0..).collect();
         let (mut is_known, mut files, mut missing) = (vec![false; all.len()], Vec::new(), Vec::new());
@@ -271,7 +271,7 @@ impl<'a> Matched<'a> {
 
 /// Flags.
 impl Owner {
-    fn observe_flags<'a>(
+    fn ingest_flags<'a>(
         &mut self,
         now: Now,
         id: MailboxId,
@@ -284,14 +284,14 @@ impl Owner {
             let told = file.changed_from.clone().map(|(system, keywords)| FlagState { system, keywords });
             let guessed = || self.image.dues.changed_from(message.entry, &seen, &have);
             let (set, clear) = match &told {
-                Some(before) => wished(&have, &seen, before, true),
-                None => wished(&have, &seen, guessed().as_ref().unwrap_or(&have), false),
+                Some(before) => external_flag_changes(&have, &seen, before, true),
+                None => external_flag_changes(&have, &seen, guessed().as_ref().unwrap_or(&have), false),
             };
             if set.is_empty() && clear.is_empty() {
                 continue;
             }
-            if self.image.dues.was_ours(message.entry, &seen) {
-                self.image.dues.write_name(message.entry);
+            if self.image.dues.had_flags(message.entry, &seen) {
+                self.image.dues.queue_rename(message.entry);
             } else if self.check_keywords(&set).is_ok() {
                 changes.entry((set, clear)).or_default().push(message.entry);
             }
@@ -312,7 +312,12 @@ impl Owner {
 ///
 /// Some keywords have no Maildir letter. A keyword is therefore cleared only if the file name is known to
 /// have shown `before`.
-fn wished(have: &FlagState, seen: &FlagState, before: &FlagState, known: bool) -> (Vec<Flag>, Vec<Flag>) {
+fn external_flag_changes(
+    have: &FlagState,
+    seen: &FlagState,
+    before: &FlagState,
+    known: bool,
+) -> (Vec<Flag>, Vec<Flag>) {
     let in_state = |flags: &FlagState, flag: &Flag| match flag {
         Flag::System(flag) => flags.system.contains(*flag),
         Flag::Keyword(keyword) => flags.keywords.contains(keyword),
@@ -331,17 +336,12 @@ fn wished(have: &FlagState, seen: &FlagState, before: &FlagState, known: bool) -
 
 /// Files that the mailbox has no message for.
 impl Owner {
-    fn observe_unknown(
-        &mut self,
-        now: Now,
-        id: MailboxId,
-        unknown: Vec<ObservedFile>,
-    ) -> Result<(), Refused> {
+    fn ingest_unknown(&mut self, now: Now, id: MailboxId, unknown: Vec<ObservedFile>) -> Result<(), Refused> {
         let mut new = Vec::new();
-        let (homes, on_their_way) = (self.homes_of(id, &unknown), self.on_their_way(id));
+        let (homes, on_their_way) = (self.find_foreign_bases(id, &unknown), self.bases_in_transit(id));
         for file in unknown {
             let own = entry_in(&file.base);
-            if !self.is_astray(now, id, &file.base, own, &homes)?
+            if !self.repair_if_misplaced(now, id, &file.base, own, &homes)?
                 && !on_their_way.contains(&file.base)
                 && !self.is_accounted_for(now, id, &file, own)
             {
@@ -349,7 +349,7 @@ impl Owner {
             }
         }
         let (mut listed, mut unlisted) = (Vec::new(), Vec::new());
-        let mut neighbour: Option<Neighbour> = None;
+        let mut neighbour: Option<ExternalUidList> = None;
         let examined = {
             let format = &*self.setup.format;
             shares::map(&new, 0, |(file, _)| format.examine(id, &file.base))
@@ -358,55 +358,67 @@ impl Owner {
             let examined = match examined {
                 // The file disappeared during the scan.
                 Err(error) if error.is_not_found() => continue,
-                Err(error) if self.has_to_wait_for(id, &error) => return Err(refused_by_disk(&error)),
+                Err(error) if self.must_defer_adoption(id, &error) => return Err(refused_by_disk(&error)),
                 Err(error) => {
                     self.has_unread = true;
                     let wrong = format!("a message file cannot be read: {}", error.source);
-                    self.left_out(&error.path, wrong, "this message, until the file can be read");
+                    self.report_skipped(&error.path, wrong, "this message, until the file can be read");
                     continue;
                 }
                 Ok(examined) => examined,
             };
             let neighbour = match &mut neighbour {
                 Some(neighbour) => neighbour,
-                None => neighbour.insert(self.neighbour(id)?),
+                None => neighbour.insert(self.read_external_uids(id)?),
             };
             match neighbour.listed.get(&file.base).cloned() {
-                Some(entry) => listed.push(Arrival { file, examined, entry: own, listed: Some(entry) }),
-                None => unlisted.push(Arrival { file, examined, entry: own, listed: None }),
+                Some(entry) => {
+                    listed.push(DiscoveredFile { file, examined, entry: own, listed: Some(entry) })
+                }
+                None => unlisted.push(DiscoveredFile { file, examined, entry: own, listed: None }),
             }
         }
-        self.heal_sizes(id, listed.iter().chain(&unlisted).map(|new| (&*new.file.base, &new.examined)));
+        self.report_wrong_sizes(
+            id,
+            listed.iter().chain(&unlisted).map(|new| (&*new.file.base, &new.examined)),
+        );
         listed.sort_by_key(|arrival| arrival.listed.as_ref().map(|listed| listed.uid));
-        let order = |arrival: &Arrival| (arrival_order(&arrival.file.base), Arc::clone(&arrival.file.base));
+        let order =
+            |arrival: &DiscoveredFile| (arrival_order(&arrival.file.base), Arc::clone(&arrival.file.base));
         unlisted.sort_by_cached_key(order);
-        self.keep_guids(listed.iter().filter_map(Arrival::former_guid))?;
-        let pop3_order =
-            |arrival: &Arrival| Some((arrival.listed.as_ref()?.uid, arrival.marks()?.pop3_order?));
-        self.note_pop3_orders(now, id, &listed.iter().filter_map(pop3_order).collect::<Vec<_>>())?;
-        self.take_in_all(now, id, &listed)?;
+        self.save_guids(listed.iter().filter_map(DiscoveredFile::legacy_guid))?;
+        let pop3_order = |arrival: &DiscoveredFile| {
+            Some((arrival.listed.as_ref()?.uid, arrival.legacy_data()?.pop3_order?))
+        };
+        self.record_pop3_orders(now, id, &listed.iter().filter_map(pop3_order).collect::<Vec<_>>())?;
+        self.ingest_in_batches(now, id, &listed)?;
         // Unlisted files get UIDs above any that the other program may have shown to clients.
         self.raise_uid_next(now, id, neighbour.map_or(0, |neighbour| neighbour.uid_next));
         if self.lost_state && !unlisted.is_empty() {
             self.skip_uids(now, id);
         }
-        self.take_in_all(now, id, &unlisted)
+        self.ingest_in_batches(now, id, &unlisted)
     }
 
     /// Marks messages up to `uid` as not recent, because they were outside `new` or the legacy index says so.
-    pub(crate) fn note_seen_before(&mut self, id: MailboxId, uid: u32) {
+    pub(crate) fn clear_recent_up_to(&mut self, id: MailboxId, uid: u32) {
         if self.image.building.raise_recent(id, uid) {
             self.timers.shown_to.insert(id, uid);
         }
     }
 
     /// Ingests files in batches, so that a failure does not lose the earlier ones.
-    fn take_in_all(&mut self, now: Now, id: MailboxId, arrivals: &[Arrival]) -> Result<(), Refused> {
-        for some in arrivals.chunks(TURN_RECORDS) {
-            self.take_in(now, id, some)?;
-            if arrivals.len() > TURN_RECORDS {
-                self.finish_turn(now, Vec::new());
-                self.check_sound()?;
+    fn ingest_in_batches(
+        &mut self,
+        now: Now,
+        id: MailboxId,
+        arrivals: &[DiscoveredFile],
+    ) -> Result<(), Refused> {
+        for some in arrivals.chunks(BATCH_RECORDS) {
+            self.ingest_files(now, id, some)?;
+            if arrivals.len() > BATCH_RECORDS {
+                self.finish_batch(now, Vec::new());
+                self.check_healthy()?;
             }
         }
         Ok(())
@@ -421,8 +433,8 @@ impl Owner {
         file: &ObservedFile,
         own: Option<EntryId>,
     ) -> bool {
-        let departed = Departed { mailbox: id, base: Arc::clone(&file.base) };
-        if self.image.dues.has_departed(id, &file.base, own.is_some(), self.is_shared()) {
+        let departed = FileInMailbox { mailbox: id, base: Arc::clone(&file.base) };
+        if self.image.dues.was_retired(id, &file.base, own.is_some(), self.is_shared()) {
             self.retire_again(now, departed);
             return true;
         }
@@ -434,10 +446,10 @@ impl Owner {
     }
 
     /// Base names whose files may be in this mailbox because a move is still pending.
-    fn on_their_way(&self, id: MailboxId) -> HashSet<Arc<str>> {
+    fn bases_in_transit(&self, id: MailboxId) -> HashSet<Arc<str>> {
         let image = &self.image;
         // A moved message's file stays where it was until the message is visible at its destination.
-        let moving = image.building.awaited.unshown().filter_map(|entry| image.state.entry(entry));
+        let moving = image.building.awaited.withheld().filter_map(|entry| image.state.entry(entry));
         let moving = moving.map(|known| Arc::clone(&known.header().base));
         let placing = image.dues.place.values();
         let placing = placing.filter(|placing| placing.mailbox == id || placing.from.contains(&id));
@@ -445,51 +457,54 @@ impl Owner {
     }
 
     /// Reads the mailbox's UID list. It is ignored unless its UIDVALIDITY matches.
-    fn neighbour(&mut self, id: MailboxId) -> Result<Neighbour, Refused> {
+    fn read_external_uids(&mut self, id: MailboxId) -> Result<ExternalUidList, Refused> {
         let Some(name) = self.image.building.name_of(&self.image.state, id) else {
-            return Ok(Neighbour::default());
+            return Ok(ExternalUidList::default());
         };
         let format = &self.setup.format;
         // After a journal loss, the lists are Roost's own and may omit newer files.
-        let is_old = self.is_taking_over(id) && !self.lost_state;
-        let lists = if is_old { format.former_knowledge(&name) } else { format.former_lists(&name) };
+        let is_old = self.is_adopting(id) && !self.lost_state;
+        let lists = if is_old { format.legacy_metadata(&name) } else { format.legacy_lists(&name) };
         let lists = match lists {
             Ok(lists) => lists,
-            Err(error) if self.has_to_wait_for(id, &error) => return Err(refused_by_disk(&error)),
+            Err(error) if self.must_defer_adoption(id, &error) => return Err(refused_by_disk(&error)),
             Err(error) => {
-                self.report("cannot read the mailbox's UID list; new files get new UIDs", &error.to_string());
-                return Ok(Neighbour::default());
+                self.log_failure(
+                    "cannot read the mailbox's UID list; new files get new UIDs",
+                    &error.to_string(),
+                );
+                return Ok(ExternalUidList::default());
             }
         };
-        if self.is_taking_over(id) {
+        if self.is_adopting(id) {
             let root = self.setup.home.maildir().to_owned();
-            self.heal_former(&root, &lists.damage);
+            self.report_legacy_damage(&root, &lists.damage);
         }
         if lists.uid_validity.is_none() || lists.uid_validity != self.uid_validity(id).ok().map(|v| v.get()) {
-            return Ok(Neighbour::default());
+            return Ok(ExternalUidList::default());
         }
-        let mut marks: HashMap<Arc<str>, Marks> = lists.marks.into_iter().collect();
+        let mut marks: HashMap<Arc<str>, LegacyMessageState> = lists.marks.into_iter().collect();
         let listed = |(uid, base, uidl): (u32, Arc<str>, _)| {
             let marks = marks.remove(&base);
-            Some((base, Listed { uid: Uid::new(uid)?, uidl, marks }))
+            Some((base, ExternalListEntry { uid: Uid::new(uid)?, uidl, marks }))
         };
-        Ok(Neighbour {
+        Ok(ExternalUidList {
             uid_next: lists.uid_next.unwrap_or(0),
             listed: lists.uids.into_iter().filter_map(listed).collect(),
         })
     }
 
     /// The UIDL under which POP3 clients of another server may know the file.
-    fn former_uidl(&self, arrival: &Arrival, number: Option<(UidValidity, Uid)>) -> Option<Arc<str>> {
+    fn legacy_uidl(&self, arrival: &DiscoveredFile, number: Option<(UidValidity, Uid)>) -> Option<Arc<str>> {
         let stored = arrival.listed.as_ref().and_then(|listed| listed.uidl.clone());
         // After a journal loss, Roost has already served the message, and any stored UIDL is in its own list.
         if stored.is_some() || arrival.entry.is_some() || self.lost_state {
             return stored;
         }
-        self.setup.limits.uidl_format.of_names(number?, Some(&arrival.file.base), Some(arrival.guid()))
+        self.setup.limits.uidl_format.expand_legacy(number?, Some(&arrival.file.base), Some(arrival.guid()))
     }
 
-    fn take_in(&mut self, now: Now, id: MailboxId, arrivals: &[Arrival]) -> Result<(), Refused> {
+    fn ingest_files(&mut self, now: Now, id: MailboxId, arrivals: &[DiscoveredFile]) -> Result<(), Refused> {
         let (stamp, modseq) = (self.stamp(now), self.stamp(now).into());
         for arrival in arrivals {
             let uid_validity = self.uid_validity(id)?;
@@ -499,14 +514,14 @@ impl Owner {
                 Some(next) => *uid >= next,
                 // The mailbox gets a home only when adoption completes. Until then, the UIDs that clients
                 // know are kept.
-                None => self.is_taking_over(id) && uid.get() > self.greatest_uid(id, uid_validity),
+                None => self.is_adopting(id) && uid.get() > self.greatest_uid(id, uid_validity),
             };
             let uid = listed.map(|listed| listed.uid).filter(is_free).or(next);
             let (entry, message, is_new) = self.identity(id, arrival, uid_validity.get(), uid)?;
-            let marks = arrival.marks();
+            let marks = arrival.legacy_data();
             // The sender may have had no reply, and delivered the message again at another site (V7).
             let has_outlived = self.lost_state && arrival.entry == Some(entry);
-            let header = Header {
+            let header = EntryHeader {
                 message,
                 content: arrival.examined.content,
                 size: arrival.examined.size,
@@ -515,7 +530,7 @@ impl Owner {
                 save_date: marks.and_then(|marks| marks.save_date).unwrap_or(now.unix_s()),
                 base: Arc::clone(&arrival.file.base),
                 delivery: has_outlived.then(|| entry.delivery()),
-                uidl: self.former_uidl(arrival, uid.map(|uid| (uid_validity, uid))),
+                uidl: self.legacy_uidl(arrival, uid.map(|uid| (uid_validity, uid))),
             };
             let (system, keywords) =
                 marks.map_or((arrival.file.flags, &arrival.file.keywords), |m| (m.system, &m.keywords));
@@ -526,7 +541,7 @@ impl Owner {
             // Use stamp zero for a recovered message, because a peer may know that it was since removed,
             // moved or read.
             let stamp = if self.lost_state && !is_new { Stamp::ZERO } else { stamp };
-            let modseq = self.modseq_of_former(marks.and_then(|marks| marks.modseq), modseq);
+            let modseq = self.adopted_modseq(marks.and_then(|marks| marks.modseq), modseq);
             self.issue_at(stamp, modseq, Op::Append(append));
             // The file is already in place. If the index has newer flags than its name, placing renames it.
             // The next scan would otherwise treat the name as an external change.
@@ -536,8 +551,8 @@ impl Owner {
             if marks.is_some_and(|marks| marks.is_expunged) {
                 self.issue_expunge(stamp, &[entry]);
             }
-            if self.is_taking_over(id) && !marks.map_or(arrival.file.fresh, |marks| marks.is_recent) {
-                self.note_seen_before(id, uid.map_or(0, Uid::get));
+            if self.is_adopting(id) && !marks.map_or(arrival.file.fresh, |marks| marks.is_recent) {
+                self.clear_recent_up_to(id, uid.map_or(0, Uid::get));
             }
         }
         Ok(())
@@ -548,7 +563,7 @@ impl Owner {
     fn identity(
         &mut self,
         id: MailboxId,
-        arrival: &Arrival,
+        arrival: &DiscoveredFile,
         uid_validity: u32,
         uid: Option<Uid>,
     ) -> Result<(EntryId, MessageId, bool), Refused> {
@@ -557,7 +572,7 @@ impl Owner {
             !self.image.state.has_entry(*entry) && !self.image.state.version().covers(entry.creation())
         };
         if let Some(entry) = arrival.entry.filter(is_new) {
-            return Ok((entry, arrival.former_guid().map_or(new_message_id(entry), |(id, _)| id), false));
+            return Ok((entry, arrival.legacy_guid().map_or(new_message_id(entry), |(id, _)| id), false));
         }
         let Some(uid) = uid.filter(|_| arrival.listed.is_some()) else {
             let entry = self.new_entry(0)?;
@@ -588,7 +603,7 @@ impl Owner {
 
 /// Messages whose files are missing.
 impl Owner {
-    pub(crate) fn observe_missing(
+    pub(crate) fn handle_missing_files(
         &mut self,
         now: Now,
         id: MailboxId,
@@ -597,19 +612,19 @@ impl Owner {
         let format = Arc::clone(&self.setup.format);
         let again = format.list(id).map_err(|error| refused_by_disk(&error))?;
         let seen: HashSet<&str> = again.iter().map(|base| &**base).collect();
-        if self.more_vanish(now, id, &missing, &seen) {
+        if self.is_deletion_ongoing(now, id, &missing, &seen) {
             return Ok(());
         }
-        let missing = self.gone(now, id, missing, &seen)?;
+        let missing = self.confirm_missing(now, id, missing, &seen)?;
         if missing.is_empty() {
             return Ok(());
         }
         self.check_volume()?;
-        let missing = self.keep_lost(now, id, missing)?;
+        let missing = self.classify_missing(now, id, missing)?;
         if missing.is_empty() {
             return Ok(());
         }
-        self.heal_removed(id, &missing);
+        self.report_removed_files(id, &missing);
         // A power failure can also undo another program's removal.
         self.image.dues.unsynced.insert(id);
         let stamp: Stamp = self.stamp(now);
@@ -625,16 +640,16 @@ impl Owner {
     /// missing files are not removals. The next owner reports the loss.
     pub(crate) fn check_volume(&mut self) -> Result<(), Refused> {
         if self.is_shared()
-            && let Some(what) = self.log.lacks()
+            && let Some(what) = self.log.reread_error()
         {
-            self.end(&Failure::NotStored { full: false, what });
+            self.stop(&CommitFailure::NotStored { full: false, what });
         }
-        self.check_sound()
+        self.check_healthy()
     }
 
     /// Returns the messages that are still missing after a second listing and a search of all other
     /// locations.
-    fn gone(
+    fn confirm_missing(
         &mut self,
         now: Now,
         id: MailboxId,
@@ -645,13 +660,13 @@ impl Owner {
         if store::seeded::trusts_listings() {
             return Ok(missing);
         }
-        missing.retain(|message| !seen.contains(&*message.base) && self.is_missed(message));
-        let held = self.put_back(id, &missing).map_err(|error| refused_by_disk(&error))?;
+        missing.retain(|message| !seen.contains(&*message.base) && self.expects_file(message));
+        let held = self.restore_from_hold(id, &missing).map_err(|error| refused_by_disk(&error))?;
         missing.retain(|message| !held.contains(&*message.base));
-        self.bring_back_strays(id, &mut missing).map_err(|error| refused_by_disk(&error))?;
-        self.keep_long_missed(now, id, &mut missing);
+        self.recover_misplaced(id, &mut missing).map_err(|error| refused_by_disk(&error))?;
+        self.retain_long_missing(now, id, &mut missing);
         if !missing.is_empty() && self.is_shared() {
-            let there = self.setup.format.list_anew(id).map_err(|error| refused_by_disk(&error))?;
+            let there = self.setup.format.list_uncached(id).map_err(|error| refused_by_disk(&error))?;
             let there: HashSet<_> = there.into_iter().collect();
             missing.retain(|message| !there.contains(&*message.base));
         }
@@ -660,16 +675,20 @@ impl Owner {
 
     /// Queues the placement of live messages whose bodies are in the hold, and returns their base names. Only
     /// Roost writes there, so a power failure must have undone the rename out of it.
-    fn put_back(&mut self, id: MailboxId, missing: &[MessageView]) -> nfs_compat::Result<HashSet<Arc<str>>> {
+    fn restore_from_hold(
+        &mut self,
+        id: MailboxId,
+        missing: &[MessageView],
+    ) -> nfs_compat::Result<HashSet<Arc<str>>> {
         // A file restored by hand can be a new message under a removed message's name.
         let is_its_name =
             |message: &&MessageView| entry_in(&message.base).is_none_or(|entry| entry == message.entry);
         let own: Vec<_> = missing.iter().filter(is_its_name).collect();
         let bases = own.iter().map(|message| message.base.shared()).collect();
-        let held = self.setup.format.held(&bases)?;
+        let held = self.setup.format.in_hold(&bases)?;
         for message in own.into_iter().filter(|message| held.contains(&*message.base)) {
             let base = message.base.shared();
-            let placing = Placing { mailbox: id, base, from: Vec::new(), attempts: 0 };
+            let placing = PendingPlacement { mailbox: id, base, from: Vec::new(), attempts: 0 };
             self.image.dues.place.insert(message.entry, placing);
         }
         Ok(held)

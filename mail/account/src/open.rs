@@ -12,28 +12,30 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use journal::{CheckpointName, CheckpointPin, Entry, Garbled, Mark, ReadError, Tail, read_exact, read_tail};
+use journal::{
+    CheckpointName, CheckpointPin, Entry, JournalCorruption, Mark, ReadError, Tail, read_exact, read_tail,
+};
 use model::{AccountId, ReplicaId, Stamp};
 use nfs_compat::{ErrorKind, Fs};
-use store::healed::{Harm, Healed};
+use store::healed::{DamageKind, Healed};
 use store::index::checkpoint::{self, Chain, CheckpointError};
 use store::paths::Home;
 
 use crate::door::Refused;
 use crate::healed;
-use crate::heights::Heights;
-use crate::image::Image;
-use crate::log::{Found, Log};
+use crate::heights::HighWaterMarks;
+use crate::image::AccountImage;
+use crate::log::{CommitLog, JournalAtOpen};
 use crate::owner::{Owner, seed};
-use crate::parting::{self, Parting};
+use crate::parting::{self, CleanClose};
 use crate::patience::Shortfall;
 use crate::reader::Reader;
-use crate::recover::Loss;
+use crate::recover::JournalLoss;
 use crate::settle::CHECKPOINT_AT_ONCE;
 use crate::setup::{Now, Setup};
-use crate::spilled::{Whose, pinned};
+use crate::spilled::{CheckpointAuthor, checkpoint_ref};
 use crate::tenure::{Volume, WitnessError, Witnessed};
-use crate::uncounted::Uncounted;
+use crate::uncounted::UncommittedTail;
 
 /// Why an account cannot be opened.
 #[derive(Debug, thiserror::Error)]
@@ -42,7 +44,7 @@ pub enum OpenError {
     #[error("acknowledged changes are missing: {0}")]
     Durability(String),
     /// A shared volume lacks committed data. This host's view may be stale, so the caller retries with
-    /// [`Patience`](crate::patience::Patience).
+    /// [`OpenRetry`](crate::patience::OpenRetry).
     #[error(transparent)]
     Behind(Box<Shortfall>),
     /// The coordination service did not answer. The caller retries.
@@ -62,10 +64,10 @@ pub enum OpenError {
 }
 
 /// An account as read from disk, before an owner starts.
-pub(crate) struct Start {
-    pub(crate) image: Image,
-    pub(crate) found: Found,
-    pub(crate) loss: Option<Loss>,
+pub(crate) struct LoadedAccount {
+    pub(crate) image: AccountImage,
+    pub(crate) found: JournalAtOpen,
+    pub(crate) loss: Option<JournalLoss>,
     /// Damage that was worked around while reading.
     pub(crate) healed: Vec<Healed>,
 }
@@ -75,8 +77,8 @@ impl Owner {
     pub fn open(setup: Setup, now: Now) -> Result<Self, OpenError> {
         let stalls = setup.tenure.watched.stalls();
         let witness = setup.tenure.witness.read(setup.account)?;
-        let start = Start::counted(&setup, witness.as_ref())?;
-        Self::begin(setup, start, witness.as_ref(), stalls, now)
+        let start = LoadedAccount::read_committed(&setup, witness.as_ref())?;
+        Self::from_loaded(setup, start, witness.as_ref(), stalls, now)
     }
 
     /// Returns a handle that reads messages from any thread without waiting for the owner.
@@ -90,19 +92,19 @@ impl Owner {
 
     /// Starts an owner on a loaded account. `stalls` is the volume's stall count from before the account was
     /// read.
-    pub(crate) fn begin(
+    pub(crate) fn from_loaded(
         setup: Setup,
-        start: Start,
+        start: LoadedAccount,
         witness: Option<&Witnessed>,
         stalls: u64,
         now: Now,
     ) -> Result<Self, OpenError> {
-        let mut heights = Heights::of(&start.image.state);
+        let mut heights = HighWaterMarks::from_state(&start.image.state);
         witness.iter().for_each(|witness| heights.join(&witness.heights));
         heights.uid_validity = heights.uid_validity.max(setup.past.uid_validity_floor());
         let replica = replica_of(&start.image, &setup, now);
-        let uncounted = Uncounted::read(&setup, &start, replica, &mut heights);
-        let Start { mut image, found, loss, healed } = start;
+        let uncounted = UncommittedTail::read(&setup, &start, replica, &mut heights);
+        let LoadedAccount { mut image, found, loss, healed } = start;
         image.state.clock_mut().observe(Stamp::from_u64(heights.modseq));
         // An earlier owner may have created the journal and stopped before the first record.
         let is_new = loss.is_none() && found.mark.is_none_or(|mark| mark.lsn == 0);
@@ -110,76 +112,79 @@ impl Owner {
         image.dues.epoch = setup.tenure.epoch;
         // A stale owner that could still rename files has the previous epoch (L-OB1).
         let oldest = found.mark.as_ref().map_or(setup.tenure.epoch, |mark| mark.epoch);
-        let left_renames = image.dues.take_over(oldest, now.unix_us);
-        image.dues.departed.iter().for_each(|left| setup.format.note_departed(&left.base, now.unix_s()));
+        let left_renames = image.dues.resume(oldest, now.unix_us);
+        image.dues.departed.iter().for_each(|left| setup.format.record_retired(&left.base, now.unix_s()));
         let is_settled = found.is_settled;
         let home = setup.home.clone();
         let (fs, tenure) = (Arc::clone(&setup.fs), setup.tenure.clone());
-        let log = Log::new(fs, &home, setup.account, setup.node, tenure, found, (heights, stalls));
+        let log = CommitLog::new(fs, &home, setup.account, setup.node, tenure, found, (heights, stalls));
         let mut owner = Self::assemble(setup, image, log, (replica, heights), now);
         owner.uncounted = uncounted;
-        healed.into_iter().for_each(|healed| owner.heal(healed));
-        let wanted = owner.wanted().into_iter().map(|(id, _)| id).collect();
-        owner.image.dues.give_up_placing(&wanted);
+        healed.into_iter().for_each(|healed| owner.report_damage(healed));
+        let wanted = owner.existing_mailboxes().into_iter().map(|(id, _)| id).collect();
+        owner.image.dues.cancel_placements(&wanted);
         if left_renames || (owner.log.records_since_checkpoint() > 0 && !is_settled) {
             owner.image.dues.unsynced = wanted;
         }
-        owner.look_for_returned(now);
+        owner.restore_revived(now);
         owner.publish();
-        owner.shown_by_predecessor();
+        owner.skip_earlier_recent();
         if let Some(loss) = loss {
             owner.recover(now, loss)?;
         }
-        owner.look_around(now, is_new)?;
+        owner.reconcile_store(now, is_new)?;
         Ok(owner)
     }
 
     /// Adopts what is on disk, and then brings the store in line with the journal.
-    fn look_around(&mut self, now: Now, is_new: bool) -> Result<(), OpenError> {
+    fn reconcile_store(&mut self, now: Now, is_new: bool) -> Result<(), OpenError> {
         if is_new {
-            self.outlive_lost_state(now)?;
+            self.detect_lost_journal(now)?;
         } else {
-            self.search_again(now)?;
+            self.resume_recovery_scan(now)?;
         }
         let refused = |refused: Refused| OpenError::NotStored(refused.to_string());
-        self.inherit(now, is_new).map_err(refused)?;
+        self.adopt_store(now, is_new).map_err(refused)?;
         if is_new {
-            self.tell_unnamed()?;
+            self.report_invalid_names()?;
         }
         // If the store cannot be listed, it is scanned again later. Journaled mail stays readable meanwhile.
         match (!self.defer_empty_home(now)).then(|| self.discover(now)) {
             None => {}
             Some(Ok(true)) => {
-                self.end_search(now)?;
+                self.finish_recovery_scan(now)?;
                 self.create_configured(now).map_err(refused)?;
             }
-            Some(Ok(false)) => self.create_beside_untaken(now).map_err(refused)?,
+            Some(Ok(false)) => self.ensure_inbox(now).map_err(refused)?,
             Some(Err(trouble)) => {
-                self.check_sound().map_err(refused)?;
-                self.report("cannot scan for mailboxes created by other programs; will retry", &trouble.to_string());
-                self.create_beside_untaken(now).map_err(refused)?;
+                self.check_healthy().map_err(refused)?;
+                self.log_failure(
+                    "cannot scan for mailboxes created by other programs; will retry",
+                    &trouble.to_string(),
+                );
+                self.ensure_inbox(now).map_err(refused)?;
             }
         }
-        self.end_inheriting(now);
+        self.finish_store_adoption(now);
         self.declare_homes(now);
-        if let Err(refused) = self.settle_numbers(now) {
-            self.report("cannot assign UIDs to messages from another site", &refused.to_string());
+        if let Err(refused) = self.resolve_uids(now) {
+            self.log_failure("cannot assign UIDs to messages from another site", &refused.to_string());
         }
-        self.look_for_subscriptions(now);
-        self.finish_turn(now, Vec::new());
-        self.check_sound().map_err(refused)?;
+        self.try_adopt_subscriptions(now);
+        self.finish_batch(now, Vec::new());
+        self.check_healthy().map_err(refused)?;
         self.image.dues.arrange = true;
-        self.carry_out(now);
-        self.take_glances();
-        self.look_at_emptied(now);
-        self.check_sound().map_err(refused)?;
-        self.note_how_far_counted(is_new || self.lost_state)?;
+        self.apply_writeback(now);
+        self.load_dir_times();
+        self.scan_recreated(now);
+        self.check_healthy().map_err(refused)?;
+        self.write_commit_marker(is_new || self.lost_state)?;
         self.lost_state = false;
         if self.wants_checkpoint()
             && let Err(what) = self.checkpoint(now)
         {
-            self.check_sound().map_err(refused)?;
-            self.report("cannot write a checkpoint; changes are safe in the journal", &what);
+            self.check_healthy().map_err(refused)?;
+            self.log_failure("cannot write a checkpoint; changes are safe in the journal", &what);
         }
         self.publish();
         Ok(())
@@ -190,7 +195,7 @@ impl Owner {
 const FIRST_INCARNATIONS: u64 = 1 << 19;
 
 /// The replica id under which this site last issued operations.
-fn replica_of(image: &Image, setup: &Setup, now: Now) -> ReplicaId {
+fn replica_of(image: &AccountImage, setup: &Setup, now: Now) -> ReplicaId {
     let own = image.state.version().iter().map(|(rid, _)| rid).filter(|rid| rid.site() == setup.site);
     own.max().filter(|rid| rid.incarnation() > 0).unwrap_or_else(|| first_replica(setup, now))
 }
@@ -203,14 +208,17 @@ fn first_replica(setup: &Setup, now: Now) -> ReplicaId {
     ReplicaId::new(setup.site, 1 + incarnation as u32)
 }
 
-impl Start {
+impl LoadedAccount {
     /// Reads the committed state from the volume.
-    pub(crate) fn counted(setup: &Setup, witness: Option<&Witnessed>) -> Result<Self, OpenError> {
+    pub(crate) fn read_committed(setup: &Setup, witness: Option<&Witnessed>) -> Result<Self, OpenError> {
         let start = Self::read(setup, witness);
         // Another account's journal looks garbled or missing, and healing it would destroy that account.
         let is_whole = start.as_ref().is_ok_and(|start| start.loss.is_none() && start.found.mark.is_some());
-        let whose =
-            if is_whole { None } else { journal::whose(&*setup.fs, &setup.home.journal()).ok().flatten() };
+        let whose = if is_whole {
+            None
+        } else {
+            journal::account_of(&*setup.fs, &setup.home.journal()).ok().flatten()
+        };
         match whose.filter(|whose| *whose != setup.account) {
             Some(other) => {
                 let user = &setup.user;
@@ -227,23 +235,23 @@ impl Start {
     fn read(setup: &Setup, witness: Option<&Witnessed>) -> Result<Self, OpenError> {
         match (setup.tenure.volume, witness) {
             (Volume::Shared, None) => Ok(Self::fresh(setup)),
-            (Volume::Shared, Some(witness)) => Self::exactly(setup, witness),
-            (Volume::Private, witness) => Self::tail(setup, witness.map(Witnessed::mark).as_ref()),
+            (Volume::Shared, Some(witness)) => Self::read_witnessed(setup, witness),
+            (Volume::Private, witness) => Self::read_synced(setup, witness.map(Witnessed::mark).as_ref()),
         }
     }
 
     /// An account without any commit.
     fn fresh(setup: &Setup) -> Self {
         Self {
-            image: Image::new(setup.account, setup.site),
-            found: Found::default(),
+            image: AccountImage::new(setup.account, setup.site),
+            found: JournalAtOpen::default(),
             loss: None,
             healed: Vec::new(),
         }
     }
 
     /// Reads exactly up to the witness, or reports what the volume lacks.
-    fn exactly(setup: &Setup, witness: &Witnessed) -> Result<Self, OpenError> {
+    fn read_witnessed(setup: &Setup, witness: &Witnessed) -> Result<Self, OpenError> {
         let mark = witness.mark();
         let behind = |short: PathBuf, found: String| {
             let file = setup.home.journal().join(mark.name().to_string());
@@ -253,7 +261,7 @@ impl Start {
         let replay = match read_exact(&*setup.fs, &journal, setup.account, &mark) {
             Ok(replay) => replay,
             Err(error) => {
-                if let Some(start) = Self::of_checkpoint_at(setup, &mark)? {
+                if let Some(start) = Self::from_checkpoint_at(setup, &mark)? {
                     return Ok(start);
                 }
                 let found = error.to_string();
@@ -280,16 +288,16 @@ impl Start {
         }
     }
 
-    fn tail(setup: &Setup, expected: Option<&Mark>) -> Result<Self, OpenError> {
+    fn read_synced(setup: &Setup, expected: Option<&Mark>) -> Result<Self, OpenError> {
         let read = read_tail(&*setup.fs, &setup.home.journal(), setup.account, expected);
         if let (Err(_), Some(mark)) = (&read, expected)
-            && let Some(start) = Self::of_checkpoint_at(setup, mark)?
+            && let Some(start) = Self::from_checkpoint_at(setup, mark)?
         {
             return Ok(start);
         }
         match read {
-            Ok(tail) => Self::of_tail(setup, tail),
-            Err(ReadError::Garbled(garbled)) => Self::around(setup, &garbled, expected),
+            Ok(tail) => Self::from_tail(setup, tail),
+            Err(ReadError::Garbled(garbled)) => Self::read_around_damage(setup, &garbled, expected),
             Err(error @ (ReadError::Stale { .. } | ReadError::Mismatch { .. })) => {
                 Err(OpenError::Durability(error.to_string()))
             }
@@ -300,7 +308,7 @@ impl Start {
 
     /// Starts from the checkpoint alone, if the witnessed segment is lost and had no record after that checkpoint. This is how a clean
     /// stop leaves an account. The owner that wrote the segment named the checkpoint after its own epoch and the last record.
-    fn of_checkpoint_at(setup: &Setup, mark: &Mark) -> Result<Option<Self>, OpenError> {
+    fn from_checkpoint_at(setup: &Setup, mark: &Mark) -> Result<Option<Self>, OpenError> {
         let (fs, journal) = (&*setup.fs, setup.home.journal());
         let name = CheckpointName { epoch: mark.epoch, lsn: mark.lsn };
         let chain = match checkpoint::read_unpinned(fs, &setup.home.checkpoints(), &name.to_string()) {
@@ -328,11 +336,11 @@ impl Start {
         start.found.records_since_checkpoint = CHECKPOINT_AT_ONCE;
         let wrong = "the newest segment of the journal is gone, cut off or garbled";
         let done = "the account is read from its checkpoint, which holds every acknowledged change";
-        start.healed.push(Healed::new(Harm::JournalGarbled, file.display(), wrong, done));
+        start.healed.push(Healed::new(DamageKind::JournalGarbled, file.display(), wrong, done));
         Ok(Some(start))
     }
 
-    fn of_tail(setup: &Setup, tail: Tail) -> Result<Self, OpenError> {
+    fn from_tail(setup: &Setup, tail: Tail) -> Result<Self, OpenError> {
         for orphan in tail.orphans.iter().filter(|orphan| orphan.records > 0) {
             let (account, segment, records) = (setup.account, orphan.name, orphan.records);
             tracing::warn!(%account, %segment, records, "ignoring an orphaned journal segment that no later segment continues");
@@ -348,18 +356,18 @@ impl Start {
     }
 
     /// Loads the readable records before and after a corrupt part of the journal.
-    pub(crate) fn around(
+    pub(crate) fn read_around_damage(
         setup: &Setup,
-        garbled: &Garbled,
+        garbled: &JournalCorruption,
         expected: Option<&Mark>,
     ) -> Result<Self, OpenError> {
-        let loss = Loss {
+        let loss = JournalLoss {
             what: format!("segment {} is garbled at {}", garbled.segment, garbled.offset),
             segment: Some(garbled.segment),
             after: garbled.after.iter().map(|entry| entry.record.clone()).collect(),
             after_lsns: garbled.after.iter().map(|entry| entry.lsn).collect(),
             has_gap: false,
-            lsn: Loss::lsn_after(garbled.before.iter().chain(&garbled.after), expected),
+            lsn: JournalLoss::highest_lsn(garbled.before.iter().chain(&garbled.after), expected),
             proven_lsn: 0,
         };
         Self::with_loss(setup, garbled.checkpoint, &garbled.before, loss)
@@ -369,16 +377,16 @@ impl Start {
         setup: &Setup,
         checkpoint: Option<CheckpointPin>,
         before: &[Entry],
-        mut loss: Loss,
+        mut loss: JournalLoss,
     ) -> Result<Self, OpenError> {
         let mut healed = Vec::new();
-        let loaded = checkpoint.map(|pin| load(setup, &pin, &mut healed)).transpose()?.flatten();
+        let loaded = checkpoint.map(|pin| load_checkpoint(setup, &pin, &mut healed)).transpose()?.flatten();
         let (mut image, covered) = match (loaded, checkpoint) {
             (Some(image), Some(pin)) => (image, pin.name.lsn),
             (None, Some(_)) | (Some(_), None) | (None, None) => {
                 // On a shared volume, a checkpoint beyond the commit point comes from an aborted start.
                 let is_shared = setup.tenure.volume == Volume::Shared;
-                newest_or_none(setup, if is_shared { loss.lsn } else { u64::MAX }, checkpoint)?
+                newest_or_empty(setup, if is_shared { loss.lsn } else { u64::MAX }, checkpoint)?
             }
         };
         loss.proven_lsn = before.last().map_or(covered, |entry| entry.lsn.max(covered));
@@ -394,8 +402,9 @@ impl Start {
         }
         // Records that cannot be applied are reissued, together with those after the damage.
         loss.after.splice(..0, not_joined);
-        let mark = Loss::mark(setup, loss.lsn)?;
-        let found = Found { mark: Some(mark), newest: newest_segment(setup)?, ..Found::default() };
+        let mark = JournalLoss::restart_mark(setup, loss.lsn)?;
+        let found =
+            JournalAtOpen { mark: Some(mark), newest: newest_segment(setup)?, ..JournalAtOpen::default() };
         Ok(Self { image, found, loss: Some(loss), healed })
     }
 
@@ -410,27 +419,27 @@ impl Start {
         let is_settled = parting.as_ref().is_some_and(|parting| parting.lsn() == mark.lsn);
         let mut healed = Vec::new();
         let (image, records_since_checkpoint) = match pin {
-            None => (join(Image::new(setup.account, setup.site), entries)?, mark.lsn),
+            None => (apply_entries(AccountImage::new(setup.account, setup.site), entries)?, mark.lsn),
             Some(pin) => match load_paged(setup, pin, &mut healed)? {
                 Some(mut image) => {
-                    let paid = parting.as_ref().map_or(0, Parting::lsn);
+                    let paid = parting.as_ref().map_or(0, CleanClose::lsn);
                     let (paid, owed) = entries.split_at(entries.partition_point(|entry| entry.lsn <= paid));
-                    image = join(image, paid)?;
+                    image = apply_entries(image, paid)?;
                     if let Some(parting) = parting {
-                        parting.settle(&mut image);
+                        parting.apply_to(&mut image);
                     }
                     // If a `.twin` copy had to be read, write a new checkpoint so that there are two copies
                     // again.
                     let since =
                         if image.links.is_empty() { CHECKPOINT_AT_ONCE } else { entries.len() as u64 };
-                    (join(image, owed)?, since)
+                    (apply_entries(image, owed)?, since)
                 }
                 // A new checkpoint is written as soon as the account is open.
                 None => (without_checkpoint(setup, mark.lsn, pin)?, CHECKPOINT_AT_ONCE),
             },
         };
         let segments: BTreeSet<_> = entries.iter().map(|entry| entry.segment).collect();
-        let found = Found {
+        let found = JournalAtOpen {
             mark: Some(mark),
             checkpoint: pin,
             newest,
@@ -453,8 +462,12 @@ fn newest_segment(setup: &Setup) -> Result<Option<journal::SegmentName>, OpenErr
 
 /// Loads a pinned checkpoint, or returns `None` if it is missing or corrupt. Damage reports are appended to
 /// the last argument.
-fn load(setup: &Setup, pin: &CheckpointPin, healed: &mut Vec<Healed>) -> Result<Option<Image>, OpenError> {
-    let chain = checkpoint::read(&*setup.fs, &setup.home.checkpoints(), &pinned(pin));
+fn load_checkpoint(
+    setup: &Setup,
+    pin: &CheckpointPin,
+    healed: &mut Vec<Healed>,
+) -> Result<Option<AccountImage>, OpenError> {
+    let chain = checkpoint::read(&*setup.fs, &setup.home.checkpoints(), &checkpoint_ref(pin));
     let twins: Vec<_> =
         chain.iter().flat_map(|chain| &chain.twinned).map(|file| healed::twin(setup, file)).collect();
     let Some(mut image) = decode((setup.account, &setup.user), chain)? else {
@@ -474,25 +487,25 @@ fn load_paged(
     setup: &Setup,
     pin: CheckpointPin,
     healed: &mut Vec<Healed>,
-) -> Result<Option<Image>, OpenError> {
-    if let Some(image) = Image::of_pages(setup, &pin, healed) {
+) -> Result<Option<AccountImage>, OpenError> {
+    if let Some(image) = AccountImage::from_pages(setup, &pin, healed) {
         return Ok(Some(image));
     }
-    let mut image = load(setup, &pin, healed)?;
+    let mut image = load_checkpoint(setup, &pin, healed)?;
     // Skip this if a `.twin` copy was read, because a new checkpoint follows at once.
     image
         .iter_mut()
         .filter(|image| !image.links.is_empty())
-        .for_each(|image| image.spill(setup, pin, Whose::Predecessors));
+        .for_each(|image| image.spill(setup, pin, CheckpointAuthor::Predecessors));
     Ok(image)
 }
 
 /// The image as of a committed checkpoint, rebuilt from the journal if the checkpoint is unreadable.
-pub(crate) fn as_of(setup: &Setup, pin: CheckpointPin) -> Result<Image, OpenError> {
-    let loaded = load(setup, &pin, &mut Vec::new())?;
+pub(crate) fn image_at(setup: &Setup, pin: CheckpointPin) -> Result<AccountImage, OpenError> {
+    let loaded = load_checkpoint(setup, &pin, &mut Vec::new())?;
     let mut image = loaded.map_or_else(|| without_checkpoint(setup, pin.name.lsn, pin), Ok)?;
     // Flush pending edits into the pages.
-    image.state.take_touched();
+    image.state.take_dirty();
     image.building.snapshot(&image.state, (setup.tenure.epoch, pin.name.lsn), Default::default());
     Ok(image)
 }
@@ -500,9 +513,9 @@ pub(crate) fn as_of(setup: &Setup, pin: CheckpointPin) -> Result<Image, OpenErro
 fn decode(
     (account, user): (AccountId, &str),
     chain: Result<Chain, CheckpointError>,
-) -> Result<Option<Image>, OpenError> {
+) -> Result<Option<AccountImage>, OpenError> {
     let damage = match chain {
-        Ok(chain) => match Image::decode_chain(&chain.links) {
+        Ok(chain) => match AccountImage::decode_chain(&chain.links) {
             Ok(image) => return Ok(Some(image)),
             Err(damage) => damage,
         },
@@ -522,7 +535,7 @@ pub(crate) fn newest_readable(
     whose: (AccountId, &str),
     up_to: u64,
     garbled: Option<CheckpointPin>,
-) -> Result<Option<(Image, u64)>, OpenError> {
+) -> Result<Option<(AccountImage, u64)>, OpenError> {
     let directory = home.checkpoints();
     let mut newer = None;
     for name in journal::trim::checkpoint_names(fs, &directory)?.into_iter().rev() {
@@ -532,7 +545,7 @@ pub(crate) fn newest_readable(
         let payload = checkpoint::read_unpinned(fs, &directory, &name.to_string());
         match decode(whose, payload) {
             // This checkpoint may never have been committed, so no increment may build on it.
-            Ok(Some(image)) => return Ok(Some((Image { links: Vec::new(), ..image }, name.lsn))),
+            Ok(Some(image)) => return Ok(Some((AccountImage { links: Vec::new(), ..image }, name.lsn))),
             Ok(None) => {}
             // A single flipped bit can look like a newer version, so try older checkpoints first.
             Err(error @ OpenError::Newer(_)) => newer = newer.or(Some(error)),
@@ -543,58 +556,58 @@ pub(crate) fn newest_readable(
 }
 
 /// Like `newest_readable`, but falls back to an empty image at LSN 0.
-fn newest_or_none(
+fn newest_or_empty(
     setup: &Setup,
     up_to: u64,
     garbled: Option<CheckpointPin>,
-) -> Result<(Image, u64), OpenError> {
+) -> Result<(AccountImage, u64), OpenError> {
     let newest = newest_readable(&*setup.fs, &setup.home, (setup.account, &setup.user), up_to, garbled)?;
-    Ok(newest.unwrap_or_else(|| (Image::new(setup.account, setup.site), 0)))
+    Ok(newest.unwrap_or_else(|| (AccountImage::new(setup.account, setup.site), 0)))
 }
 
 /// Rebuilds the state up to `last` from an older checkpoint, if there is one, and the records after it.
-fn without_checkpoint(setup: &Setup, last: u64, garbled: CheckpointPin) -> Result<Image, OpenError> {
+fn without_checkpoint(setup: &Setup, last: u64, garbled: CheckpointPin) -> Result<AccountImage, OpenError> {
     let lost = |what: &str| OpenError::Durability(format!("the checkpoint cannot be read, and {what}"));
     let journal = setup.home.journal();
-    let shown = journal::Show::new(&*setup.fs, &journal, setup.account);
+    let shown = journal::JournalListing::new(&*setup.fs, &journal, setup.account);
     let shown = shown.map_err(|error| lost(&error.to_string()))?;
     let mut entries: Vec<Entry> = Vec::new();
     for line in shown {
         match line.map_err(|error| lost(&error.to_string()))? {
-            journal::Shown::Record(entry) if entry.lsn <= last => entries.push(entry),
-            journal::Shown::Record(_)
-            | journal::Shown::Torn(_)
-            | journal::Shown::Garbled { .. }
-            | journal::Shown::Orphan(_) => {}
+            journal::JournalItem::Record(entry) if entry.lsn <= last => entries.push(entry),
+            journal::JournalItem::Record(_)
+            | journal::JournalItem::Torn(_)
+            | journal::JournalItem::Garbled { .. }
+            | journal::JournalItem::Orphan(_) => {}
         }
     }
     // A checkpoint that was never pinned may cover uncommitted records. It must be at or below the commit
     // point, and come from an epoch that committed.
-    let (mut image, mut covered) = newest_or_none(setup, last, Some(garbled))?;
+    let (mut image, mut covered) = newest_or_empty(setup, last, Some(garbled))?;
     // Version 0.1.0 could write a checkpoint after a failed commit. The next owner reused the sequence numbers of its
     // uncommitted operations, so replay would skip the committed ones as duplicates.
     while covered > 0
         && entries.iter().any(|entry| entry.lsn > covered && image.state.version().covers(entry.record.dot))
     {
-        (image, covered) = newest_or_none(setup, covered - 1, Some(garbled))?;
+        (image, covered) = newest_or_empty(setup, covered - 1, Some(garbled))?;
     }
-    let joined = join_behind(image, covered, entries, last)?;
+    let joined = replay_after(image, covered, entries, last)?;
     joined.ok_or_else(|| lost("records since the previous checkpoint are missing"))
 }
 
 /// Applies the records after `covered`, up to `last`. Returns `None` if any is missing.
-pub(crate) fn join_behind(
-    image: Image,
+pub(crate) fn replay_after(
+    image: AccountImage,
     covered: u64,
     mut entries: Vec<Entry>,
     last: u64,
-) -> Result<Option<Image>, OpenError> {
+) -> Result<Option<AccountImage>, OpenError> {
     entries.retain(|entry| entry.lsn > covered);
     let is_whole = entries.iter().map(|entry| entry.lsn).eq(covered + 1..=last);
-    is_whole.then(|| join(image, &entries)).transpose()
+    is_whole.then(|| apply_entries(image, &entries)).transpose()
 }
 
-fn join(mut image: Image, entries: &[Entry]) -> Result<Image, OpenError> {
+fn apply_entries(mut image: AccountImage, entries: &[Entry]) -> Result<AccountImage, OpenError> {
     for entry in entries {
         image.dues.epoch = entry.segment.epoch;
         let applied = image.apply(&entry.record);

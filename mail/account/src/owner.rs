@@ -17,31 +17,33 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use model::{Dot, EntryId, Kept, MailboxId, ModSeq, Op, Record, ReplicaId, SiteId, Stamp, VersionVector};
+use model::{
+    BodyLocation, Dot, EntryId, MailboxId, ModSeq, Op, Record, ReplicaId, SiteId, Stamp, VersionVector,
+};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use store::healed::Healed;
 
-use crate::carried_over::CarriedOver;
+use crate::carried_over::LegacyModSeqs;
 use crate::conflicts::Conflicts;
-use crate::door::{Done, Refused, Reply, Request};
-use crate::doubts::Doubts;
-use crate::expunged::Burst;
-use crate::feed::Feed;
-use crate::first_use::Creation;
-use crate::heights::Heights;
-use crate::homes::Activity;
-use crate::image::Image;
-use crate::join::Guarded;
-use crate::log::{Failure, Log};
-use crate::lost::Vanished;
-use crate::roaming::Roamed;
+use crate::door::{AccountResponse, Refused, Reply, Request};
+use crate::doubts::RemovalGuard;
+use crate::expunged::RemovalBurst;
+use crate::feed::OutboundBuffer;
+use crate::first_use::CreationTiming;
+use crate::heights::HighWaterMarks;
+use crate::homes::SiteActivity;
+use crate::image::AccountImage;
+use crate::join::BlockedMerge;
+use crate::log::{CommitFailure, CommitLog};
+use crate::lost::VanishedFiles;
+use crate::roaming::TranslationCounts;
 use crate::settle::Timers;
 pub use crate::setup::{Limits, Now, Setup};
-use crate::snapshot::{Shown, Snapshot};
+use crate::snapshot::{Snapshot, VisibleVersion};
 use crate::uid::Renumbered;
-use crate::uncounted::Uncounted;
-use crate::unread::Suspects;
+use crate::uncounted::UncommittedTail;
+use crate::unread::SuspectBodies;
 
 /// Maximum entries in one operation. Larger requests are split.
 pub(crate) const OP_ENTRIES_MAX: usize = 1000;
@@ -49,11 +51,11 @@ pub(crate) const OP_ENTRIES_MAX: usize = 1000;
 /// The owner of one account.
 pub struct Owner {
     pub(crate) setup: Setup,
-    pub(crate) image: Image,
-    pub(crate) log: Log,
+    pub(crate) image: AccountImage,
+    pub(crate) log: CommitLog,
     pub(crate) replica: ReplicaId,
     pub(crate) random: StdRng,
-    pub(crate) turn: Turn,
+    pub(crate) turn: CommitBatch,
     pub(crate) snapshot: Arc<Snapshot>,
     pub(crate) timers: Timers,
     /// Messages whose files were not found, with their mailbox and the time of the first miss
@@ -61,19 +63,19 @@ pub struct Owner {
     pub(crate) missed: BTreeMap<EntryId, (MailboxId, u64)>,
     /// Mailboxes whose last listing still differs from the journal.
     pub(crate) unmatched: BTreeSet<MailboxId>,
-    pub(crate) vanished: Vanished,
-    pub(crate) burst: Burst,
+    pub(crate) vanished: VanishedFiles,
+    pub(crate) burst: RemovalBurst,
     /// The number of keywords last passed to the store.
     pub(crate) keywords_told: usize,
     /// The high-water marks when this owner started.
-    pub(crate) inherited: Heights,
-    pub(crate) uncounted: Uncounted,
+    pub(crate) inherited: HighWaterMarks,
+    pub(crate) uncounted: UncommittedTail,
     /// Recent records to send to peer sites.
-    pub(crate) feed: Feed,
+    pub(crate) feed: OutboundBuffer,
     /// The last known version vector of each peer site.
     pub(crate) heard: BTreeMap<SiteId, VersionVector>,
     /// A peer's latest report of what its clients can see. It is processed when the current batch commits.
-    pub(crate) shown_elsewhere: Option<(SiteId, Shown)>,
+    pub(crate) shown_elsewhere: Option<(SiteId, VisibleVersion)>,
     /// When this owner started.
     pub(crate) began: Now,
     /// True if peers may have operations of this replica that a rollback lost here ([`crate::past`]).
@@ -81,11 +83,11 @@ pub struct Owner {
     /// True once a peer has returned operations that this site had lost.
     pub(crate) learns_own_past: bool,
     /// How long to wait for the bodies of merged messages, as a deadline in UNIX milliseconds
-    /// ([`Owner::is_filling`]).
+    /// ([`Owner::awaits_bodies`]).
     pub(crate) filling_until_ms: u64,
     /// True during recovery from a journal loss, when clients may know the files under other UIDs.
     pub(crate) lost_state: bool,
-    pub(crate) carried_over: Option<CarriedOver>,
+    pub(crate) carried_over: Option<LegacyModSeqs>,
     /// True if the current scan found that another program removed or moved messages.
     pub(crate) others_removed: bool,
     /// True if a scan found message files that could not be read.
@@ -94,20 +96,20 @@ pub struct Owner {
     pub(crate) lacks_subscriptions: bool,
     /// Damage reports that have not been collected yet.
     pub(crate) healed: Vec<Healed>,
-    pub(crate) suspects: Suspects,
+    pub(crate) suspects: SuspectBodies,
     pub(crate) conflicts: Conflicts,
-    pub(crate) doubts: Doubts,
+    pub(crate) doubts: RemovalGuard,
     pub(crate) renumbered: Renumbered,
-    pub(crate) roamed: Roamed,
-    pub(crate) guarded: Option<Guarded>,
-    pub(crate) activity: Activity,
-    pub(crate) creation: Creation,
+    pub(crate) roamed: TranslationCounts,
+    pub(crate) guarded: Option<BlockedMerge>,
+    pub(crate) activity: SiteActivity,
+    pub(crate) creation: CreationTiming,
     broken: Option<&'static str>,
 }
 
 /// The uncommitted records and staged bodies of the current batch.
 #[derive(Default)]
-pub(crate) struct Turn {
+pub(crate) struct CommitBatch {
     records: Vec<Record>,
     staged: Vec<(MailboxId, Arc<str>)>,
     /// New mailboxes, whose directories are created only after the commit.
@@ -118,32 +120,32 @@ pub(crate) struct Turn {
 impl Owner {
     pub(crate) fn assemble(
         setup: Setup,
-        image: Image,
-        log: Log,
-        (replica, inherited): (ReplicaId, Heights),
+        image: AccountImage,
+        log: CommitLog,
+        (replica, inherited): (ReplicaId, HighWaterMarks),
         now: Now,
     ) -> Self {
         let random = StdRng::seed_from_u64(seed(&setup, now));
         let snapshot = Snapshot::empty(setup.account);
-        let feed = Feed::after(image.state.version());
+        let feed = OutboundBuffer::after(image.state.version());
         let doubts_past = setup.sites.count() > 0 && image.state.version().seq(replica) > 0;
         Self {
-            creation: Creation::at_opening(&setup),
+            creation: CreationTiming::at_opening(&setup),
             setup,
             image,
             log,
             replica,
             random,
-            turn: Turn::default(),
+            turn: CommitBatch::default(),
             snapshot,
             timers: Timers::default(),
             missed: BTreeMap::new(),
             unmatched: BTreeSet::new(),
-            vanished: Vanished::default(),
-            burst: Burst::default(),
+            vanished: VanishedFiles::default(),
+            burst: RemovalBurst::default(),
             keywords_told: 0,
             inherited,
-            uncounted: Uncounted::default(),
+            uncounted: UncommittedTail::default(),
             feed,
             heard: BTreeMap::new(),
             shown_elsewhere: None,
@@ -157,35 +159,35 @@ impl Owner {
             lacks_subscriptions: false,
             others_removed: false,
             healed: Vec::new(),
-            suspects: Suspects::default(),
+            suspects: SuspectBodies::default(),
             conflicts: Conflicts::default(),
-            doubts: Doubts::default(),
+            doubts: RemovalGuard::default(),
             renumbered: Renumbered::default(),
-            roamed: Roamed::default(),
+            roamed: TranslationCounts::default(),
             guarded: None,
-            activity: Activity::default(),
+            activity: SiteActivity::default(),
             broken: None,
         }
     }
 
     /// Executes and commits requests in order. Returns one result for each.
-    pub fn commit(&mut self, now: Now, batch: Vec<Request>) -> Vec<Result<Done, Refused>> {
+    pub fn commit(&mut self, now: Now, batch: Vec<Request>) -> Vec<Result<AccountResponse, Refused>> {
         self.prepare_for(now, &batch);
         let mut answers = Vec::with_capacity(batch.len());
         let mut decided = Vec::new();
         for request in batch {
             // Bodies are staged in mailbox directories, so a new mailbox must be committed before it receives
             // mail.
-            if self.wants_directory(&request) {
-                answers.extend(self.finish_turn(now, std::mem::take(&mut decided)));
+            if self.needs_commit_before(&request) {
+                answers.extend(self.finish_batch(now, std::mem::take(&mut decided)));
             }
             if let Some(refused) = self.create_for(now, &request) {
                 answers.push(Err(refused));
                 continue;
             }
-            decided.push(self.decide(now, request));
+            decided.push(self.dispatch(now, request));
         }
-        answers.extend(self.finish_turn(now, decided));
+        answers.extend(self.finish_batch(now, decided));
         answers
     }
 
@@ -201,11 +203,11 @@ impl Owner {
     }
 
     /// Whether the owner can continue. If not, drop it and reopen the account.
-    pub fn is_sound(&self) -> bool {
+    pub fn is_healthy(&self) -> bool {
         self.broken.is_none()
     }
 
-    pub(crate) fn check_sound(&self) -> Result<(), Refused> {
+    pub(crate) fn check_healthy(&self) -> Result<(), Refused> {
         self.broken.map_or(Ok(()), |broken| Err(Refused::Unavailable(broken.to_owned())))
     }
 
@@ -214,7 +216,7 @@ impl Owner {
         std::mem::take(&mut self.healed)
     }
 
-    fn wants_directory(&mut self, request: &Request) -> bool {
+    fn needs_commit_before(&mut self, request: &Request) -> bool {
         let to = match request {
             Request::Append(append) | Request::Replace { append, .. } => &append.mailbox,
             Request::Copy { to, .. } | Request::Move { to, .. } => to,
@@ -254,12 +256,12 @@ impl Owner {
             return None;
         }
         let create = Request::Create { name: append.mailbox.clone(), special_use: None };
-        let decided = self.decide(now, create);
-        self.finish_turn(now, vec![decided]).into_iter().find_map(Result::err)
+        let decided = self.dispatch(now, create);
+        self.finish_batch(now, vec![decided]).into_iter().find_map(Result::err)
     }
 
-    fn decide(&mut self, now: Now, request: Request) -> Result<Reply, Refused> {
-        self.check_sound()?;
+    fn dispatch(&mut self, now: Now, request: Request) -> Result<Reply, Refused> {
+        self.check_healthy()?;
         match request {
             Request::Append(append) => self.append(now, append),
             Request::Replace { from, uid, append } => self.replace(now, from, uid, append),
@@ -274,15 +276,15 @@ impl Owner {
             Request::Annotate { mailbox, changes } => self.annotate(now, mailbox.as_ref(), changes),
             Request::Grant { mailbox, grants } => self.grant(now, &mailbox, &grants),
             Request::Script(edit) => self.edit_script(now, edit),
-            Request::Remember(memories) => self.remember(now, memories),
-            Request::Discover => self.look_for_mailboxes(now),
-            Request::Observe { mailbox } => self.observe(now, mailbox),
-            Request::Settle => self.settle(now),
-            Request::Exchange(ask) => self.exchange(now, ask),
+            Request::Remember(memories) => self.record_sieve_history(now, memories),
+            Request::Discover => self.scan_for_mailboxes(now),
+            Request::Observe { mailbox } => self.rescan(now, mailbox),
+            Request::Settle => self.flush(now),
+            Request::Exchange(ask) => self.handle_sync(now, ask),
             Request::Import(import) => self.import(now, import),
             Request::Explain(wanted) => Ok(self.explain(&wanted)),
             Request::Translate { mailbox, told, opens } => self.translate(now, mailbox, told, opens),
-            Request::Number => self.number(now, true),
+            Request::Number => self.assign_pending_uids(now, true),
             Request::MoveHomes { to } => Ok(self.move_homes(now, to)),
             Request::RebuildIndex => self.rebuild_index(now),
             Request::Purge => self.purge(now),
@@ -291,42 +293,42 @@ impl Owner {
     }
 
     /// Commits the batch, publishes it, and returns the results of its requests.
-    pub(crate) fn finish_turn(
+    pub(crate) fn finish_batch(
         &mut self,
         now: Now,
         decided: Vec<Result<Reply, Refused>>,
-    ) -> Vec<Result<Done, Refused>> {
+    ) -> Vec<Result<AccountResponse, Refused>> {
         if !self.turn.records.is_empty() {
-            self.give_up_uncounted(now);
+            self.skip_uncommitted(now);
         }
         let turn = std::mem::take(&mut self.turn);
-        if let Err(failure) = self.make_count(&turn) {
+        if let Err(failure) = self.commit_batch(&turn) {
             tracing::error!(account = %self.setup.account, user = self.setup.user, %failure, "commit failed; the account will be reopened from its journal");
-            if matches!(failure, Failure::NotStored { .. }) {
+            if matches!(failure, CommitFailure::NotStored { .. }) {
                 turn.staged.iter().for_each(|(mailbox, base)| self.setup.format.unstage(*mailbox, base));
             }
-            self.give_up(&failure);
+            self.mark_failed(&failure);
             let refused =
                 |answer: Result<Reply, Refused>| Err(answer.err().unwrap_or_else(|| failure.refused()));
             return decided.into_iter().map(refused).collect();
         }
         if !turn.records.is_empty() {
-            self.note_counted(&turn.records);
-            self.note_new_past(&turn.records);
+            self.offer_committed(&turn.records);
+            self.note_incarnation_committed(&turn.records);
             self.publish();
-            self.carry_out(now);
+            self.apply_writeback(now);
         }
-        self.learn_shown();
+        self.update_modseq_map();
         let snapshot = &self.snapshot;
-        let done = |reply| Done { reply, snapshot: Arc::clone(snapshot) };
+        let done = |reply| AccountResponse { reply, snapshot: Arc::clone(snapshot) };
         decided.into_iter().map(|answer| answer.map(done)).collect()
     }
 
     /// Syncs the staged bodies, then journals and witnesses the records. Nothing is published until this
     /// succeeds (L-CM1).
-    fn make_count(&mut self, turn: &Turn) -> Result<(), Failure> {
+    fn commit_batch(&mut self, turn: &CommitBatch) -> Result<(), CommitFailure> {
         if let Some(what) = &turn.failed {
-            return Err(Failure::NotStored { full: false, what: what.clone() });
+            return Err(CommitFailure::NotStored { full: false, what: what.clone() });
         }
         if turn.records.is_empty() {
             return Ok(());
@@ -335,23 +337,23 @@ impl Owner {
         if !staged.is_empty() {
             let staged: Vec<_> = staged.into_iter().collect();
             let synced = self.setup.format.sync_staged(&staged);
-            synced.map_err(|error| Failure::not_stored(&error))?;
+            synced.map_err(|error| CommitFailure::not_stored(&error))?;
         }
         self.log.commit(&turn.records)
     }
 
     pub(crate) fn publish(&mut self) {
-        self.tell_keywords();
+        self.sync_keywords();
         let at = (self.setup.tenure.epoch, self.log.lsn());
         self.snapshot = self.image.building.snapshot(&self.image.state, at, self.log.modseq());
         self.setup.messages.store(self.snapshot.messages, std::sync::atomic::Ordering::Relaxed);
     }
 
-    pub(crate) fn give_up(&mut self, failure: &Failure) {
+    pub(crate) fn mark_failed(&mut self, failure: &CommitFailure) {
         self.broken = Some(match failure {
-            Failure::NotStored { .. } => "a change could not be stored",
-            Failure::Unknown(_) => "whether a change was stored is not known",
-            Failure::Deposed => "another node owns the account",
+            CommitFailure::NotStored { .. } => "a change could not be stored",
+            CommitFailure::Unknown(_) => "whether a change was stored is not known",
+            CommitFailure::Deposed => "another node owns the account",
         });
     }
 
@@ -382,7 +384,7 @@ impl Owner {
     }
 
     pub(crate) fn new_entry(&mut self, ahead: u64) -> Result<EntryId, Refused> {
-        self.make_sure_of_past();
+        self.ensure_safe_incarnation();
         let limit = Refused::Limit { what: "operations of one replica", limit: model::version::SEQ_MAX };
         Ok(EntryId::new(self.next_dot(ahead).ok_or(limit)?, self.random.random()))
     }
@@ -393,7 +395,7 @@ impl Owner {
     }
 
     /// Like [`issue`](Self::issue), with the local location of the operation's bodies.
-    pub(crate) fn issue_kept(&mut self, stamp: Stamp, op: Op, kept: Kept) {
+    pub(crate) fn issue_with_bodies(&mut self, stamp: Stamp, op: Op, kept: BodyLocation) {
         self.issue_record(stamp, stamp.into(), op, Some(kept));
     }
 
@@ -404,18 +406,18 @@ impl Owner {
     }
 
     /// Issues an operation under the next dot, with an explicit modseq and body location.
-    pub(crate) fn issue_record(&mut self, stamp: Stamp, modseq: ModSeq, op: Op, kept: Option<Kept>) {
-        self.make_sure_of_past();
+    pub(crate) fn issue_record(&mut self, stamp: Stamp, modseq: ModSeq, op: Op, kept: Option<BodyLocation>) {
+        self.ensure_safe_incarnation();
         let Some(dot) = self.next_dot(0) else {
             self.turn.failed = Some("this replica has used all its operation numbers".to_owned());
             return;
         };
         let modseq = self.carried_over.map_or(modseq, |mailbox| mailbox.modseq(&op, modseq));
-        self.accept(Record { dot, stamp, modseq, op, kept });
+        self.apply_record(Record { dot, stamp, modseq, op, kept });
     }
 
     /// Applies a local or replicated record to the state and adds it to the batch.
-    pub(crate) fn accept(&mut self, record: Record) {
+    pub(crate) fn apply_record(&mut self, record: Record) {
         self.activity.note(&record);
         match self.image.apply(&record) {
             Ok(_) => self.turn.records.push(record),
@@ -443,7 +445,7 @@ impl Owner {
     }
 
     /// Records the mailbox in which a received message's body is staged.
-    pub(crate) fn came_from(&mut self, entry: EntryId, stage: MailboxId) {
+    pub(crate) fn note_staged_in(&mut self, entry: EntryId, stage: MailboxId) {
         if let Some(placing) = self.image.dues.place.get_mut(&entry)
             && placing.mailbox != stage
             && !placing.from.contains(&stage)

@@ -13,13 +13,13 @@
 use std::collections::BTreeMap;
 
 use bincode::Options;
-use journal::{Entry, Mark, holds};
+use journal::{Entry, Mark, verify_mark};
 use model::{Epoch, MailboxId};
 use nfs_compat::publish;
 use serde::{Deserialize, Serialize};
 
-use crate::dues::KeptDues;
-use crate::image::Image;
+use crate::dues::SavedWriteback;
+use crate::image::AccountImage;
 use crate::owner::Owner;
 use crate::setup::{Now, Setup};
 
@@ -29,18 +29,18 @@ const BYTES_MAX: u64 = 64 << 20;
 const HASH_BYTES: usize = 8;
 
 #[derive(Serialize, Deserialize)]
-pub(crate) struct Parting {
+pub(crate) struct CleanClose {
     version: u8,
-    mark: Place,
-    dues: KeptDues,
+    mark: StoredMark,
+    dues: SavedWriteback,
     /// The highest UID reported as `\Recent` in each mailbox.
     recent: BTreeMap<MailboxId, u32>,
 }
 
 /// A journal mark as stored: epoch, segment, length, hash and LSN.
-pub(crate) type Place = (u64, u16, u32, u64, u64);
+pub(crate) type StoredMark = (u64, u16, u32, u64, u64);
 
-pub(crate) fn place(mark: &Mark) -> Place {
+pub(crate) fn stored_mark(mark: &Mark) -> StoredMark {
     (mark.epoch.get(), mark.segment, mark.length, mark.hash, mark.lsn)
 }
 
@@ -53,7 +53,7 @@ fn options() -> impl Options {
 }
 
 /// Reads the clean-close file, if its mark is among `records`, which end at `end`.
-pub(crate) fn read(setup: &Setup, records: &[Entry], end: &Mark) -> Option<Parting> {
+pub(crate) fn read(setup: &Setup, records: &[Entry], end: &Mark) -> Option<CleanClose> {
     let first = records.first()?.lsn;
     let journal = setup.home.journal();
     let bytes = setup.fs.read(&journal.with_file_name(FILE), BYTES_MAX).ok()?;
@@ -62,16 +62,16 @@ pub(crate) fn read(setup: &Setup, records: &[Entry], end: &Mark) -> Option<Parti
     let (epoch, segment, length, hash, lsn) = parting.mark;
     let mark = Mark { epoch: Epoch::from_u64(epoch), segment, length, hash, lsn };
     let is_in = (first..=end.lsn).contains(&lsn);
-    let holds = || holds(&*setup.fs, &journal, setup.account, &mark).is_ok();
+    let holds = || verify_mark(&*setup.fs, &journal, setup.account, &mark).is_ok();
     (is_in && (mark == *end || (end.lsn > lsn && holds()))).then_some(parting)
 }
 
 /// Decodes the bytes that follow the hash.
-pub(crate) fn decode(text: &[u8]) -> Option<Parting> {
-    options().deserialize::<Parting>(text).ok().filter(|left| left.version == VERSION)
+pub(crate) fn decode(text: &[u8]) -> Option<CleanClose> {
+    options().deserialize::<CleanClose>(text).ok().filter(|left| left.version == VERSION)
 }
 
-impl Parting {
+impl CleanClose {
     /// The LSN up to which the write-back is done.
     pub(crate) fn lsn(&self) -> u64 {
         self.mark.4
@@ -79,8 +79,8 @@ impl Parting {
 
     /// Restores the saved queue and `\Recent` marks. The image must be replayed exactly up to this file's
     /// LSN.
-    pub(crate) fn settle(self, image: &mut Image) {
-        image.dues.are_paid(self.dues);
+    pub(crate) fn apply_to(self, image: &mut AccountImage) {
+        image.dues.reset_to(self.dues);
         for (mailbox, uid) in self.recent {
             image.building.raise_recent(mailbox, uid);
         }
@@ -90,14 +90,14 @@ impl Parting {
 impl Owner {
     /// Syncs all renames and writes the file, including any deferred write-back. Does nothing while file
     /// moves are pending.
-    pub(crate) fn leave_parting(&mut self, now: Now) {
+    pub(crate) fn write_clean_close(&mut self, now: Now) {
         let Some(mark) = self.log.mark().filter(|_| self.image.dues.is_placed()) else { return };
         if let Err(error) = self.sync_placed(now) {
             tracing::debug!(account = %self.setup.account, %error, "cannot sync renames; the next owner will repeat the write-back");
             return;
         }
-        let (dues, recent) = (self.image.dues.keep(), self.image.building.recents());
-        let parting = Parting { version: VERSION, mark: place(&mark), dues, recent };
+        let (dues, recent) = (self.image.dues.save(), self.image.building.recents());
+        let parting = CleanClose { version: VERSION, mark: stored_mark(&mark), dues, recent };
         let written = options().serialize(&parting).map_err(|error| error.to_string()).and_then(|text| {
             let bytes = [&hash_of(&text)[..], &text].concat();
             let directory = self.setup.home.journal();

@@ -5,7 +5,7 @@
 //! - No dot is reused for a different operation (R-JR6). Until the peers confirm that this site has lost
 //!   nothing, it issues operations under a new incarnation.
 //! - No UID is reused for a different message (I3). Until the same confirmation, new UIDs start at a random
-//!   point far above the known ones. In strict mode ([`Past::strict`]) none are assigned at all.
+//!   point far above the known ones. In strict mode ([`RollbackState::strict`]) none are assigned at all.
 //! - A volume restored under a running node can still fork the history. Both branches are then kept, and
 //!   neither is extended.
 
@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use model::ids::SITES_MAX;
-use model::numbers::{self, Numbering};
+use model::numbers::{self, UidAuthority};
 use model::{MailboxId, SiteId, UidValidity, VersionVector};
 use rand::RngExt;
 
@@ -24,25 +24,25 @@ use crate::setup::Now;
 
 /// The size of the random part of an incarnation jump, so that restoring the same backup twice is likely to
 /// give different incarnations.
-const DRAWN_AMONG: u32 = 64;
+const INCARNATION_JUMP_RANGE: u32 = 64;
 /// The minimum jump, which skips incarnations that were started consecutively after the backup.
-const DRAWN_FROM: u32 = 16;
+const INCARNATION_JUMP_MIN: u32 = 16;
 
 /// A reachable peer reports its version vector within this time after the account is opened.
-const HEARD_WITHIN_US: u64 = 2_000_000;
+const PEER_REPORT_WAIT_US: u64 = 2_000_000;
 
 /// The UID above which each mailbox assigns new ones, or 0 if it cannot have lost any.
-type Floors = BTreeMap<(MailboxId, UidValidity), u32>;
+type UidFloors = BTreeMap<(MailboxId, UidValidity), u32>;
 
 /// Tracks whether this site may have lost its own changes to an account. It outlives the owner, so a
 /// confirmation lasts until the node restarts.
 #[derive(Debug)]
-pub struct Past {
+pub struct RollbackState {
     /// True if new dots are certain to be unused, because the peers confirmed it or a new incarnation is
     /// committed.
     has_names: AtomicBool,
     /// `None` once the peers have confirmed that nothing was lost.
-    floors: Mutex<Option<Floors>>,
+    floors: Mutex<Option<UidFloors>>,
     is_strict: bool,
     /// True while a peer site may still give a mailbox another UIDVALIDITY, so that no client should see the account yet.
     needs_agreement: AtomicBool,
@@ -50,12 +50,12 @@ pub struct Past {
     uid_validity: AtomicU32,
 }
 
-impl Default for Past {
+impl Default for RollbackState {
     fn default() -> Self {
         let (has_names, needs_agreement, uid_validity) = Default::default();
         Self {
             has_names,
-            floors: Mutex::new(Some(Floors::new())),
+            floors: Mutex::new(Some(UidFloors::new())),
             is_strict: false,
             needs_agreement,
             uid_validity,
@@ -63,9 +63,9 @@ impl Default for Past {
     }
 }
 
-impl Past {
+impl RollbackState {
     /// The state for an account that no other site has.
-    pub fn known() -> Self {
+    pub fn confirmed() -> Self {
         Self { has_names: AtomicBool::new(true), floors: Mutex::new(None), ..Self::default() }
     }
 
@@ -90,7 +90,7 @@ impl Past {
     }
 
     /// Records the peers' confirmation that nothing was lost. Returns true the first time.
-    pub fn becomes_known(&self) -> bool {
+    pub fn confirm(&self) -> bool {
         self.has_names.store(true, Ordering::Release);
         self.floors().take().is_some()
     }
@@ -109,11 +109,11 @@ impl Past {
         self.needs_agreement.store(true, Ordering::Release);
     }
 
-    fn has_names(&self) -> bool {
+    fn has_safe_dots(&self) -> bool {
         self.has_names.load(Ordering::Acquire)
     }
 
-    fn floors(&self) -> MutexGuard<'_, Option<Floors>> {
+    fn floors(&self) -> MutexGuard<'_, Option<UidFloors>> {
         self.floors.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -131,12 +131,12 @@ impl Owner {
         let mut forked = ours.forked_from(theirs);
         forked.extend(theirs.forked_from(ours));
         if forked.contains(&self.replica) {
-            self.note_own_past(now, self.replica);
+            self.handle_rollback(now, self.replica);
         }
     }
 
     /// Logs an alarm if the coming merge joins two forked histories.
-    pub(crate) fn tell_of_fork(&mut self, theirs: &VersionVector) {
+    pub(crate) fn report_fork(&mut self, theirs: &VersionVector) {
         if let Some(replica) = self.image.state.version().forked_from(theirs).first() {
             let user = &self.setup.user;
             tracing::error!(
@@ -151,60 +151,61 @@ impl Owner {
     }
 
     /// Starts a new incarnation if the next dot may have been used before. Call it before allocating a dot.
-    pub(crate) fn make_sure_of_past(&mut self) {
-        if !self.doubts_past || self.setup.past.has_names() {
+    pub(crate) fn ensure_safe_incarnation(&mut self) {
+        if !self.doubts_past || self.setup.past.has_safe_dots() {
             if self.uncounted.has_spent(self.replica) {
                 self.begin_incarnation(self.began);
             }
             return;
         }
         self.begin_incarnation(self.began);
-        let further = DRAWN_FROM + self.random.random_range(0..DRAWN_AMONG);
+        let further = INCARNATION_JUMP_MIN + self.random.random_range(0..INCARNATION_JUMP_RANGE);
         let incarnation = self.replica.incarnation().saturating_add(further);
         self.replica = model::ReplicaId::new(self.replica.site(), incarnation);
     }
 
     /// Marks new dots as safe once a record of the current incarnation is committed.
-    pub(crate) fn note_new_past(&self, records: &[model::Record]) {
+    pub(crate) fn note_incarnation_committed(&self, records: &[model::Record]) {
         let past = &self.setup.past;
-        if !past.has_names() && records.iter().any(|record| record.dot.rid() == self.replica) {
+        if !past.has_safe_dots() && records.iter().any(|record| record.dot.rid() == self.replica) {
             past.has_names.store(true, Ordering::Release);
         }
     }
 
     /// The UID above which new ones are assigned, given that `last` is the highest known here.
-    pub(crate) fn beyond_past(
+    pub(crate) fn rollback_uid_floor(
         &self,
         mailbox: (MailboxId, UidValidity),
-        numbering: Numbering,
+        numbering: UidAuthority,
         last: u32,
     ) -> u32 {
         let mut floors = self.setup.past.floors();
         // Never jump in the upper half of the UID range, so that restarts during a partition cannot exhaust
         // it.
-        let Some(floors) = floors.as_mut().filter(|_| !self.is_alone() && last < UID_HIGH) else {
+        let Some(floors) = floors.as_mut().filter(|_| !self.has_no_peers() && last < UID_HIGH) else {
             return last;
         };
         let leap = || {
             numbering
                 .next(last, self.setup.site)
-                .and_then(|next| numbers::leap(next, self.setup.site, seed(&self.setup, self.began)))
+                .and_then(|next| numbers::skip_ahead(next, self.setup.site, seed(&self.setup, self.began)))
         };
         last.max(*floors.entry(mailbox).or_insert_with(|| leap().unwrap_or(0)))
     }
 
     /// The time, in UNIX microseconds, until which background UID assignment should wait for the peers'
     /// confirmation.
-    pub(crate) fn past_is_heard_by(&self, now: Now) -> Option<u64> {
-        let until = self.began.unix_us.saturating_add(HEARD_WITHIN_US);
+    pub(crate) fn confirmation_deadline(&self, now: Now) -> Option<u64> {
+        let until = self.began.unix_us.saturating_add(PEER_REPORT_WAIT_US);
         let is_unheard =
             (self.began.unix_us..until).contains(&now.unix_us) && self.setup.past.floors().is_some();
-        let answers = |site| site != self.setup.site && self.setup.sites.answers(site, self.setup.account);
+        let answers =
+            |site| site != self.setup.site && self.setup.sites.is_responsive(site, self.setup.account);
         (is_unheard && (0..SITES_MAX).filter_map(SiteId::new).any(answers)).then_some(until)
     }
 
     /// Exempts a new UIDVALIDITY from the jump, because no UID under it can have been lost.
-    pub(crate) fn has_no_past(&self, mailbox: (MailboxId, UidValidity)) {
+    pub(crate) fn exempt_from_uid_jump(&self, mailbox: (MailboxId, UidValidity)) {
         if let Some(floors) = self.setup.past.floors().as_mut() {
             floors.insert(mailbox, 0);
         }

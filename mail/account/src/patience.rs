@@ -6,7 +6,7 @@
 //!
 //! Invariants:
 //! - An account that is behind its witness is never opened, either before or after the deadline.
-//! - Data is declared lost only after retries over at least [`FOR`].
+//! - Data is declared lost only after retries over at least [`RETRY_PERIOD`].
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use nfs_compat::Fs;
 use crate::tenure::Witnessed;
 
 /// Longer than the maximum attribute cache time of 60 seconds.
-pub const FOR: Duration = Duration::from_secs(65);
+pub const RETRY_PERIOD: Duration = Duration::from_secs(65);
 const FIRST_WAIT: Duration = Duration::from_millis(100);
 const LONGEST_WAIT: Duration = Duration::from_secs(5);
 
@@ -45,7 +45,7 @@ impl Shortfall {
 
 /// How to respond to a shortfall.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum RetryVerdict {
     /// Retry after this delay.
     Again(Duration),
     /// Acknowledged data is lost. Only the operator can restore it.
@@ -54,7 +54,7 @@ pub enum Verdict {
 
 /// The retry state of one account.
 #[derive(Debug, Default)]
-pub struct Patience {
+pub struct OpenRetry {
     waiting: Option<Waiting>,
 }
 
@@ -67,9 +67,9 @@ struct Waiting {
     is_lost: bool,
 }
 
-impl Patience {
+impl OpenRetry {
     /// Whether an attempt is due. Between attempts, opening fails immediately.
-    pub fn may_look(&self, now: Duration) -> bool {
+    pub fn may_attempt(&self, now: Duration) -> bool {
         self.waiting.as_ref().is_none_or(|waiting| now >= waiting.next)
     }
 
@@ -79,9 +79,9 @@ impl Patience {
     }
 
     /// The time until the data is declared lost. `None` if nothing is missing or it already was.
-    pub fn left(&self, now: Duration) -> Option<Duration> {
+    pub fn remaining(&self, now: Duration) -> Option<Duration> {
         let waiting = self.waiting.as_ref().filter(|waiting| !waiting.is_lost)?;
-        Some((waiting.since + FOR).saturating_sub(now))
+        Some((waiting.since + RETRY_PERIOD).saturating_sub(now))
     }
 
     /// Whether committed data was declared lost (`offline(durability)`).
@@ -90,28 +90,28 @@ impl Patience {
     }
 
     /// Records an attempt that found committed data missing.
-    pub fn fell_short(&mut self, witness: Witnessed, now: Duration) -> Verdict {
+    pub fn record_shortfall(&mut self, witness: Witnessed, now: Duration) -> RetryVerdict {
         let fresh = Waiting { witness, since: now, wait: FIRST_WAIT, next: now, is_lost: false };
         let same = self.waiting.take().filter(|waiting| waiting.witness == witness);
         let mut waiting = same.unwrap_or(fresh);
-        let end = waiting.since + FOR;
+        let end = waiting.since + RETRY_PERIOD;
         waiting.is_lost |= now >= end;
         let verdict = if waiting.is_lost {
             waiting.next = now + LONGEST_WAIT;
-            Verdict::Lost
+            RetryVerdict::Lost
         } else {
             // The last attempt is exactly at the deadline.
             let wait = waiting.wait.min(end - now);
             waiting.next = now + wait;
             waiting.wait = (waiting.wait * 2).min(LONGEST_WAIT);
-            Verdict::Again(wait)
+            RetryVerdict::Again(wait)
         };
         self.waiting = Some(waiting);
         verdict
     }
 
     /// Records a successful attempt. Returns when the shortfall began, if there was one.
-    pub fn satisfied(&mut self) -> Option<Duration> {
+    pub fn record_success(&mut self) -> Option<Duration> {
         self.waiting.take().map(|waiting| waiting.since)
     }
 }
@@ -121,58 +121,58 @@ mod tests {
     use model::Epoch;
 
     use super::*;
-    use crate::tenure::Heights;
+    use crate::tenure::HighWaterMarks;
 
     fn witness(lsn: u64) -> Witnessed {
-        let heights = Heights::default();
+        let heights = HighWaterMarks::default();
         Witnessed { epoch: Epoch::new(1, 1), segment: 0, length: 100, hash: 7, lsn, heights }
     }
 
     /// Retries on schedule until the verdict is `Lost`, and returns the time of each attempt.
-    fn looks(patience: &mut Patience, start: Duration) -> Vec<Duration> {
+    fn attempt_times(patience: &mut OpenRetry, start: Duration) -> Vec<Duration> {
         let mut at = vec![start];
         loop {
             let now = at[at.len() - 1];
-            assert!(patience.may_look(now));
-            match patience.fell_short(witness(9), now) {
-                Verdict::Again(wait) => {
-                    assert!(wait == Duration::ZERO || !patience.may_look(now + wait / 2));
+            assert!(patience.may_attempt(now));
+            match patience.record_shortfall(witness(9), now) {
+                RetryVerdict::Again(wait) => {
+                    assert!(wait == Duration::ZERO || !patience.may_attempt(now + wait / 2));
                     at.push(now + wait);
                 }
-                Verdict::Lost => return at,
+                RetryVerdict::Lost => return at,
             }
         }
     }
 
     #[test]
-    fn a_shortfall_is_looked_at_again_from_every_tenth_of_a_second_to_every_five_for_65_seconds() {
+    fn retries_back_off_from_100_ms_to_5_seconds_for_65_seconds() {
         let start = Duration::from_secs(1000);
-        let mut patience = Patience::default();
-        let at = looks(&mut patience, start);
+        let mut patience = OpenRetry::default();
+        let at = attempt_times(&mut patience, start);
         let waits: Vec<_> = at.windows(2).map(|pair| (pair[1] - pair[0]).as_millis()).collect();
         assert_eq!(waits[..7], [100, 200, 400, 800, 1600, 3200, 5000]);
         assert!(waits[7..].iter().all(|wait| *wait <= 5000));
-        assert_eq!(at.last(), Some(&(start + FOR)), "the last look is when the time is over");
+        assert_eq!(at.last(), Some(&(start + RETRY_PERIOD)), "the last look is when the time is over");
         assert!(patience.is_lost());
-        assert_eq!(patience.left(start + FOR), None);
+        assert_eq!(patience.remaining(start + RETRY_PERIOD), None);
     }
 
     #[test]
-    fn what_is_lost_stays_lost_until_the_volume_shows_it() {
-        let mut patience = Patience::default();
-        let lost_at = looks(&mut patience, Duration::ZERO).pop().unwrap();
-        assert!(!patience.may_look(lost_at) && patience.may_look(lost_at + LONGEST_WAIT));
-        assert_eq!(patience.fell_short(witness(9), lost_at + LONGEST_WAIT), Verdict::Lost);
-        assert_eq!(patience.satisfied(), Some(Duration::ZERO));
-        assert!(!patience.is_lost() && patience.may_look(lost_at));
+    fn a_loss_lasts_until_an_attempt_succeeds() {
+        let mut patience = OpenRetry::default();
+        let lost_at = attempt_times(&mut patience, Duration::ZERO).pop().unwrap();
+        assert!(!patience.may_attempt(lost_at) && patience.may_attempt(lost_at + LONGEST_WAIT));
+        assert_eq!(patience.record_shortfall(witness(9), lost_at + LONGEST_WAIT), RetryVerdict::Lost);
+        assert_eq!(patience.record_success(), Some(Duration::ZERO));
+        assert!(!patience.is_lost() && patience.may_attempt(lost_at));
     }
 
     #[test]
-    fn another_witness_is_another_shortfall() {
-        let mut patience = Patience::default();
-        patience.fell_short(witness(9), Duration::ZERO);
-        let verdict = patience.fell_short(witness(10), Duration::from_secs(100));
-        assert_eq!(verdict, Verdict::Again(FIRST_WAIT));
-        assert_eq!(patience.left(Duration::from_secs(101)), Some(FOR - Duration::from_secs(1)));
+    fn a_new_witness_restarts_the_schedule() {
+        let mut patience = OpenRetry::default();
+        patience.record_shortfall(witness(9), Duration::ZERO);
+        let verdict = patience.record_shortfall(witness(10), Duration::from_secs(100));
+        assert_eq!(verdict, RetryVerdict::Again(FIRST_WAIT));
+        assert_eq!(patience.remaining(Duration::from_secs(101)), Some(RETRY_PERIOD - Duration::from_secs(1)));
     }
 }

@@ -10,9 +10,9 @@ use model::Stamp;
 use store::format::dbox::Freed;
 
 use crate::door::{Refused, Reply};
-use crate::log::Failure;
+use crate::log::CommitFailure;
 use crate::owner::Owner;
-use crate::settle::held_before;
+use crate::settle::hold_cutoff;
 use crate::setup::Now;
 
 impl Owner {
@@ -25,17 +25,17 @@ impl Owner {
         // would always have to wait.
         let changed_ms = Stamp::from_u64(self.inherited.modseq).unix_ms();
         let quiet = Now { unix_us: changed_ms.saturating_mul(1000) };
-        let (before, quiet, all) = (held_before(now), quiet.unix_s(), || self.staying(now));
+        let (before, quiet, all) = (hold_cutoff(now), quiet.unix_s(), || self.needed_bases(now));
         let former =
-            if self.setup.limits.purge_adopted { dbox.purge_former_now(before, quiet, &all) } else { Ok(0) };
+            if self.setup.limits.purge_adopted { dbox.purge_legacy_now(before, quiet, &all) } else { Ok(0) };
         let freed = former.and_then(|former| {
             dbox.purge_now(before, quiet, &all).map(|ours| Freed { octets: ours.octets + former, ..ours })
         });
-        freed.map(Reply::Purged).map_err(|error| Failure::not_stored(&error).refused())
+        freed.map(Reply::Purged).map_err(|error| CommitFailure::not_stored(&error).refused())
     }
 
     /// The base names of all live and retained messages.
-    pub(crate) fn staying(&self, now: Now) -> Vec<Arc<str>> {
-        self.image.state.placed_bases().chain(self.held_messages(now).into_values()).collect()
+    pub(crate) fn needed_bases(&self, now: Now) -> Vec<Arc<str>> {
+        self.image.state.placed_bases().chain(self.retained_messages(now).into_values()).collect()
     }
 }

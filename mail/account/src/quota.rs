@@ -4,7 +4,7 @@ use std::collections::HashSet;
 
 use model::{Flag, MailboxId};
 
-use crate::allowance::Amount;
+use crate::allowance::QuotaAmount;
 use crate::append::keywords;
 use crate::door::Refused;
 use crate::owner::Owner;
@@ -17,29 +17,31 @@ impl Owner {
     pub(crate) fn check_quota(
         &mut self,
         to: MailboxId,
-        more: Amount,
+        more: QuotaAmount,
         is_delivered: bool,
     ) -> Result<(), Refused> {
-        let quota = self.setup.quota.now();
+        let quota = self.setup.quota.current();
         if !quota.is_limited() {
             return Ok(());
         }
         let (building, state) = (&mut self.image.building, &self.image.state);
         let mut used = building.used();
-        for name in quota.uncounted() {
+        for name in quota.exempt_mailboxes() {
             if let Some(id) = building.named(state, name).map(|named| named.id) {
-                let Amount { bytes, messages } = building.used_in(state, id);
-                used = used.without(bytes, messages);
+                let QuotaAmount { bytes, messages } = building.used_in(state, id);
+                used = used.minus(bytes, messages);
             }
         }
         let name = if quota.mailboxes.is_empty() { None } else { building.name_of(state, to) };
         quota.check(name.as_ref(), used, more, is_delivered)
     }
 
-    pub(crate) fn is_uncounted(&mut self, mailbox: MailboxId) -> bool {
-        let quota = self.setup.quota.now();
+    pub(crate) fn is_quota_exempt(&mut self, mailbox: MailboxId) -> bool {
+        let quota = self.setup.quota.current();
         let (building, state) = (&mut self.image.building, &self.image.state);
-        quota.uncounted().any(|name| building.named(state, name).is_some_and(|named| named.id == mailbox))
+        quota
+            .exempt_mailboxes()
+            .any(|name| building.named(state, name).is_some_and(|named| named.id == mailbox))
     }
 
     /// Checks that the volume has space for new mail. A reserve is kept so that users can still delete.
@@ -50,7 +52,7 @@ impl Owner {
     }
 
     /// Checks that the mailbox may hold `more` additional messages.
-    pub(crate) fn check_room(&mut self, mailbox: MailboxId, more: usize) -> Result<(), Refused> {
+    pub(crate) fn check_message_limit(&mut self, mailbox: MailboxId, more: usize) -> Result<(), Refused> {
         let limit = self.setup.limits.mailbox_messages;
         let have = self.image.building.used_in(&self.image.state, mailbox).messages;
         if have + more as u64 > u64::from(limit) {

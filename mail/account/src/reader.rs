@@ -21,17 +21,17 @@ use model::MailboxId;
 use store::body::Body;
 use store::format::Format;
 
-use crate::arrange::{Arrangement, Place};
-use crate::described::Described;
-use crate::feed::Held;
+use crate::arrange::{SortSpec, SortValues};
+use crate::described::CachedFields;
+use crate::feed::BodyRef;
 use crate::field_cache::{FieldCache, day};
 use crate::fields::Fields;
-use crate::placed::Placed;
+use crate::placed::SortCache;
 use crate::setup::Now;
 use crate::shares;
 use crate::snapshot::MessageView;
-use crate::unread::{Unread, open_whole};
-use recent::Recent;
+use crate::unread::{ReadFailures, open_checked};
+use recent::RecentFields;
 
 /// A cache record larger than this stays decoded in memory while its message is downloaded.
 const DECODED_BYTES_MIN: usize = 8 << 10;
@@ -58,7 +58,7 @@ pub enum ReadError {
 
 impl From<nfs_compat::Error> for ReadError {
     fn from(error: nfs_compat::Error) -> Self {
-        if store::format::dbox::is_out_of_reach(&error) {
+        if store::format::dbox::is_unmounted(&error) {
             tracing::warn!(%error, "a message is unavailable");
             return Self::Unavailable(error.to_string());
         }
@@ -70,10 +70,10 @@ impl From<nfs_compat::Error> for ReadError {
 #[derive(Clone)]
 pub struct Reader {
     format: Arc<dyn Format>,
-    unread: Arc<Unread>,
+    unread: Arc<ReadFailures>,
     cache: Option<Arc<FieldCache>>,
-    recent: Arc<Recent>,
-    placed: Arc<Mutex<Placed>>,
+    recent: Arc<RecentFields>,
+    placed: Arc<Mutex<SortCache>>,
 }
 
 /// A message whose file must be read to extract `fields`.
@@ -81,22 +81,27 @@ struct ToRead<'a> {
     message: &'a MessageView,
     fields: Fields,
     /// Cached body fields to keep if only the header is read.
-    body: Option<Described>,
+    body: Option<CachedFields>,
 }
 
 impl Reader {
-    pub(crate) fn new(format: Arc<dyn Format>, cache: Option<Arc<FieldCache>>, unread: Arc<Unread>) -> Self {
+    pub(crate) fn new(
+        format: Arc<dyn Format>,
+        cache: Option<Arc<FieldCache>>,
+        unread: Arc<ReadFailures>,
+    ) -> Self {
         Self { format, unread, cache, recent: Arc::default(), placed: Arc::default() }
     }
 
     /// Opens a message's body. A missing or truncated body is an error and is reported to the owner.
     pub fn open(&self, mailbox: MailboxId, message: &MessageView) -> Result<Body, ReadError> {
-        open_whole(&*self.format, mailbox, message).map_err(|error| self.unread.note(message.entry, error))
+        open_checked(&*self.format, mailbox, message)
+            .map_err(|error| self.unread.record(message.entry, error))
     }
 
     /// Whether reading a message or the cache failed. The owner investigates in its next
     /// [`tick`](crate::Owner::tick).
-    pub fn has_unread(&self) -> bool {
+    pub fn has_read_failures(&self) -> bool {
         !self.unread.is_empty() || self.cache.as_ref().is_some_and(|cache| cache.has_damage())
     }
 
@@ -105,13 +110,13 @@ impl Reader {
     }
 
     /// Opens a body to send to a peer site.
-    pub fn open_held(&self, held: &Held) -> Result<Body, ReadError> {
+    pub fn open_body_ref(&self, held: &BodyRef) -> Result<Body, ReadError> {
         Ok(self.format.open(held.mailbox, &held.base)?)
     }
 
     /// Concatenates the messages in wire form, stopping before the first that is unreadable or has the wrong
     /// length.
-    pub fn whole(&self, mailbox: MailboxId, messages: &[MessageView]) -> Vec<u8> {
+    pub fn read_concatenated(&self, mailbox: MailboxId, messages: &[MessageView]) -> Vec<u8> {
         let octets: u64 = messages.iter().map(|message| message.wire_size).sum();
         let mut all = Vec::with_capacity(usize::try_from(octets).unwrap_or(0));
         for message in messages {
@@ -126,21 +131,21 @@ impl Reader {
     }
 
     /// Returns the wanted fields of each message. Cache misses are read from the files in parallel.
-    pub fn describe(
+    pub fn fetch_fields(
         &self,
         now: Now,
         mailbox: MailboxId,
         messages: &[MessageView],
         wanted: Fields,
-    ) -> Vec<Result<Described, ReadError>> {
-        let (known, worth) = self.known(now, messages, wanted);
-        let is_enough = |known: &Described| known.has(wanted);
+    ) -> Vec<Result<CachedFields, ReadError>> {
+        let (known, worth) = self.lookup_cached(now, messages, wanted);
+        let is_enough = |known: &CachedFields| known.has(wanted);
         let unknown = messages.iter().zip(&known).filter(|(_, known)| !known.as_ref().is_some_and(is_enough));
-        let to_read = |(message, known): (_, &Option<Described>)| {
-            let fields = wanted | worth | known.as_ref().map_or(Fields::NONE, Described::fields);
+        let to_read = |(message, known): (_, &Option<CachedFields>)| {
+            let fields = wanted | worth | known.as_ref().map_or(Fields::NONE, CachedFields::fields);
             // Read the body only if this request needs it, and never just to fill the cache.
-            let has_body = |known: &Described| known.fields().meets(Fields::OF_BODY);
-            match wanted.meets(Fields::OF_BODY) {
+            let has_body = |known: &CachedFields| known.fields().intersects(Fields::OF_BODY);
+            match wanted.intersects(Fields::OF_BODY) {
                 true => ToRead { message, fields, body: None },
                 false => ToRead {
                     message,
@@ -157,10 +162,15 @@ impl Reader {
     }
 
     /// Returns each message's cached fields, complete or not, and the fields worth caching.
-    fn known(&self, now: Now, messages: &[MessageView], wanted: Fields) -> (Vec<Option<Described>>, Fields) {
+    fn lookup_cached(
+        &self,
+        now: Now,
+        messages: &[MessageView],
+        wanted: Fields,
+    ) -> (Vec<Option<CachedFields>>, Fields) {
         // Each piece of a download asks for the parts again, and decoding many parts from the cache costs more than the piece.
         let download = if let [message] = messages { Some(message.entry) } else { None };
-        let download = download.filter(|_| wanted.meets(Fields::PARTS));
+        let download = download.filter(|_| wanted.intersects(Fields::PARTS));
         if let Some(described) =
             download.and_then(|entry| self.recent.get(entry)).filter(|known| known.has(wanted))
         {
@@ -168,7 +178,7 @@ impl Reader {
         }
         let nothing = || (vec![None; messages.len()], Fields::NONE);
         let (mut known, worth) =
-            self.cache.as_ref().map_or_else(nothing, |cache| cache.ask(now, messages, wanted));
+            self.cache.as_ref().map_or_else(nothing, |cache| cache.lookup(now, messages, wanted));
         for (known, message) in known.iter_mut().zip(messages) {
             if !known.as_ref().is_some_and(|known| known.has(wanted))
                 && let Some(described) = self.recent.get(message.entry)
@@ -185,11 +195,11 @@ impl Reader {
     }
 
     /// Extracts the fields of each message from its file, and caches them.
-    fn read(&self, now: Now, mailbox: MailboxId, all: &[ToRead<'_>]) -> Vec<Result<Described, ReadError>> {
-        let whole = all.iter().filter(|one| one.fields.meets(Fields::OF_BODY));
+    fn read(&self, now: Now, mailbox: MailboxId, all: &[ToRead<'_>]) -> Vec<Result<CachedFields, ReadError>> {
+        let whole = all.iter().filter(|one| one.fields.intersects(Fields::OF_BODY));
         let read = shares::map(all, whole.map(|one| one.message.wire_size).sum(), |one| {
             let ToRead { message, fields, body } = one;
-            let (header, parsed) = if fields.meets(Fields::OF_BODY) {
+            let (header, parsed) = if fields.intersects(Fields::OF_BODY) {
                 let (mut window, limits) = (self.window(mailbox, message)?, Limits::default());
                 let parsed = message::parse_source(&mut window, &limits);
                 let header = window.copy(parsed.root.header, limits.header_bytes_max);
@@ -198,12 +208,12 @@ impl Reader {
                 (self.header(mailbox, message)?, None)
             };
             let described =
-                Described::of_parsed(&header, parsed, message.wire_size, *fields, day(now.unix_s()));
-            Ok(body.iter().fold(described, Described::with_body_of))
+                CachedFields::from_parsed(&header, parsed, message.wire_size, *fields, day(now.unix_s()));
+            Ok(body.iter().fold(described, CachedFields::with_body_of))
         });
         let new =
             || all.iter().zip(&read).filter_map(|(one, read)| Some((one.message.entry, read.as_ref().ok()?)));
-        if !self.cache.as_ref().is_some_and(|cache| cache.keep(new())) {
+        if !self.cache.as_ref().is_some_and(|cache| cache.insert_all(new())) {
             new().for_each(|(entry, described)| self.recent.insert(entry, described));
         }
         read
@@ -220,32 +230,38 @@ impl Reader {
         if wanted == Fields::NONE {
             return vec![Ok(Bytes::new()); messages.len()];
         }
-        let header = |(described, message): (Result<Described, ReadError>, &MessageView)| match described?
+        let header = |(described, message): (Result<CachedFields, ReadError>, &MessageView)| match described?
             .header(wanted)
         {
             Some(header) => Ok(header),
             None => self.header(mailbox, message).map(Bytes::from),
         };
-        self.describe(now, mailbox, messages, wanted).into_iter().zip(messages).map(header).collect()
+        self.fetch_fields(now, mailbox, messages, wanted).into_iter().zip(messages).map(header).collect()
     }
 
     /// The messages' sort values, if all are available without I/O.
-    pub fn known_places(&self, messages: &[MessageView], arrangement: &Arrangement) -> Option<Vec<Place>> {
+    pub fn cached_sort_values(
+        &self,
+        messages: &[MessageView],
+        arrangement: &SortSpec,
+    ) -> Option<Vec<SortValues>> {
         if arrangement.fields().is_empty() {
-            return Some(messages.iter().map(|message| arrangement.place(message, None, b"")).collect());
+            return Some(
+                messages.iter().map(|message| arrangement.sort_values(message, None, b"")).collect(),
+            );
         }
-        self.placed().get(arrangement, messages)
+        self.sort_cache().get(arrangement, messages)
     }
 
     /// The sort values of each message, reading headers where necessary.
-    pub fn places(
+    pub fn sort_values(
         &self,
         now: Now,
         mailbox: MailboxId,
         messages: &[MessageView],
-        arrangement: &Arrangement,
-    ) -> Vec<Result<Place, ReadError>> {
-        if let Some(known) = self.known_places(messages, arrangement) {
+        arrangement: &SortSpec,
+    ) -> Vec<Result<SortValues, ReadError>> {
+        if let Some(known) = self.cached_sort_values(messages, arrangement) {
             return known.into_iter().map(Ok).collect();
         }
         let (names, references) =
@@ -253,22 +269,22 @@ impl Reader {
         let headers = self.headers(now, mailbox, messages, Fields::named(names.iter().chain(&references)));
         let place = |(header, message): (Result<Bytes, ReadError>, &MessageView)| {
             let header = header?;
-            let envelope = Envelope::of_fields(&header, &names, &Limits::default());
+            let envelope = Envelope::from_fields(&header, &names, &Limits::default());
             let references = references.map_or_else(Vec::new, |name| first_field(&header, name));
-            Ok(arrangement.place(message, Some(&envelope), &references))
+            Ok(arrangement.sort_values(message, Some(&envelope), &references))
         };
         let places: Vec<_> = headers.into_iter().zip(messages).map(place).collect();
         let found = places
             .iter()
             .zip(messages)
             .filter_map(|(place, message)| Some((message.entry, place.as_ref().ok()?)));
-        let mut placed = self.placed();
-        found.for_each(|(entry, place)| placed.keep(arrangement, entry, place));
+        let mut placed = self.sort_cache();
+        found.for_each(|(entry, place)| placed.insert(arrangement, entry, place));
         drop(placed);
         places
     }
 
-    fn placed(&self) -> MutexGuard<'_, Placed> {
+    fn sort_cache(&self) -> MutexGuard<'_, SortCache> {
         self.placed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

@@ -10,17 +10,17 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use journal::{Entry, Mark, SegmentName};
-use model::op::Claim;
+use model::op::MailboxClaim;
 use model::{AccountState, Dot, Epoch, MailboxId, Op, Record, ReplicaId};
-use store::healed::{Harm, Healed};
+use store::healed::{DamageKind, Healed};
 
 use crate::door::Refused;
-use crate::feed::Feed;
+use crate::feed::OutboundBuffer;
 use crate::log::CheckpointFailure;
 use crate::observe::entry_in;
 use crate::open::OpenError;
 use crate::owner::Owner;
-use crate::roaming::Roaming;
+use crate::roaming::ModSeqMap;
 use crate::setup::{Now, Setup};
 
 /// The number of UIDs that each mailbox skips after a loss.
@@ -29,7 +29,7 @@ pub(crate) const UIDS_SKIPPED: u32 = 65_536;
 pub(crate) const UID_HIGH: u32 = 1 << 31;
 
 /// The extent of journal damage, and the records that survive after it.
-pub(crate) struct Loss {
+pub(crate) struct JournalLoss {
     pub(crate) what: String,
     /// The damaged segment, which will be moved aside.
     pub(crate) segment: Option<SegmentName>,
@@ -44,9 +44,9 @@ pub(crate) struct Loss {
     pub(crate) proven_lsn: u64,
 }
 
-impl Loss {
+impl JournalLoss {
     /// The highest LSN that may have been used.
-    pub(crate) fn lsn_after<'a>(entries: impl Iterator<Item = &'a Entry>, witness: Option<&Mark>) -> u64 {
+    pub(crate) fn highest_lsn<'a>(entries: impl Iterator<Item = &'a Entry>, witness: Option<&Mark>) -> u64 {
         let read = entries.map(|entry| entry.lsn).max().unwrap_or(0);
         read.max(witness.map_or(0, |mark| mark.lsn))
     }
@@ -55,7 +55,7 @@ impl Loss {
     ///
     /// It names a segment that never existed, so that nothing pins damaged data. Its LSN is above that of
     /// every checkpoint, including any that is later restored with the lost data.
-    pub(crate) fn mark(setup: &Setup, lsn: u64) -> nfs_compat::Result<Mark> {
+    pub(crate) fn restart_mark(setup: &Setup, lsn: u64) -> nfs_compat::Result<Mark> {
         let names = journal::trim::checkpoint_names(&*setup.fs, &setup.home.checkpoints())?;
         let named = names.iter().map(|name| name.lsn).max().unwrap_or(0);
         let lsn = lsn.max(named).saturating_add(1);
@@ -67,18 +67,18 @@ impl Owner {
     /// Rebuilds the account from the readable data, and writes a checkpoint that skips every number that may
     /// have been used. The checkpoint commits with the record after it, and is complete even if a crash loses
     /// that record.
-    pub(crate) fn recover(&mut self, now: Now, loss: Loss) -> Result<(), OpenError> {
-        self.heal_loss(&loss);
+    pub(crate) fn recover(&mut self, now: Now, loss: JournalLoss) -> Result<(), OpenError> {
+        self.report_journal_loss(&loss);
         self.lost_state = true;
         self.setup.format.begin_search()?;
         self.begin_incarnation(now);
-        self.inherit_anew(now, loss.proven_lsn == 0 && loss.after.is_empty())?;
+        self.readopt_store(now, loss.proven_lsn == 0 && loss.after.is_empty())?;
         let mut renamed = BTreeMap::new();
         // Peer sites resend their own operations.
         let own = loss.after.into_iter().filter(|record| record.dot.rid().site() == self.setup.site);
         // If copies share a body, the original is the only trace of a copy whose record is lost.
-        let spares = loss.has_gap && !self.setup.format.links();
-        let own = own.map(|record| if spares { self.sparing(record) } else { record });
+        let spares = loss.has_gap && !self.setup.format.links_files();
+        let own = own.map(|record| if spares { self.spare_existing_bodies(record) } else { record });
         for record in own.collect::<Vec<_>>() {
             if let Some(dot) = self.next_dot(0) {
                 renamed.insert(record.dot, dot);
@@ -89,13 +89,13 @@ impl Owner {
         drop(self.take_records().map_err(OpenError::NotStored)?);
         self.publish();
         // An owner that starts from a checkpoint does not look for staged bodies.
-        self.carry_out(now);
-        self.take_off_stage(now)?;
+        self.apply_writeback(now);
+        self.recover_staged(now)?;
         self.sync_placed(now)?;
         // Flag changes and removals may be lost too, so clients must resynchronize completely.
         let modseq = self.stamp(now).into();
-        self.image.roaming = Roaming::from(modseq);
-        self.image.building = self.image.building.renewed(&self.image.state, modseq);
+        self.image.roaming = ModSeqMap::starting_at(modseq);
+        self.image.building = self.image.building.with_history_reset(&self.image.state, modseq);
         let mailboxes: Vec<_> = self.image.state.mailboxes().map(|(id, _)| id).collect();
         for id in mailboxes {
             self.skip_uids(now, id);
@@ -103,7 +103,7 @@ impl Owner {
         drop(self.take_records().map_err(OpenError::NotStored)?);
         // Every message has a new modseq, and no checkpoint is trusted.
         self.image.links.clear();
-        let encoded = self.encode().map_err(OpenError::NotStored)?;
+        let encoded = self.encode_checkpoint().map_err(OpenError::NotStored)?;
         let stamp = self.stamp(now);
         self.issue(stamp, Op::Filled { entries: Vec::new() });
         let records = self.take_records().map_err(OpenError::NotStored)?;
@@ -111,12 +111,12 @@ impl Owner {
             Ok(()) => {}
             Err(CheckpointFailure::Kept(what)) => return Err(OpenError::NotStored(what)),
             Err(CheckpointFailure::Broken(failure)) => {
-                self.end(&failure);
+                self.stop(&failure);
                 return Err(OpenError::NotStored(failure.to_string()));
             }
         }
         // The operations above bypassed the outbound buffer.
-        self.feed = Feed::after(self.image.state.version());
+        self.feed = OutboundBuffer::after(self.image.state.version());
         self.publish();
         if let Some(segment) = loss.segment {
             self.put_aside(segment);
@@ -125,7 +125,7 @@ impl Owner {
     }
 
     /// Drops from an expunge record the messages whose bodies still exist.
-    fn sparing(&self, mut record: Record) -> Record {
+    fn spare_existing_bodies(&self, mut record: Record) -> Record {
         if let Op::Expunge { entries } = &mut record.op {
             entries.retain(|(entry, _)| {
                 let (place, known) = (self.image.state.place_of(*entry), self.image.state.entry(*entry));
@@ -140,17 +140,18 @@ impl Owner {
 
     /// Recovers staged bodies whose records may have been lost. They are moved to where other programs
     /// deliver, and the next scan ingests them.
-    fn take_off_stage(&mut self, now: Now) -> Result<(), OpenError> {
+    fn recover_staged(&mut self, now: Now) -> Result<(), OpenError> {
         let format = Arc::clone(&self.setup.format);
-        format.search(&|base| is_lost(&self.image.state, base))?;
-        for (id, _) in self.wanted() {
+        format.search(&|base| is_unrecorded(&self.image.state, base))?;
+        for (id, _) in self.existing_mailboxes() {
             let staged = match format.staged(id) {
                 Err(error) if error.is_not_found() => continue,
                 staged => staged?,
             };
-            let lost: Vec<_> = staged.into_iter().filter(|base| is_lost(&self.image.state, base)).collect();
+            let lost: Vec<_> =
+                staged.into_iter().filter(|base| is_unrecorded(&self.image.state, base)).collect();
             for base in lost {
-                format.take_off_stage(id, &base, now.unix_s())?;
+                format.expose_staged(id, &base, now.unix_s())?;
                 self.image.dues.unsynced.insert(id);
             }
         }
@@ -180,13 +181,15 @@ impl Owner {
 
     /// Called when there is no journal. Starts recovery if the store has Roost mailboxes, which prove that
     /// there was one.
-    pub(crate) fn outlive_lost_state(&mut self, now: Now) -> Result<(), OpenError> {
+    pub(crate) fn detect_lost_journal(&mut self, now: Now) -> Result<(), OpenError> {
         if self.setup.format.outlives_journal(now.unix_us)? {
             let (file, wrong) = (self.setup.home.journal(), "the account's journal is gone");
             let done = "the account is rebuilt from the message files, and no UID is reused";
             let lost = "what only the journal recorded, such as scripts and mdbox flags, unless another site \
              has it";
-            self.heal(Healed::new(Harm::JournalGone, file.display(), wrong, done).losing(lost));
+            self.report_damage(
+                Healed::new(DamageKind::JournalGone, file.display(), wrong, done).with_loss(lost),
+            );
             self.setup.format.begin_search()?;
             self.lost_state = true;
             self.begin_incarnation(now);
@@ -195,31 +198,37 @@ impl Owner {
     }
 
     /// Resumes a recovery that was interrupted before all surviving messages were journaled.
-    pub(crate) fn search_again(&mut self, now: Now) -> Result<(), OpenError> {
-        if self.lost_state || !self.setup.format.is_searched()? {
+    pub(crate) fn resume_recovery_scan(&mut self, now: Now) -> Result<(), OpenError> {
+        if self.lost_state || !self.setup.format.is_search_pending()? {
             return Ok(());
         }
-        self.report("resuming the scan for messages that survived a journal loss", "the previous scan did not finish");
+        self.log_failure(
+            "resuming the scan for messages that survived a journal loss",
+            "the previous scan did not finish",
+        );
         self.lost_state = true;
         // The store must know the mailboxes first.
         self.image.dues.arrange = true;
-        self.carry_out(now);
-        self.take_off_stage(now)
+        self.apply_writeback(now);
+        self.recover_staged(now)
     }
 
     /// Journals the recovered messages before any client is served, because only the scan knows about them.
-    pub(crate) fn end_search(&mut self, now: Now) -> Result<(), OpenError> {
-        if !self.lost_state || !self.setup.format.is_searched()? {
+    pub(crate) fn finish_recovery_scan(&mut self, now: Now) -> Result<(), OpenError> {
+        if !self.lost_state || !self.setup.format.is_search_pending()? {
             return Ok(());
         }
         let refused = |refused: Refused| OpenError::NotStored(refused.to_string());
-        for (id, _) in self.wanted() {
-            self.observe_mailbox(now, id, true).map_err(refused)?;
+        for (id, _) in self.existing_mailboxes() {
+            self.rescan_mailbox(now, id, true).map_err(refused)?;
         }
-        self.finish_turn(now, Vec::new());
-        self.check_sound().map_err(refused)?;
+        self.finish_batch(now, Vec::new());
+        self.check_healthy().map_err(refused)?;
         if self.has_unread {
-            self.report("the scan for messages that survived a journal loss will be repeated", "some files cannot be read now");
+            self.log_failure(
+                "the scan for messages that survived a journal loss will be repeated",
+                "some files cannot be read now",
+            );
         }
         Ok(self.setup.format.end_search(!self.has_unread, now.unix_s())?)
     }
@@ -228,8 +237,8 @@ impl Owner {
     fn put_aside(&mut self, segment: SegmentName) {
         let (fs, home) = (&self.setup.fs, &self.setup.home);
         let name = segment.to_string();
-        let moved = fs.create_dir_all(&home.aside()).and_then(|()| {
-            let to = home.aside().join(&name);
+        let moved = fs.create_dir_all(&home.quarantine()).and_then(|()| {
+            let to = home.quarantine().join(&name);
             if fs.exists(&to)? {
                 return Ok(());
             }
@@ -243,7 +252,7 @@ impl Owner {
 
 /// Whether a base name refers to an entry that the state has never seen, because its record was lost or never
 /// committed.
-pub(crate) fn is_lost(state: &AccountState, base: &str) -> bool {
+pub(crate) fn is_unrecorded(state: &AccountState, base: &str) -> bool {
     entry_in(base).is_some_and(|entry| !state.has_entry(entry) && !state.version().covers(entry.creation()))
 }
 
@@ -251,7 +260,7 @@ pub(crate) fn is_lost(state: &AccountState, base: &str) -> bool {
 fn with_dots(op: Op, renamed: &BTreeMap<Dot, Dot>) -> Op {
     let dot = |dot: Dot| renamed.get(&dot).copied().unwrap_or(dot);
     let dots = |dots: Vec<Dot>| dots.into_iter().map(dot).collect::<Vec<_>>();
-    let claim = |claim: Claim| Claim {
+    let claim = |claim: MailboxClaim| MailboxClaim {
         observed: dots(claim.observed.clone()),
         seen_deletes: dots(claim.seen_deletes.clone()),
         ..claim

@@ -17,7 +17,7 @@ use crate::owner::Owner;
 use crate::setup::Now;
 
 /// Prefix of the metadata keys. The site's slot and the list number follow.
-const KEPT_UNDER: &str = "/private/vendor/roost/sieve/";
+const KEY_PREFIX: &str = "/private/vendor/roost/sieve/";
 /// Lists for each site. The first byte of a key selects its list.
 const LISTS: u8 = 16;
 /// Maximum keys in one list.
@@ -26,25 +26,25 @@ pub const LIST_MAX: usize = 64;
 const VERSION: u8 = 1;
 
 /// A hash that identifies an action. It is the same at every site.
-pub type Key = [u8; 16];
+pub type SieveHistoryKey = [u8; 16];
 
 /// An action and its expiry time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Memory {
-    pub key: Key,
+pub struct SieveHistoryEntry {
+    pub key: SieveHistoryKey,
     /// The expiry time in UNIX seconds. 0 removes the entry.
     pub until_s: i64,
 }
 
 /// A snapshot of the history from all sites.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Remembered(HashMap<Key, i64>);
+pub struct SieveHistory(HashMap<SieveHistoryKey, i64>);
 
-impl Remembered {
+impl SieveHistory {
     pub(crate) fn of(state: &AccountState) -> Self {
         let mut known = HashMap::new();
-        for (_, list) in state.metadata().filter(|(key, _)| key.starts_with(KEPT_UNDER)) {
-            for Memory { key, until_s } in decode(list) {
+        for (_, list) in state.metadata().filter(|(key, _)| key.starts_with(KEY_PREFIX)) {
+            for SieveHistoryEntry { key, until_s } in decode(list) {
                 let until = known.entry(key).or_insert(until_s);
                 *until = until_s.max(*until);
             }
@@ -52,13 +52,13 @@ impl Remembered {
         Self(known)
     }
 
-    pub fn holds(&self, key: Key, now_s: i64) -> bool {
+    pub fn contains(&self, key: SieveHistoryKey, now_s: i64) -> bool {
         self.0.get(&key).is_some_and(|until| *until > now_s)
     }
 }
 
 /// Decodes a list. The result is empty if the list is malformed or has a newer format.
-pub(crate) fn decode(bytes: &[u8]) -> Vec<Memory> {
+pub(crate) fn decode(bytes: &[u8]) -> Vec<SieveHistoryEntry> {
     let list = bytes.strip_prefix(&[VERSION]).map(|list| options().deserialize(list));
     list.and_then(Result::ok).unwrap_or_default()
 }
@@ -68,13 +68,17 @@ fn options() -> impl Options {
 }
 
 impl Owner {
-    pub(crate) fn remember(&mut self, now: Now, memories: Vec<Memory>) -> Result<Reply, Refused> {
-        let mut news: BTreeMap<u8, Vec<Memory>> = BTreeMap::new();
+    pub(crate) fn record_sieve_history(
+        &mut self,
+        now: Now,
+        memories: Vec<SieveHistoryEntry>,
+    ) -> Result<Reply, Refused> {
+        let mut news: BTreeMap<u8, Vec<SieveHistoryEntry>> = BTreeMap::new();
         for memory in memories {
             news.entry(memory.key[0] % LISTS).or_default().push(memory);
         }
         for (number, news) in news {
-            let key = format!("{KEPT_UNDER}{}/{number}", self.setup.site);
+            let key = format!("{KEY_PREFIX}{}/{number}", self.setup.site);
             let known = self.image.state.metadata().find(|(known, _)| *known == key);
             let mut list = known.map_or_else(Vec::new, |(_, list)| decode(list));
             list.retain(|old| old.until_s > now.unix_s() && news.iter().all(|new| new.key != old.key));

@@ -6,7 +6,7 @@ use model::{EntryId, MailboxId, MailboxName, Uid};
 
 use crate::door::{Refused, Reply};
 use crate::expunged::ExpungedMail;
-use crate::held::HeldMailbox;
+use crate::held::RetainedMailbox;
 use crate::owner::Owner;
 use crate::setup::Now;
 
@@ -36,7 +36,7 @@ pub enum Restored {
     /// The number of messages in each mailbox whose bodies are missing, or were until this request wrote them
     /// off.
     Lost(BTreeMap<MailboxName, u64>),
-    Held(Vec<HeldMailbox>),
+    Held(Vec<RetainedMailbox>),
     /// The number of messages restored.
     Undeleted(u64),
     Expunged(ExpungedMail),
@@ -45,16 +45,16 @@ pub enum Restored {
 impl Owner {
     pub(crate) fn restore(&mut self, now: Now, wanted: Restore) -> Result<Reply, Refused> {
         Ok(Reply::Restored(match wanted {
-            Restore::Lost => Restored::Lost(self.lost()),
-            Restore::GiveUpLost => Restored::Lost(self.give_up_lost(now)),
-            Restore::Spoilt { accept } => Restored::Lost(self.spoilt(now, accept)),
+            Restore::Lost => Restored::Lost(self.count_missing_bodies()),
+            Restore::GiveUpLost => Restored::Lost(self.expunge_missing_bodies(now)),
+            Restore::Spoilt { accept } => Restored::Lost(self.review_legacy_damage(now, accept)),
             Restore::Fetch(messages) => {
-                self.fetch(now, &messages);
-                Restored::Lost(self.lost())
+                self.repair_bodies(now, &messages);
+                Restored::Lost(self.count_missing_bodies())
             }
-            Restore::Held => Restored::Held(self.held_list(now)),
+            Restore::Held => Restored::Held(self.list_retained(now)),
             Restore::Undelete { mailbox, name } => Restored::Undeleted(self.undelete(now, mailbox, &name)?),
-            Restore::Expunged => Restored::Expunged(self.expunged(now)),
+            Restore::Expunged => Restored::Expunged(self.list_expunged(now)),
             Restore::Unexpunge { messages, into } => {
                 Restored::Undeleted(self.unexpunge(now, &messages, &into)?)
             }

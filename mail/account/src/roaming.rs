@@ -18,14 +18,14 @@
 //! determines the client's view ([`model::state`]). If the mod-sequence translates to K, then:
 //!
 //! 1. The client knows every operation that became visible here up to K. Its site had seen them at a
-//!    mod-sequence no higher than the client's ([`Elsewhere::pairs`]).
-//! 2. The client knows no operation that this site lacks ([`Elsewhere::level`]). Otherwise it gets a full
+//!    mod-sequence no higher than the client's ([`PeerModSeqs::pairs`]).
+//! 2. The client knows no operation that this site lacks ([`PeerModSeqs::level`]). Otherwise it gets a full
 //!    resynchronization, because this site cannot tell which messages are affected.
 //!
 //! The two views therefore differ only in messages touched by operations that arrived here after K. For this
 //! reason **every message that an operation touches gets a new mod-sequence, even if it looks unchanged**.
 //! Every UID that the message has or loses, and is not visible under, is also recorded as vanished
-//! (`Awaited::tells`, [`taken`], [`given`]). A client that asks for changes since K receives all of these.
+//! (`PendingMessages::tells`, [`withdrawn_uids`], [`superseded_uids`]). A client that asks for changes since K receives all of these.
 //!
 //! Unchanged messages matter with three sites. Suppose a message is flagged here. Site A sees that and clears
 //! the flag. Site C has seen neither change and sets the flag a moment later. C's operation arrives here
@@ -34,7 +34,7 @@
 //! one site deletes and another renames.
 //!
 //! A merged state has no individual operations, so a client that does not know all of it gets a full
-//! resynchronization ([`Roaming::begins`]).
+//! resynchronization ([`ModSeqMap::begins`]).
 //!
 //! # Assumptions
 //!
@@ -49,15 +49,15 @@
 
 use std::collections::BTreeMap;
 
-use model::op::{Append, NumberedUid};
+use model::op::{Append, QualifiedUid};
 use model::{AccountState, Dot, EntryId, MailboxId, ModSeq, Op, SiteId, Stamp, VersionVector};
 use serde::{Deserialize, Serialize};
 
 use crate::door::{Refused, Reply};
-use crate::image::Image;
+use crate::image::AccountImage;
 use crate::owner::Owner;
 use crate::setup::Now;
-use crate::snapshot::Shown;
+use crate::snapshot::VisibleVersion;
 
 /// Maximum pairs kept for each peer. Older ones are thinned out.
 const PAIRS_MAX: usize = 64;
@@ -67,7 +67,7 @@ const AHEAD_MS_MAX: u64 = 5_000;
 
 /// Counts clients that presented a peer site's mod-sequence.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Roamed {
+pub struct TranslationCounts {
     /// Clients that got an incremental update.
     pub translated: u64,
     /// Clients that got a full resynchronization.
@@ -76,19 +76,19 @@ pub struct Roamed {
 
 /// Maps each peer's mod-sequences to local ones.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Roaming {
+pub(crate) struct ModSeqMap {
     /// No translation may be lower than this. A state was merged at this point, with UIDs that were never
     /// visible here.
     begins: ModSeq,
     /// Has at most [`model::ids::SITES_MAX`] entries.
-    sites: BTreeMap<SiteId, Elsewhere>,
+    sites: BTreeMap<SiteId, PeerModSeqs>,
 }
 
 /// The mapping for one peer site.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-struct Elsewhere {
+struct PeerModSeqs {
     /// The peer's latest report.
-    last: Shown,
+    last: VisibleVersion,
     /// Pairs of peer and local mod-sequence, both ascending. A client with at least the first knows all local
     /// changes up to the second.
     pairs: Vec<(ModSeq, ModSeq)>,
@@ -97,27 +97,27 @@ struct Elsewhere {
 }
 
 /// The checkpoint format of earlier builds, for a single peer: latest report, pairs, level and start.
-pub(crate) type Former = (Option<(SiteId, Shown)>, Vec<(ModSeq, ModSeq)>, ModSeq, ModSeq);
+pub(crate) type OldModSeqMap = (Option<(SiteId, VisibleVersion)>, Vec<(ModSeq, ModSeq)>, ModSeq, ModSeq);
 
-impl Roaming {
+impl ModSeqMap {
     /// An empty map that never translates to less than `begins`.
-    pub(crate) fn from(begins: ModSeq) -> Self {
+    pub(crate) fn starting_at(begins: ModSeq) -> Self {
         Self { begins, ..Self::default() }
     }
 
     /// An empty map in the old format, for builds that cannot read the current one.
-    pub(crate) fn as_former(&self) -> Former {
+    pub(crate) fn to_old_format(&self) -> OldModSeqMap {
         (None, Vec::new(), ModSeq::default(), self.begins)
     }
 
     /// Records a peer's report. `here` is the local version vector. Returns false if the report is outdated.
-    fn hear(&mut self, site: SiteId, shown: Shown, here: &VersionVector) -> bool {
-        let new = |last: Shown| Elsewhere { last, pairs: Vec::new(), level: ModSeq::default() };
+    fn record_report(&mut self, site: SiteId, shown: VisibleVersion, here: &VersionVector) -> bool {
+        let new = |last: VisibleVersion| PeerModSeqs { last, pairs: Vec::new(), level: ModSeq::default() };
         let Some(known) = self.sites.get_mut(&site) else {
             self.sites.insert(site, new(shown));
             return true;
         };
-        let life = |shown: &Shown| shown.seen.last_of(site).map(|dot| dot.rid());
+        let life = |shown: &VisibleVersion| shown.seen.last_of(site).map(|dot| dot.rid());
         let (before, now) = (life(&known.last), life(&shown));
         if now < before || now == before && shown.modseq < known.last.modseq {
             return false;
@@ -133,7 +133,7 @@ impl Roaming {
     }
 
     /// Maps the mod-sequence of the peer's latest report to `known_to`.
-    fn learn(&mut self, site: SiteId, known_to: ModSeq) {
+    fn add_pair(&mut self, site: SiteId, known_to: ModSeq) {
         let Some(known) = self.sites.get_mut(&site).filter(|_| known_to >= self.begins) else { return };
         if known.pairs.last().is_some_and(|(_, before)| *before >= known_to) {
             return;
@@ -166,7 +166,7 @@ impl Roaming {
     }
 }
 
-impl Elsewhere {
+impl PeerModSeqs {
     /// The current level. It rises to the latest report once this site has all of that report's operations,
     /// from any source.
     fn level(&self, here: &VersionVector) -> ModSeq {
@@ -182,26 +182,26 @@ fn site_of(told: ModSeq) -> Option<SiteId> {
 
 impl Owner {
     /// Returns the counts since the last call.
-    pub fn take_roamed(&mut self) -> Roamed {
+    pub fn take_translation_counts(&mut self) -> TranslationCounts {
         std::mem::take(&mut self.roamed)
     }
 
     /// Accepts a peer's report of what its clients can see. The mapping is updated when the batch commits.
-    pub(crate) fn hear_shown(&mut self, now: Now, site: SiteId, shown: Shown) {
+    pub(crate) fn receive_visible_version(&mut self, now: Now, site: SiteId, shown: VisibleVersion) {
         // Later local changes must be above every mod-sequence that the peer has issued. If its clock is too
         // far ahead, drop the report, so that no client can bring that time here.
         let received = self.receive_stamp(now, site, Stamp::from_u64(shown.modseq.0));
         self.shown_elsewhere = received.is_ok().then_some((site, shown));
     }
 
-    pub(crate) fn learn_shown(&mut self) {
+    pub(crate) fn update_modseq_map(&mut self) {
         let Some((site, shown)) = self.shown_elsewhere.take() else { return };
         let known_to = self.feed.known_to(&shown.seen, self.log.modseq());
-        let Image { state, building, roaming, .. } = &mut self.image;
-        if roaming.hear(site, shown, state.version())
-            && let Some(known_to) = known_to.filter(|_| building.awaited.is_whole(state))
+        let AccountImage { state, building, roaming, .. } = &mut self.image;
+        if roaming.record_report(site, shown, state.version())
+            && let Some(known_to) = known_to.filter(|_| building.awaited.is_complete(state))
         {
-            roaming.learn(site, known_to);
+            roaming.add_pair(site, known_to);
         }
     }
 
@@ -231,11 +231,11 @@ impl Owner {
 }
 
 /// A current or earlier UID of an entry in a mailbox.
-pub(crate) type Numbered = (EntryId, MailboxId, NumberedUid);
+pub(crate) type EntryUid = (EntryId, MailboxId, QualifiedUid);
 
 /// The UIDs that an operation assigns without effect, because they were already withdrawn or the message has
 /// a higher one.
-pub(crate) fn given(state: &AccountState, op: &Op) -> Vec<Numbered> {
+pub(crate) fn superseded_uids(state: &AccountState, op: &Op) -> Vec<EntryUid> {
     let mut given = Vec::new();
     if let Some(Append { entry, mailbox, uid: Some(uid), .. }) = op.added() {
         given.push((*entry, *mailbox, *uid));
@@ -245,15 +245,15 @@ pub(crate) fn given(state: &AccountState, op: &Op) -> Vec<Numbered> {
         let known = |entry: EntryId, tag: Dot| state.mailbox_of_tag(entry, tag);
         given.extend(uids.iter().filter_map(|(entry, tag, uid)| Some((*entry, known(*entry, *tag)?, *uid))));
     }
-    given.retain(|(entry, mailbox, uid)| !state.numbers_of(*entry).any(|has| has == (*mailbox, *uid)));
+    given.retain(|(entry, mailbox, uid)| !state.uids_of(*entry).any(|has| has == (*mailbox, *uid)));
     given
 }
 
 /// The UIDs of messages that an operation removes, moves or renumbers, except the visible ones.
-pub(crate) fn taken(image: &Image, op: &Op) -> Vec<Numbered> {
+pub(crate) fn withdrawn_uids(image: &AccountImage, op: &Op) -> Vec<EntryUid> {
     let hidden = |entry: EntryId| {
-        let shown = image.shown(entry).map(|(mailbox, message)| (mailbox, message.uid));
-        let numbers = image.state.numbers_of(entry);
+        let shown = image.visible(entry).map(|(mailbox, message)| (mailbox, message.uid));
+        let numbers = image.state.uids_of(entry);
         let hidden = numbers.filter(move |(mailbox, (_, uid))| shown != Some((*mailbox, *uid)));
         hidden.map(move |(mailbox, uid)| (entry, mailbox, uid))
     };

@@ -13,12 +13,12 @@ use std::sync::Arc;
 pub use model::state::ShownScript;
 use model::{AccountState, Op, Stamp};
 use nfs_compat::ErrorKind;
-use store::dovecot::former_scripts;
+use store::dovecot::legacy_scripts;
 
 use crate::append::refused_by_disk;
 use crate::door::{Refused, Reply};
 use crate::owner::Owner;
-use crate::remembered::Remembered;
+use crate::remembered::SieveHistory;
 use crate::setup::Now;
 
 /// Maximum size of one script, matching the limits of `sieve` and of Pigeonhole.
@@ -30,7 +30,7 @@ pub const SCRIPTS_MAX: usize = 64;
 /// Maximum name length of a new script: 128 characters of four bytes each (RFC 5804 §1.6).
 pub const SCRIPT_NAME_BYTES_MAX: usize = 512;
 /// Maximum name length of an existing script. Conflict copies have longer names.
-const SHOWN_NAME_BYTES_MAX: usize = 2 * SCRIPT_NAME_BYTES_MAX;
+const EXISTING_NAME_BYTES_MAX: usize = 2 * SCRIPT_NAME_BYTES_MAX;
 
 /// A script name that is not empty and has no control characters.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -53,7 +53,7 @@ impl ScriptName {
         let is_control = |letter: char| letter.is_control() || matches!(letter, '\u{2028}' | '\u{2029}');
         match text {
             "" => Err(ScriptNameError::Empty),
-            _ if text.len() > SHOWN_NAME_BYTES_MAX => Err(ScriptNameError::TooLong),
+            _ if text.len() > EXISTING_NAME_BYTES_MAX => Err(ScriptNameError::TooLong),
             _ if text.chars().any(is_control) => Err(ScriptNameError::Control),
             _ => Ok(Self(text.to_owned())),
         }
@@ -114,7 +114,7 @@ pub struct Scripts {
     /// kept, and the user should be notified (conflict table row 38).
     pub activated: Option<String>,
     /// The actions of earlier script runs.
-    pub remembered: Arc<Remembered>,
+    pub remembered: Arc<SieveHistory>,
 }
 
 impl Scripts {
@@ -124,7 +124,7 @@ impl Scripts {
         // A script with the same name as a conflict copy hides that copy until it is renamed.
         all.dedup_by(|one, before| one.name == before.name);
         let activated = state.active_script().map(str::to_owned);
-        Self { all, activated, remembered: Arc::new(Remembered::of(state)) }
+        Self { all, activated, remembered: Arc::new(SieveHistory::of(state)) }
     }
 
     pub fn get(&self, name: &str) -> Option<&ShownScript> {
@@ -138,7 +138,7 @@ impl Scripts {
     }
 
     /// Checks that a script of this size may be stored under `name`.
-    pub fn check_room(&self, name: &ScriptName, bytes: u64) -> Result<(), ScriptRefused> {
+    pub fn check_limits(&self, name: &ScriptName, bytes: u64) -> Result<(), ScriptRefused> {
         if bytes > SCRIPT_BYTES_MAX as u64 {
             return Err(ScriptRefused::TooLarge);
         }
@@ -166,7 +166,7 @@ impl Owner {
         let scripts = Scripts::of(&self.image.state);
         match edit {
             EditScript::Put { name, text } => {
-                scripts.check_room(&name, text.len() as u64).map_err(Refused::Script)?;
+                scripts.check_limits(&name, text.len() as u64).map_err(Refused::Script)?;
                 self.check_space()?;
                 let observed = scripts.get(name.as_str()).map(|script| script.stamp);
                 let stamp = self.stamp(now);
@@ -178,7 +178,7 @@ impl Owner {
                     return Err(Refused::Script(ScriptRefused::Active));
                 }
                 let stamp = self.stamp(now);
-                self.take_script_off(stamp, &scripts, script);
+                self.delete_script(stamp, &scripts, script);
             }
             EditScript::Rename { from, to } => self.rename_script(now, &scripts, &from, &to)?,
             EditScript::Activate { name } => {
@@ -210,7 +210,7 @@ impl Owner {
         }
         let stamp = self.stamp(now);
         self.put_script(stamp, to.as_str(), &script.text, None);
-        self.take_script_off(stamp, scripts, script);
+        self.delete_script(stamp, scripts, script);
         if script.active {
             self.issue(stamp, Op::ScriptActivate { name: Some(to.as_str().to_owned()) });
         }
@@ -219,7 +219,7 @@ impl Owner {
 
     /// Deletes a script. Its conflict copies are first stored under their own names, because they would
     /// otherwise take its name.
-    fn take_script_off(&mut self, stamp: Stamp, scripts: &Scripts, script: &ShownScript) {
+    fn delete_script(&mut self, stamp: Stamp, scripts: &Scripts, script: &ShownScript) {
         let copies = scripts.all.iter().filter(|other| other.copy_of.as_deref() == Some(&script.name));
         for copy in copies {
             self.put_script(stamp, &copy.name, &copy.text, Some(copy.stamp));
@@ -232,16 +232,16 @@ impl Owner {
     /// repeated for an existing account. Two sites that find the same scripts get the same result (R-ID2).
     pub(crate) fn adopt_scripts(&mut self, now: Now) -> Result<(), Refused> {
         let (fs, home) = (Arc::clone(&self.setup.fs), self.setup.home.home().to_owned());
-        let former = match former_scripts(&*fs, &home) {
+        let former = match legacy_scripts(&*fs, &home) {
             // The files belong to another system user.
             Err(error) if error.kind == ErrorKind::NotPermitted => {
-                self.left_out(&error.path, &error.source, "the scripts of the former server");
+                self.report_skipped(&error.path, &error.source, "the scripts of the former server");
                 return Ok(());
             }
             former => former.map_err(|error| refused_by_disk(&error))?,
         };
         for path in &former.passed_over {
-            self.left_out(path, "it is a link or not a regular file", "a script of the former server");
+            self.report_skipped(path, "it is a link or not a regular file", "a script of the former server");
         }
         if former.scripts.is_empty() {
             return Ok(());
@@ -251,15 +251,15 @@ impl Owner {
             let text = match fs.read(&path, SCRIPT_BYTES_MAX as u64 + 1) {
                 // The file belongs to another system user, or was just deleted.
                 Err(error) if error.kind == ErrorKind::NotPermitted || error.is_not_found() => {
-                    self.left_out(&path, &error.source, "a script of the former server");
+                    self.report_skipped(&path, &error.source, "a script of the former server");
                     continue;
                 }
                 text => text.map_err(|error| refused_by_disk(&error))?,
             };
             let known = Scripts::of(&self.image.state);
             let room = ScriptName::new(&name).map_err(ScriptRefused::Name);
-            if let Err(why) = room.and_then(|name| known.check_room(&name, text.len() as u64)) {
-                self.left_out(&path, why, "a script of the former server");
+            if let Err(why) = room.and_then(|name| known.check_limits(&name, text.len() as u64)) {
+                self.report_skipped(&path, why, "a script of the former server");
                 continue;
             }
             self.issue_at(Stamp::ZERO, modseq, Op::ScriptPut { name, text, observed: None });
@@ -268,8 +268,8 @@ impl Owner {
         if active.is_some() {
             self.issue_at(Stamp::ZERO, modseq, Op::ScriptActivate { name: active });
         }
-        self.finish_turn(now, Vec::new());
-        self.check_sound()
+        self.finish_batch(now, Vec::new());
+        self.check_healthy()
     }
 
     fn put_script(&mut self, stamp: Stamp, name: &str, text: &[u8], observed: Option<Stamp>) {

@@ -107,7 +107,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_sets_that_every_match_is_in_bound_a_search() {
+    fn only_required_uid_sets_bound_a_search() {
         let set = |first, last| Query::Uids(vec![(Uid::new(first).unwrap(), Uid::new(last).unwrap())]);
         assert_eq!(Query::And(vec![set(3, 9), Query::All, Query::And(vec![set(5, 20)])]).uids(), 5..=9);
         for open in [Query::Not(Box::new(set(3, 9))), Query::Or(vec![set(3, 9), Query::All])] {

@@ -9,12 +9,12 @@ use nfs_compat::{Fs, Space};
 use store::format::Format;
 use store::paths::Home;
 
-use crate::allowance::Allowance;
-use crate::configured::Configured;
+use crate::allowance::QuotaLimits;
+use crate::configured::ConfiguredMailbox;
 use crate::field_cache::FieldCache;
-use crate::past::Past;
-use crate::spilled::Spilling;
-use crate::tenure::Tenure;
+use crate::past::RollbackState;
+use crate::spilled::PagingOptions;
+use crate::tenure::Fencing;
 use crate::uidl::UidlFormat;
 
 /// Default maximum number of mailboxes in an account.
@@ -108,7 +108,7 @@ impl Limits {
 }
 
 /// What an owner needs to know about the peer sites that replicate its account.
-pub trait Sites: Send + Sync {
+pub trait PeerTopology: Send + Sync {
     /// The number of peers to which changes are sent.
     fn count(&self) -> usize;
 
@@ -117,14 +117,14 @@ pub trait Sites: Send + Sync {
 
     /// Whether the peer was heard from recently and accepts this account's changes. If so, it assigns the
     /// UIDs of the mailboxes whose home it is (R-U3).
-    fn answers(&self, site: SiteId, account: AccountId) -> bool;
+    fn is_responsive(&self, site: SiteId, account: AccountId) -> bool;
 
     /// Whether changes are sent to the site.
-    fn gives_to(&self, _site: SiteId) -> bool {
+    fn sends_to(&self, _site: SiteId) -> bool {
         true
     }
 
-    fn takes_from(&self, _site: SiteId) -> bool {
+    fn receives_from(&self, _site: SiteId) -> bool {
         true
     }
 
@@ -134,7 +134,7 @@ pub trait Sites: Send + Sync {
     }
 
     /// Whether this site is a standby, which leaves UID assignment to another site.
-    fn stands_by(&self) -> bool {
+    fn is_standby(&self) -> bool {
         false
     }
 
@@ -143,9 +143,9 @@ pub trait Sites: Send + Sync {
 }
 
 /// The topology of a site without peers.
-pub struct Alone;
+pub struct NoPeerSites;
 
-impl Sites for Alone {
+impl PeerTopology for NoPeerSites {
     fn count(&self) -> usize {
         0
     }
@@ -154,7 +154,7 @@ impl Sites for Alone {
         false
     }
 
-    fn answers(&self, _site: SiteId, _account: AccountId) -> bool {
+    fn is_responsive(&self, _site: SiteId, _account: AccountId) -> bool {
         false
     }
 
@@ -170,29 +170,29 @@ pub struct Setup {
     /// Canonical user name.
     pub user: String,
     pub site: SiteId,
-    pub sites: Arc<dyn Sites>,
-    pub past: Arc<Past>,
+    pub sites: Arc<dyn PeerTopology>,
+    pub past: Arc<RollbackState>,
     /// This node's number.
     pub node: u8,
     pub home: Home,
     pub fs: Arc<dyn Fs>,
     pub format: Arc<dyn Format>,
-    pub tenure: Tenure,
+    pub tenure: Fencing,
     pub limits: Limits,
-    pub quota: Arc<Allowance>,
+    pub quota: Arc<QuotaLimits>,
     /// The account's message count, for callers that wait for it to open and have no snapshot yet.
     pub messages: Arc<AtomicU64>,
     /// The mailboxes configured for every account.
-    pub configured: Vec<Configured>,
+    pub configured: Vec<ConfiguredMailbox>,
     /// Node-local cache of parsed fields. Without it, messages are parsed again for each request.
     pub cache: Option<Arc<FieldCache>>,
     /// Paging options. Without them, the whole account stays in memory.
-    pub spilling: Option<Spilling>,
+    pub spilling: Option<PagingOptions>,
 }
 
 impl Setup {
     /// A copy without paging, for reading the account from the volume alone while an owner may be running.
-    pub(crate) fn unspilled(&self) -> Self {
+    pub(crate) fn without_paging(&self) -> Self {
         Self { spilling: None, ..self.clone() }
     }
 }

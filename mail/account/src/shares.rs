@@ -10,25 +10,25 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 const HELPERS_MAX: usize = 16;
 /// Files needed to justify a thread. Starting one costs as much as reading a few files.
-const FILES_A_THREAD: usize = 64;
+const FILES_PER_THREAD: usize = 64;
 /// Maximum threads that the file count alone justifies. Without I/O waits, more would cost more than they
 /// save.
 const THREADS_MAX: usize = 6;
-const OCTETS_A_THREAD: u64 = 1 << 20;
+const BYTES_PER_THREAD: u64 = 1 << 20;
 
 static HELPERS: AtomicUsize = AtomicUsize::new(0);
 
 /// A permit for one helper thread.
-struct Helper;
+struct HelperPermit;
 
-impl Helper {
+impl HelperPermit {
     fn take() -> Option<Self> {
         let one_more = |helpers| (helpers < HELPERS_MAX).then_some(helpers + 1);
         HELPERS.fetch_update(Ordering::Relaxed, Ordering::Relaxed, one_more).ok().map(|_| Self)
     }
 }
 
-impl Drop for Helper {
+impl Drop for HelperPermit {
     fn drop(&mut self) {
         HELPERS.fetch_sub(1, Ordering::Relaxed);
     }
@@ -40,8 +40,8 @@ pub(crate) fn map<File: Sync, Done: Send>(
     octets: u64,
     work: impl Fn(&File) -> Done + Sync,
 ) -> Vec<Done> {
-    let for_octets = usize::try_from(octets / OCTETS_A_THREAD).unwrap_or(usize::MAX);
-    let threads = (files.len() / FILES_A_THREAD).min(THREADS_MAX).max(for_octets).min(files.len());
+    let for_octets = usize::try_from(octets / BYTES_PER_THREAD).unwrap_or(usize::MAX);
+    let threads = (files.len() / FILES_PER_THREAD).min(THREADS_MAX).max(for_octets).min(files.len());
     if threads <= 1 {
         return files.iter().map(work).collect();
     }
@@ -55,7 +55,7 @@ pub(crate) fn map<File: Sync, Done: Send>(
     };
     let mut done = std::thread::scope(|scope| {
         let help = |_| {
-            let helper = Helper::take()?;
+            let helper = HelperPermit::take()?;
             let help = move || (share(), drop(helper)).0;
             std::thread::Builder::new().name("share".to_owned()).spawn_scoped(scope, help).ok()
         };

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use model::op::Header;
+use model::op::EntryHeader;
 use model::{
     AccountId, ContentId, Dot, EntryId, Epoch, Keyword, MailboxId, MailboxName, MessageId, ModSeq,
     SpecialUse, SystemFlags, Uid, UidValidity, VersionVector,
@@ -20,9 +20,9 @@ use model::{
 use serde::{Deserialize, Serialize};
 
 use crate::access::AccessLists;
-use crate::allowance::{Allowance, Amount};
-use crate::chunks::{Messages, is_unseen};
-pub use crate::columns::{Base, Content};
+use crate::allowance::{QuotaAmount, QuotaLimits};
+use crate::chunks::{MessageList, is_unseen};
+pub use crate::columns::{BaseName, BodyChecksum};
 use crate::metadata::Metadata;
 use crate::scripts::Scripts;
 pub use mailboxes::Mailboxes;
@@ -47,22 +47,22 @@ pub struct Snapshot {
     pub used_bytes: u64,
     pub messages: u64,
     /// The current quota limits. They can change after the snapshot is taken.
-    pub quota: Arc<Allowance>,
+    pub quota: Arc<QuotaLimits>,
     /// This site's last operation in the snapshot. A peer that has it also has all earlier ones from this
     /// site.
     pub last_own: Option<Dot>,
     /// The number of messages that are hidden until they get a UID.
     pub unnumbered: usize,
     /// The quota usage of those messages, by mailbox.
-    pub unnumbered_room: BTreeMap<MailboxId, Amount>,
+    pub unnumbered_room: BTreeMap<MailboxId, QuotaAmount>,
     /// `None` while bodies are pending, because clients then see less than the version vector covers.
-    pub shown: Option<Shown>,
+    pub shown: Option<VisibleVersion>,
 }
 
 /// Relates a site's mod-sequence to its version vector. A client with `modseq` has seen everything in `seen`,
 /// and a client with a lower one has seen nothing outside it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Shown {
+pub struct VisibleVersion {
     pub modseq: ModSeq,
     pub seen: VersionVector,
 }
@@ -125,7 +125,7 @@ pub struct MailboxView {
     pub keywords: Arc<BTreeSet<Keyword>>,
     /// The highest UID reported to any session as `\Recent`. All snapshots of the mailbox share it.
     pub recent: Arc<AtomicU32>,
-    pub(crate) messages: Messages,
+    pub(crate) messages: MessageList,
     pub(crate) vanished: Vanished,
 }
 
@@ -155,8 +155,8 @@ pub struct MessageView {
     pub size: u64,
     pub entry: EntryId,
     pub message: MessageId,
-    pub content: Content,
-    pub base: Base,
+    pub content: BodyChecksum,
+    pub base: BaseName,
     /// The POP3 UIDL adopted from a legacy server.
     pub uidl: Option<Arc<str>>,
 }
@@ -164,14 +164,14 @@ pub struct MessageView {
 /// A message's UID and mutable attributes. Iterating over these costs a tenth of iterating over full
 /// messages.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Marks {
+pub struct MessageFlags {
     pub uid: Uid,
     pub flags: SystemFlags,
     pub keywords: Option<Arc<[Keyword]>>,
     pub modseq: ModSeq,
 }
 
-impl Marks {
+impl MessageFlags {
     /// The keywords, sorted.
     pub fn keywords(&self) -> &[Keyword] {
         self.keywords.as_deref().unwrap_or_default()
@@ -179,8 +179,13 @@ impl Marks {
 }
 
 impl MessageView {
-    pub fn marks(&self) -> Marks {
-        Marks { uid: self.uid, flags: self.flags, keywords: self.keywords.clone(), modseq: self.modseq }
+    pub fn flag_state(&self) -> MessageFlags {
+        MessageFlags {
+            uid: self.uid,
+            flags: self.flags,
+            keywords: self.keywords.clone(),
+            modseq: self.modseq,
+        }
     }
 
     /// A placeholder with only a UID and a modseq.
@@ -203,7 +208,7 @@ impl MessageView {
     }
 
     /// A view with the values of `header` and no flags.
-    pub(crate) fn bare(entry: EntryId, header: &Header, uid: Uid, modseq: ModSeq) -> Self {
+    pub(crate) fn from_header(entry: EntryId, header: &EntryHeader, uid: Uid, modseq: ModSeq) -> Self {
         Self {
             uid,
             flags: SystemFlags::NONE,
@@ -250,7 +255,7 @@ impl MailboxView {
         self.messages.finder()
     }
 
-    pub fn marks_of(&self, uid: Uid) -> Option<Marks> {
+    pub fn flags_of(&self, uid: Uid) -> Option<MessageFlags> {
         self.messages.marks_of(uid)
     }
 
@@ -274,18 +279,18 @@ impl MailboxView {
     }
 
     /// The mutable attributes of the messages from this rank on.
-    pub fn marks_from(&self, rank: u32) -> impl Iterator<Item = Marks> {
+    pub fn flags_from(&self, rank: u32) -> impl Iterator<Item = MessageFlags> {
         self.messages.marks_from(rank)
     }
 
     /// The UIDs of the messages flagged `\Deleted`, ascending.
     pub fn deleted(&self) -> impl Iterator<Item = Uid> {
-        self.messages.such(|some| some.has_deleted)
+        self.messages.matching_uids(|some| some.has_deleted)
     }
 
     /// The UIDs of the messages changed after `modseq`, ascending.
     pub fn changed_after(&self, modseq: ModSeq) -> impl Iterator<Item = Uid> {
-        self.messages.such(move |some| some.modseq > modseq)
+        self.messages.matching_uids(move |some| some.modseq > modseq)
     }
 
     /// The rank of the first message without `\Seen`.
@@ -293,7 +298,7 @@ impl MailboxView {
         if self.unseen == 0 {
             return None;
         }
-        self.rank_of(self.messages.such(|some| some.has_unseen).next()?).ok()
+        self.rank_of(self.messages.matching_uids(|some| some.has_unseen).next()?).ok()
     }
 
     /// The number of messages that no session has claimed as `\Recent`.
@@ -386,14 +391,14 @@ impl MailboxView {
             size_bytes: 0,
             keywords: Arc::default(),
             recent: Arc::new(AtomicU32::new(recent)),
-            messages: Messages::default(),
+            messages: MessageList::default(),
             vanished: Vanished::default(),
         }
     }
 
     /// Adds messages, ascending by UID, to an empty view.
     pub(crate) fn fill(&mut self, messages: impl Iterator<Item = MessageView>) {
-        self.messages = Messages::from_ascending(messages.inspect(|message| {
+        self.messages = MessageList::from_ascending(messages.inspect(|message| {
             self.highest_modseq = self.highest_modseq.max(message.modseq);
             self.unseen += u32::from(is_unseen(message));
             self.size_bytes += message.wire_size;

@@ -13,8 +13,8 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use model::{MailboxId, MailboxName, Op, Uid};
-use store::dovecot::Spoilt;
-use store::format::inherited::Inherited;
+use store::dovecot::DamagedMessage;
+use store::format::inherited::AdoptedStore;
 
 use crate::door::Refused;
 use crate::owner::Owner;
@@ -24,28 +24,28 @@ use crate::verify::Problem;
 
 /// Key prefix, followed by site, UIDVALIDITY and a sequence number. The value has one NUL-terminated item for
 /// each message: its UID, `cut` or `gone`, and its file.
-const KEPT_UNDER: &str = "/private/vendor/roost/spoilt";
+const KEY_PREFIX: &str = "/private/vendor/roost/spoilt";
 /// Maximum messages in one value.
-const NOTED_MAX: usize = 50;
+const MESSAGES_PER_VALUE: usize = 50;
 
 impl Owner {
     /// Journals a mailbox's damaged messages. `root` is the root of the legacy store.
-    pub(crate) fn note_spoilt(
+    pub(crate) fn record_legacy_damage(
         &mut self,
         now: Now,
         id: MailboxId,
         root: &Path,
-        all: &[Spoilt],
+        all: &[DamagedMessage],
     ) -> Result<(), Refused> {
         // In a repeated adoption, messages may be absent because they were removed after the first one.
         if self.lost_state {
             return Ok(());
         }
-        let line = |Spoilt { uid, file, is_cut, .. }: &Spoilt| {
+        let line = |DamagedMessage { uid, file, is_cut, .. }: &DamagedMessage| {
             format!("{uid} {} {}\0", if *is_cut { "cut" } else { "gone" }, root.join(&**file).display())
         };
-        for (number, some) in all.chunks(NOTED_MAX).enumerate() {
-            let key = format!("{}{}/{number}", self.spoilt_here(), self.uid_validity(id)?.get());
+        for (number, some) in all.chunks(MESSAGES_PER_VALUE).enumerate() {
+            let key = format!("{}{}/{number}", self.legacy_damage_prefix(), self.uid_validity(id)?.get());
             let value = Some(some.iter().map(line).collect::<String>().into_bytes());
             let stamp = self.stamp(now);
             self.issue(stamp, Op::Metadata { mailbox: Some(id), key, value });
@@ -54,16 +54,16 @@ impl Owner {
     }
 
     /// The recorded messages that are still missing or truncated in the mailbox.
-    pub(crate) fn spoilt_in(&self, name: &MailboxName, view: &MailboxView) -> Vec<Problem> {
+    pub(crate) fn legacy_damage_in(&self, name: &MailboxName, view: &MailboxView) -> Vec<Problem> {
         let Some(known) = self.image.state.mailbox(view.id) else { return Vec::new() };
-        let under = format!("{}{}/", self.spoilt_here(), view.uid_validity.get());
+        let under = format!("{}{}/", self.legacy_damage_prefix(), view.uid_validity.get());
         let problem = |line: &[u8]| {
             let mut words = std::str::from_utf8(line).ok()?.splitn(3, ' ');
             let (uid, is_cut) = (Uid::new(words.next()?.parse().ok()?)?, words.next()? == "cut");
             let (mailbox, file) = (name.as_str().to_owned(), words.next()?.to_owned());
             // A peer site may have supplied the complete message.
             let is_from_there = |message: MessageView| {
-                Inherited::place_of(&message.base).is_some_and(|its| file.ends_with(&*its.file))
+                AdoptedStore::extent_of(&message.base).is_some_and(|its| file.ends_with(&*its.file))
             };
             view.by_uid(uid)
                 .map_or(!is_cut, |message| is_cut && is_from_there(message))
@@ -74,18 +74,19 @@ impl Owner {
     }
 
     /// Counts the damaged messages by mailbox. With `accept`, also deletes the records.
-    pub(crate) fn spoilt(&mut self, now: Now, accept: bool) -> BTreeMap<MailboxName, u64> {
+    pub(crate) fn review_legacy_damage(&mut self, now: Now, accept: bool) -> BTreeMap<MailboxName, u64> {
         let snapshot = self.snapshot();
         let counts = snapshot.mailboxes.iter().filter_map(|(name, entry)| {
-            let count = self.spoilt_in(name, entry.view.as_ref()?).len() as u64;
+            let count = self.legacy_damage_in(name, entry.view.as_ref()?).len() as u64;
             (count > 0).then(|| (name.clone(), count))
         });
         let counts: BTreeMap<_, _> = counts.collect();
         if accept && !counts.is_empty() {
-            let under = self.spoilt_here();
+            let under = self.legacy_damage_prefix();
             let state = &self.image.state;
-            let keys =
-                |id| crate::metadata::all(state, Some(id)).map(move |(key, _)| (Some(id), key.to_owned()));
+            let keys = |id| {
+                crate::metadata::raw_entries(state, Some(id)).map(move |(key, _)| (Some(id), key.to_owned()))
+            };
             let notes: Vec<_> = state
                 .mailboxes()
                 .flat_map(|(id, _)| keys(id))
@@ -99,7 +100,7 @@ impl Owner {
         counts
     }
 
-    fn spoilt_here(&self) -> String {
-        format!("{KEPT_UNDER}/{}/", self.setup.site.slot())
+    fn legacy_damage_prefix(&self) -> String {
+        format!("{KEY_PREFIX}/{}/", self.setup.site.slot())
     }
 }

@@ -7,7 +7,7 @@ use journal::Mark;
 use model::{AccountId, Epoch};
 use nfs_compat::Space;
 
-pub use crate::heights::Heights;
+pub use crate::heights::HighWaterMarks;
 
 /// An account's commit point. It is opaque to the witness service, except for `lsn`, which never decreases.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -18,12 +18,12 @@ pub struct Witnessed {
     pub hash: u64,
     pub lsn: u64,
     /// Lower bounds for every later state of the account, even if the journal is lost.
-    pub heights: Heights,
+    pub heights: HighWaterMarks,
 }
 
 impl Witnessed {
     /// The commit point at a journal mark.
-    pub fn at(Mark { epoch, segment, length, hash, lsn }: Mark, heights: Heights) -> Self {
+    pub fn at(Mark { epoch, segment, length, hash, lsn }: Mark, heights: HighWaterMarks) -> Self {
         Self { epoch, segment, length, hash, lsn, heights }
     }
 
@@ -82,7 +82,7 @@ pub trait WatchedVolume: Send + Sync {
 
 /// The epoch and services for one period of ownership of an account.
 #[derive(Clone)]
-pub struct Tenure {
+pub struct Fencing {
     pub epoch: Epoch,
     pub volume: Volume,
     pub watched: Arc<dyn WatchedVolume>,

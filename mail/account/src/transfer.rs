@@ -9,20 +9,20 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use model::op::{Append, Header, NumberedUid};
+use model::op::{Append, EntryHeader, QualifiedUid};
 use model::{EntryId, Flag, MailboxId, MailboxName, Op, Stamp, Uid};
 use store::format::Source;
 
-use crate::allowance::Amount;
+use crate::allowance::QuotaAmount;
 use crate::append::refused_by_disk;
-use crate::door::{Numbered, Refused, Reply};
+use crate::door::{MailboxRef, Refused, Reply};
 use crate::owner::Owner;
 use crate::setup::Now;
 use crate::snapshot::MessageView;
-use crate::uid::Assigned;
+use crate::uid::AssignedUids;
 
 /// A copy whose body is staged.
-struct Copied {
+struct StagedCopy {
     source: MessageView,
     entry: EntryId,
     base: Arc<str>,
@@ -32,22 +32,22 @@ impl Owner {
     pub(crate) fn copy(
         &mut self,
         now: Now,
-        from: Numbered,
+        from: MailboxRef,
         uids: &[Uid],
         to: &MailboxName,
     ) -> Result<Reply, Refused> {
         let sources = self.messages(from, uids)?;
-        let to = self.existing(to)?;
-        self.check_room(to, sources.len())?;
+        let to = self.writable_mailbox(to)?;
+        self.check_message_limit(to, sources.len())?;
         let bytes = sources.iter().map(|source| source.wire_size).sum();
-        self.check_quota(to, Amount { bytes, messages: sources.len() as u64 }, false)?;
+        self.check_quota(to, QuotaAmount { bytes, messages: sources.len() as u64 }, false)?;
         self.check_space()?;
         let assigned = self.assign_uids(to, sources.len())?;
         let copies = self.stage_copies(now, from.mailbox, to, sources)?;
         let pairs = pairs(copies.iter().map(|copy| copy.source.uid), &assigned);
         let entries = copies.iter().map(|copy| copy.entry).collect();
         let stamp = self.stamp(now);
-        for (copy, uid) in copies.into_iter().zip(assigned.numbered()) {
+        for (copy, uid) in copies.into_iter().zip(assigned.with_validity()) {
             self.issue_copy(now, stamp, to, copy, uid);
         }
         Ok(Reply::Copied { uid_validity: assigned.uid_validity, uids: pairs, entries })
@@ -56,15 +56,15 @@ impl Owner {
     pub(crate) fn move_messages(
         &mut self,
         now: Now,
-        from: Numbered,
+        from: MailboxRef,
         uids: &[Uid],
         to: &MailboxName,
     ) -> Result<Reply, Refused> {
         let sources = self.messages(from, uids)?;
-        let to = self.existing(to)?;
-        if from.mailbox != to && self.is_uncounted(from.mailbox) {
+        let to = self.writable_mailbox(to)?;
+        if from.mailbox != to && self.is_quota_exempt(from.mailbox) {
             let bytes = sources.iter().map(|source| source.wire_size).sum();
-            self.check_quota(to, Amount { bytes, messages: sources.len() as u64 }, false)?;
+            self.check_quota(to, QuotaAmount { bytes, messages: sources.len() as u64 }, false)?;
         }
         self.move_all(now, from.mailbox, sources, to)
     }
@@ -77,14 +77,14 @@ impl Owner {
         to: MailboxId,
     ) -> Result<Reply, Refused> {
         if from != to {
-            self.check_room(to, sources.len())?;
+            self.check_message_limit(to, sources.len())?;
         }
         let assigned = self.assign_uids(to, sources.len())?;
         let pairs = pairs(sources.iter().map(|source| source.uid), &assigned);
-        let namesakes = self.namesakes(from, to, &sources);
+        let namesakes = self.clashing_bases(from, to, &sources);
         let (as_copies, plain): (Vec<_>, Vec<_>) = sources
             .into_iter()
-            .zip(assigned.numbered())
+            .zip(assigned.with_validity())
             .partition(|(source, _)| namesakes.contains(&*source.base));
         let (clashing, clashing_uids): (Vec<_>, Vec<_>) = as_copies.into_iter().unzip();
         let copies = self.stage_copies(now, from, to, clashing)?;
@@ -98,8 +98,8 @@ impl Owner {
         }
         self.issue_expunge(stamp, &gone);
         let moved: Vec<_> = plain.iter().map(|(source, _)| source.entry).collect();
-        let hidden = self.hidden_behind(&moved);
-        self.issue_expunge_alone(stamp, &hidden);
+        let hidden = self.hidden_duplicates(&moved);
+        self.issue_expunge_exact(stamp, &hidden);
         for (source, uid) in plain {
             let entry = source.entry;
             let observed = self.image.state.observed_tags(entry);
@@ -109,8 +109,8 @@ impl Owner {
     }
 
     /// The messages with these UIDs, in request order. Unknown and repeated UIDs are skipped.
-    pub(crate) fn messages(&self, numbered: Numbered, uids: &[Uid]) -> Result<Vec<MessageView>, Refused> {
-        let Numbered { mailbox, uid_validity } = numbered;
+    pub(crate) fn messages(&self, numbered: MailboxRef, uids: &[Uid]) -> Result<Vec<MessageView>, Refused> {
+        let MailboxRef { mailbox, uid_validity } = numbered;
         let current = self.uid_validity(mailbox)?;
         if uid_validity.is_some_and(|known| known != current) {
             return Err(Refused::MailboxGone);
@@ -121,7 +121,12 @@ impl Owner {
     }
 
     /// The base names of `sources` that the destination already uses.
-    fn namesakes(&mut self, from: MailboxId, to: MailboxId, sources: &[MessageView]) -> HashSet<Arc<str>> {
+    fn clashing_bases(
+        &mut self,
+        from: MailboxId,
+        to: MailboxId,
+        sources: &[MessageView],
+    ) -> HashSet<Arc<str>> {
         let foreign = |source: &&MessageView| crate::observe::entry_in(&source.base).is_none();
         let wanted: HashSet<_> = sources.iter().filter(foreign).map(|source| source.base.shared()).collect();
         if wanted.is_empty() || from == to {
@@ -138,18 +143,18 @@ impl Owner {
         from: MailboxId,
         to: MailboxId,
         sources: Vec<MessageView>,
-    ) -> Result<Vec<Copied>, Refused> {
-        let mut copies: Vec<Copied> = Vec::with_capacity(sources.len());
+    ) -> Result<Vec<StagedCopy>, Refused> {
+        let mut copies: Vec<StagedCopy> = Vec::with_capacity(sources.len());
         for (source, ahead) in sources.into_iter().zip(0..) {
             let entry = self.new_entry(ahead)?;
-            let new = self.new_bytes(now, entry, source.size, source.wire_size);
+            let new = self.new_body(now, entry, source.size, source.wire_size);
             let format = &self.setup.format;
             let bytes = Source::Message { mailbox: from, base: &source.base };
             match format.stage_new(to, new, bytes) {
-                Ok(base) => copies.push(Copied { source, entry, base }),
+                Ok(base) => copies.push(StagedCopy { source, entry, base }),
                 Err(error) => {
                     copies.iter().for_each(|copy| format.unstage(to, &copy.base));
-                    self.note_missing(&error);
+                    self.note_io_error(&error);
                     return Err(refused_by_disk(&error));
                 }
             }
@@ -157,10 +162,17 @@ impl Owner {
         Ok(copies)
     }
 
-    fn issue_copy(&mut self, now: Now, stamp: Stamp, to: MailboxId, copy: Copied, uid: Option<NumberedUid>) {
-        let Copied { source, entry, base } = copy;
+    fn issue_copy(
+        &mut self,
+        now: Now,
+        stamp: Stamp,
+        to: MailboxId,
+        copy: StagedCopy,
+        uid: Option<QualifiedUid>,
+    ) {
+        let StagedCopy { source, entry, base } = copy;
         self.note_staged(to, Arc::clone(&base));
-        let header = Header {
+        let header = EntryHeader {
             message: source.message,
             content: source.content.id(),
             size: source.size,
@@ -178,7 +190,7 @@ impl Owner {
 }
 
 /// Pairs each old UID with its new one, if that is assigned yet.
-fn pairs(sources: impl Iterator<Item = Uid>, assigned: &Assigned) -> Vec<(Uid, Uid)> {
+fn pairs(sources: impl Iterator<Item = Uid>, assigned: &AssignedUids) -> Vec<(Uid, Uid)> {
     sources.zip(&assigned.uids).filter_map(|(source, uid)| Some((source, (*uid)?))).collect()
 }
 

@@ -15,12 +15,12 @@ use crate::owner::Owner;
 use crate::setup::Now;
 
 /// An entry that a peer delivered or moved, and that may have a duplicate here.
-pub(crate) struct Came {
+pub(crate) struct DuplicateCandidate {
     entry: EntryId,
     is_new: bool,
 }
 
-impl Came {
+impl DuplicateCandidate {
     pub(crate) fn of(op: &Op) -> Option<Self> {
         if let Op::Move { entry, .. } = op {
             return Some(Self { entry: *entry, is_new: false });
@@ -31,54 +31,57 @@ impl Came {
 
 impl Owner {
     /// The duplicates that these visible entries hide.
-    pub(crate) fn hidden_behind(&self, entries: &[EntryId]) -> Vec<EntryId> {
+    pub(crate) fn hidden_duplicates(&self, entries: &[EntryId]) -> Vec<EntryId> {
         let state = &self.image.state;
         let twins = entries.iter().flat_map(|entry| {
-            state.twins(*entry).into_iter().filter(|twin| state.twin_shown(*twin) == Some(*entry))
+            state
+                .duplicates_of(*entry)
+                .into_iter()
+                .filter(|twin| state.shown_duplicate(*twin) == Some(*entry))
         });
         twins.collect()
     }
 
     /// The candidate for an entry of a merged state. It is considered new if its body is pending.
-    pub(crate) fn came(&self, entry: EntryId) -> Came {
-        Came { entry, is_new: self.image.building.awaited.hollow.contains(&entry) }
+    pub(crate) fn merged_candidate(&self, entry: EntryId) -> DuplicateCandidate {
+        DuplicateCandidate { entry, is_new: self.image.building.awaited.hollow.contains(&entry) }
     }
 
     /// Carries removals, moves and flags between entries from a peer and their local duplicates, in both
     /// directions.
-    pub(crate) fn treat_as_one(&mut self, now: Now, came: &[Came]) {
+    pub(crate) fn reconcile_duplicates(&mut self, now: Now, came: &[DuplicateCandidate]) {
         for came in came {
-            let twins = self.image.state.twins(came.entry);
+            let twins = self.image.state.duplicates_of(came.entry);
             if twins.is_empty() {
                 continue;
             }
             let stamp = self.stamp(now);
-            if self.was_removed(came.entry, &twins) {
-                self.issue_expunge_alone(stamp, &[came.entry]);
+            if self.was_duplicate_removed(came.entry, &twins) {
+                self.issue_expunge_exact(stamp, &[came.entry]);
                 continue;
             }
-            let elsewhere = self.moved_less_lately(came.entry, &twins);
+            let elsewhere = self.last_moved_duplicate(came.entry, &twins);
             if let Some((shown, others)) = elsewhere {
-                self.give_flags(stamp, shown, &others);
-                self.issue_expunge_alone(stamp, &others);
+                self.merge_flags_into(stamp, shown, &others);
+                self.issue_expunge_exact(stamp, &others);
             } else if came.is_new {
-                self.give_flags(stamp, came.entry, &self.hidden_behind(&[came.entry]));
+                self.merge_flags_into(stamp, came.entry, &self.hidden_duplicates(&[came.entry]));
             }
         }
     }
 
     /// Whether a user removed a duplicate without having seen this entry.
-    fn was_removed(&self, entry: EntryId, twins: &[EntryId]) -> bool {
+    fn was_duplicate_removed(&self, entry: EntryId, twins: &[EntryId]) -> bool {
         let state = &self.image.state;
-        state.is_where_it_was_delivered(entry) && twins.iter().any(|twin| state.is_removed_on_request(*twin))
+        state.is_unmoved(entry) && twins.iter().any(|twin| state.is_removed_on_request(*twin))
     }
 
     /// If any duplicate was moved, returns the one moved last and those in other mailboxes.
-    fn moved_less_lately(&self, entry: EntryId, twins: &[EntryId]) -> Option<(EntryId, Vec<EntryId>)> {
+    fn last_moved_duplicate(&self, entry: EntryId, twins: &[EntryId]) -> Option<(EntryId, Vec<EntryId>)> {
         let state = &self.image.state;
         let placed = |entry: EntryId| {
             let place = state.place_of(entry)?;
-            Some(((!state.is_where_it_was_delivered(entry), place.stamp, place.tag), place.mailbox, entry))
+            Some(((!state.is_unmoved(entry), place.stamp, place.tag), place.mailbox, entry))
         };
         let all: Vec<_> = twins.iter().copied().chain([entry]).filter_map(placed).collect();
         let ((is_moved, ..), at, last) = *all.iter().max()?;
@@ -87,15 +90,15 @@ impl Owner {
         (is_moved && !others.is_empty()).then_some((last, others))
     }
 
-    fn give_flags(&mut self, stamp: Stamp, to: EntryId, from: &[EntryId]) {
-        let set: Vec<_> = from.iter().flat_map(|twin| self.flags_beyond(*twin, to)).collect();
+    fn merge_flags_into(&mut self, stamp: Stamp, to: EntryId, from: &[EntryId]) {
+        let set: Vec<_> = from.iter().flat_map(|twin| self.extra_flags(*twin, to)).collect();
         if !set.is_empty() {
             self.issue_flags(stamp, &[to], &set, &[]);
         }
     }
 
     /// The flags that `entry` has and `other` lacks.
-    fn flags_beyond(&self, entry: EntryId, other: EntryId) -> Vec<Flag> {
+    fn extra_flags(&self, entry: EntryId, other: EntryId) -> Vec<Flag> {
         let flags = |entry: EntryId| {
             let state = &self.image.state;
             let system = state.system_flags(entry);

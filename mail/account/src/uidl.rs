@@ -13,7 +13,7 @@ use std::fmt::Write as _;
 use std::sync::Arc;
 
 use model::{Uid, UidValidity};
-use store::dovecot::FormerMessage;
+use store::dovecot::LegacyMessage;
 
 use crate::snapshot::MessageView;
 
@@ -25,21 +25,21 @@ const DEFAULT: &str = "%08Xu%08Xv";
 const UIDL_BYTES_MAX: usize = 255;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Part {
+enum UidlToken {
     Literal(char),
-    Uid(Number),
-    Validity(Number),
+    Uid(UidlNumberStyle),
+    Validity(UidlNumberStyle),
     Base,
     Guid,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Number {
+struct UidlNumberStyle {
     hex: bool,
     zeros: usize,
 }
 
-impl Number {
+impl UidlNumberStyle {
     fn write(self, number: u32, out: &mut String) {
         let zeros = self.zeros;
         let written =
@@ -50,7 +50,7 @@ impl Number {
 
 /// A parsed template for POP3 unique ids.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct UidlFormat(Vec<Part>);
+pub struct UidlFormat(Vec<UidlToken>);
 
 impl Default for UidlFormat {
     fn default() -> Self {
@@ -62,7 +62,7 @@ impl UidlFormat {
     /// Parses a format. Falls back to the default if it is invalid or would not give unique ids; the
     /// configuration check has already reported that.
     pub fn read(format: &str) -> Self {
-        let names = |part: &Part| matches!(part, Part::Uid(_) | Part::Base | Part::Guid);
+        let names = |part: &UidlToken| matches!(part, UidlToken::Uid(_) | UidlToken::Base | UidlToken::Guid);
         match parse(format) {
             Some(parts) if parts.iter().any(names) => Self(parts),
             Some(_) | None => Self::default(),
@@ -75,45 +75,46 @@ impl UidlFormat {
             return stored.to_owned();
         }
         let name = |part| {
-            Some(if part == Part::Base { message.base.to_string() } else { message.entry.to_string() })
+            Some(if part == UidlToken::Base { message.base.to_string() } else { message.entry.to_string() })
         };
         // Some file names are not valid in a UIDL response.
-        let made = self.made((validity, message.uid), name);
+        let made = self.expand((validity, message.uid), name);
         made.unwrap_or_else(|| format!("{:08x}{:08x}", message.uid.get(), validity.get()))
     }
 
     /// The id that a legacy server derived from a Maildir file name or GUID. Returns `None` if a needed value
     /// is unknown, or if the format uses neither and so gives the same id here.
-    pub(crate) fn of_names(
+    pub(crate) fn expand_legacy(
         &self,
         number: (UidValidity, Uid),
         file: Option<&str>,
         guid: Option<&str>,
     ) -> Option<Arc<str>> {
-        let has_names = self.0.iter().any(|part| matches!(part, Part::Base | Part::Guid));
-        let name = |part| if part == Part::Base { file } else { guid }.map(str::to_owned);
-        has_names.then(|| self.made(number, name))?.map(Into::into)
+        let has_names = self.0.iter().any(|part| matches!(part, UidlToken::Base | UidlToken::Guid));
+        let name = |part| if part == UidlToken::Base { file } else { guid }.map(str::to_owned);
+        has_names.then(|| self.expand(number, name))?.map(Into::into)
     }
 
     /// The id to store for a message from a legacy store.
-    pub fn of_former(&self, validity: UidValidity, message: &FormerMessage) -> Option<Arc<str>> {
-        let made =
-            || self.of_names((validity, message.uid), message.place.maildir_base(), message.guid.as_deref());
+    pub fn legacy_uidl(&self, validity: UidValidity, message: &LegacyMessage) -> Option<Arc<str>> {
+        let made = || {
+            self.expand_legacy((validity, message.uid), message.place.maildir_base(), message.guid.as_deref())
+        };
         message.pop3_uidl.clone().or_else(made)
     }
 
-    fn made(
+    fn expand(
         &self,
         (validity, uid): (UidValidity, Uid),
-        name: impl Fn(Part) -> Option<String>,
+        name: impl Fn(UidlToken) -> Option<String>,
     ) -> Option<String> {
         let mut made = String::new();
         for part in &self.0 {
             match part {
-                Part::Literal(character) => made.push(*character),
-                Part::Uid(number) => number.write(uid.get(), &mut made),
-                Part::Validity(number) => number.write(validity.get(), &mut made),
-                Part::Base | Part::Guid => made.push_str(&name(*part)?),
+                UidlToken::Literal(character) => made.push(*character),
+                UidlToken::Uid(number) => number.write(uid.get(), &mut made),
+                UidlToken::Validity(number) => number.write(validity.get(), &mut made),
+                UidlToken::Base | UidlToken::Guid => made.push_str(&name(*part)?),
             }
         }
         is_uidl(&made).then_some(made)
@@ -124,12 +125,12 @@ fn is_uidl(text: &str) -> bool {
     (1..=UIDL_BYTES_MAX).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_graphic())
 }
 
-fn parse(format: &str) -> Option<Vec<Part>> {
+fn parse(format: &str) -> Option<Vec<UidlToken>> {
     let mut parts = Vec::new();
     let mut characters = format.chars().peekable();
     while let Some(character) = characters.next() {
         if character != '%' {
-            parts.push(Part::Literal(character));
+            parts.push(UidlToken::Literal(character));
             continue;
         }
         let mut digits = String::new();
@@ -141,13 +142,13 @@ fn parse(format: &str) -> Option<Vec<Part>> {
         let zeros =
             if digits.starts_with('0') { digits.parse().ok().filter(|width| *width <= 32)? } else { 0 };
         let hex = characters.next_if(|character| matches!(character, 'X' | 'x')).is_some();
-        let number = Number { hex, zeros };
+        let number = UidlNumberStyle { hex, zeros };
         parts.push(match characters.next()? {
-            'u' => Part::Uid(number),
-            'v' => Part::Validity(number),
-            'f' => Part::Base,
-            'g' => Part::Guid,
-            '%' => Part::Literal('%'),
+            'u' => UidlToken::Uid(number),
+            'v' => UidlToken::Validity(number),
+            'f' => UidlToken::Base,
+            'g' => UidlToken::Guid,
+            '%' => UidlToken::Literal('%'),
             _ => return None,
         });
     }
@@ -174,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn each_former_server_has_its_format() {
+    fn legacy_server_formats_are_supported() {
         let message = message(None, "1795319790.M210291P826.mx1,S=182");
         assert_eq!(uidl("%08Xu%08Xv", &message), "00000abc6b0267ee");
         assert_eq!(uidl("UID%u-%v", &message), "UID2748-1795319790");
@@ -193,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn what_no_line_can_carry_is_not_sent() {
+    fn an_invalid_id_is_replaced() {
         for odd in ["", "a b", "a\r\n+OK", "\u{e9}", &"x".repeat(256)] {
             assert_eq!(uidl("%u", &message(Some(odd), "b")), "2748", "{odd:?}");
             if !odd.is_empty() {
@@ -203,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn a_format_that_cannot_tell_messages_apart_is_not_used() {
+    fn an_invalid_or_ambiguous_format_falls_back_to_the_default() {
         for bad in ["", "%v", "%", "%u%q", "%08X", "%099u", "x"] {
             assert_eq!(uidl(bad, &message(None, "b")), "00000abc6b0267ee", "{bad}");
         }

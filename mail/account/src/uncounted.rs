@@ -14,19 +14,19 @@
 
 use std::collections::BTreeMap;
 
-use model::op::NumberedUid;
+use model::op::QualifiedUid;
 use model::{AccountState, Dot, EntryId, MailboxId, Op, Record, ReplicaId, UidValidity};
-use store::format::Counted;
+use store::format::CommittedOps;
 
-use crate::heights::Heights;
-use crate::open::Start;
+use crate::heights::HighWaterMarks;
+use crate::open::LoadedAccount;
 use crate::owner::Owner;
 use crate::setup::{Now, Setup};
 use crate::tenure::Volume;
 
 /// The dots and UIDs that this site's records beyond the witness have used.
 #[derive(Default)]
-pub(crate) struct Uncounted {
+pub(crate) struct UncommittedTail {
     /// The replica id that must not be used again. `None` if there are no such records, or the journal
     /// already accounts for them.
     spent: Option<ReplicaId>,
@@ -34,10 +34,15 @@ pub(crate) struct Uncounted {
     uids: BTreeMap<(MailboxId, UidValidity), u32>,
 }
 
-impl Uncounted {
+impl UncommittedTail {
     /// Reads the records beyond the commit point, and raises the high-water marks to cover them. `replica` is
     /// the id that would issue the next operation.
-    pub(crate) fn read(setup: &Setup, start: &Start, replica: ReplicaId, heights: &mut Heights) -> Self {
+    pub(crate) fn read(
+        setup: &Setup,
+        start: &LoadedAccount,
+        replica: ReplicaId,
+        heights: &mut HighWaterMarks,
+    ) -> Self {
         // On a private volume every synced record is committed. Loss recovery already skips all numbers that
         // may have been used.
         let matters =
@@ -53,11 +58,11 @@ impl Uncounted {
         };
         let (mut uncounted, mut placed) = (Self::default(), BTreeMap::new());
         for record in beyond.iter().map(|entry| &entry.record) {
-            let numbered = numbered(record, &start.image.state, &mut placed);
+            let numbered = assigned_uids(record, &start.image.state, &mut placed);
             if record.dot.rid().site() != setup.site {
                 continue;
             }
-            heights.note(record);
+            heights.include(record);
             uncounted.spent = Some(replica);
             for (mailbox, (uid_validity, uid)) in numbered {
                 let greatest = uncounted.uids.entry((mailbox, uid_validity)).or_default();
@@ -84,11 +89,11 @@ impl Uncounted {
 
 /// The UIDs that a record assigns. The map holds the mailboxes of tags that the state does not know, and is
 /// extended with this record's tag.
-fn numbered(
+fn assigned_uids(
     record: &Record,
     state: &AccountState,
     placed: &mut BTreeMap<Dot, MailboxId>,
-) -> Vec<(MailboxId, NumberedUid)> {
+) -> Vec<(MailboxId, QualifiedUid)> {
     if let Op::AssignUid { uids } = &record.op {
         let mailbox =
             |entry: EntryId, tag: Dot| state.mailbox_of_tag(entry, tag).or(placed.get(&tag).copied());
@@ -104,7 +109,7 @@ fn numbered(
 
 impl Owner {
     /// Adds operations to the batch that keep later owners from reusing the uncommitted dots and UIDs.
-    pub(crate) fn give_up_uncounted(&mut self, now: Now) {
+    pub(crate) fn skip_uncommitted(&mut self, now: Now) {
         if !self.uncounted.is_pending() {
             return;
         }
@@ -119,10 +124,10 @@ impl Owner {
 
     /// Records in the store which of this site's operations are committed. `begins` is true if the journal is
     /// new or has lost records of earlier owners.
-    pub(crate) fn note_how_far_counted(&self, begins: bool) -> nfs_compat::Result<()> {
+    pub(crate) fn write_commit_marker(&self, begins: bool) -> nfs_compat::Result<()> {
         let (state, site) = (&self.image.state, self.setup.site);
         let counted = || {
-            let mut counted = Counted::of(site);
+            let mut counted = CommittedOps::of(site);
             let seen = state
                 .version()
                 .of(site)
@@ -131,6 +136,6 @@ impl Owner {
             seen.chain(state.last_creations()).for_each(|dot| counted.add(dot));
             counted
         };
-        self.setup.format.note_counted((!self.is_alone()).then_some(&counted), begins)
+        self.setup.format.write_commit_marker((!self.has_no_peers()).then_some(&counted), begins)
     }
 }

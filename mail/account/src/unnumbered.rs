@@ -5,17 +5,17 @@ use std::collections::BTreeMap;
 
 use model::{EntryId, MailboxId};
 
-use crate::allowance::Amount;
+use crate::allowance::QuotaAmount;
 
 #[derive(Debug, Default)]
-pub(crate) struct Unnumbered {
+pub(crate) struct PendingUids {
     /// The mailbox and wire size of each message.
     entries: BTreeMap<EntryId, (MailboxId, u64)>,
     /// Totals for each mailbox that has such messages.
-    amounts: BTreeMap<MailboxId, Amount>,
+    amounts: BTreeMap<MailboxId, QuotaAmount>,
 }
 
-impl Unnumbered {
+impl PendingUids {
     pub(crate) fn insert(&mut self, entry: EntryId, mailbox: MailboxId, bytes: u64) {
         self.remove(entry);
         self.entries.insert(entry, (mailbox, bytes));
@@ -27,7 +27,7 @@ impl Unnumbered {
     pub(crate) fn remove(&mut self, entry: EntryId) {
         let Some((mailbox, bytes)) = self.entries.remove(&entry) else { return };
         if let Some(amount) = self.amounts.get_mut(&mailbox) {
-            *amount = amount.without(bytes, 1);
+            *amount = amount.minus(bytes, 1);
             if amount.messages == 0 {
                 self.amounts.remove(&mailbox);
             }
@@ -46,16 +46,16 @@ impl Unnumbered {
         self.entries.len()
     }
 
-    pub(crate) fn amounts(&self) -> &BTreeMap<MailboxId, Amount> {
+    pub(crate) fn amounts(&self) -> &BTreeMap<MailboxId, QuotaAmount> {
         &self.amounts
     }
 
     /// The total for one mailbox.
-    pub(crate) fn of(&self, mailbox: MailboxId) -> Amount {
+    pub(crate) fn in_mailbox(&self, mailbox: MailboxId) -> QuotaAmount {
         self.amounts.get(&mailbox).copied().unwrap_or_default()
     }
 
-    pub(crate) fn all(&self) -> Amount {
-        self.amounts.values().fold(Amount::default(), |all, one| all.with(*one))
+    pub(crate) fn total(&self) -> QuotaAmount {
+        self.amounts.values().fold(QuotaAmount::default(), |all, one| all.plus(*one))
     }
 }

@@ -9,20 +9,20 @@ use std::collections::HashSet;
 use std::path::Path;
 use std::sync::Arc;
 
-use journal::{ReadError, Show, Shown};
+use journal::{JournalItem, JournalListing, ReadError};
 use model::{Epoch, MailboxId, ModSeq};
 use nfs_compat::Fs;
 use store::body::Body;
-use store::dovecot::Kind;
-use store::format::maildir::made_under;
+use store::dovecot::StoreKind;
+use store::format::maildir::base_epoch;
 use store::format::{self, Format};
 use store::paths::Home;
 
-use crate::image::Image;
-use crate::open::{OpenError, join_behind, newest_readable};
+use crate::image::AccountImage;
+use crate::open::{OpenError, newest_readable, replay_after};
 use crate::snapshot::{MessageView, Snapshot};
 
-pub struct Unowned {
+pub struct OfflineAccount {
     pub snapshot: Arc<Snapshot>,
     /// The number of files that other programs added to the Maildir since its last scan. They are not
     /// messages yet.
@@ -30,15 +30,17 @@ pub struct Unowned {
     format: Arc<dyn Format>,
 }
 
-impl Unowned {
+impl OfflineAccount {
     /// Reads the account in this home directory. Returns `None` if there is no Roost account.
     pub fn read(fs: &Arc<dyn Fs>, home: &Path) -> Result<Option<Self>, OpenError> {
         let home = Home::recognise(&**fs, home)?;
         let journal = home.journal();
-        let Some(account) = journal::whose(&**fs, &journal).map_err(unreadable)? else { return Ok(None) };
+        let Some(account) = journal::account_of(&**fs, &journal).map_err(to_open_error)? else {
+            return Ok(None);
+        };
         let mut entries = Vec::new();
-        for line in Show::new(&**fs, &journal, account).map_err(unreadable)? {
-            if let Shown::Record(entry) = line.map_err(unreadable)? {
+        for line in JournalListing::new(&**fs, &journal, account).map_err(to_open_error)? {
+            if let JournalItem::Record(entry) = line.map_err(to_open_error)? {
                 entries.push(entry);
             }
         }
@@ -48,17 +50,17 @@ impl Unowned {
             match (newest_readable(&**fs, &home, (account, &called), up_to, None)?, entries.first()) {
                 (Some(found), _) => found,
                 // An account's first record, which creates INBOX, identifies its site.
-                (None, Some(first)) => (Image::new(account, first.record.dot.rid().site()), 0),
+                (None, Some(first)) => (AccountImage::new(account, first.record.dot.rid().site()), 0),
                 (None, None) => return Ok(None),
             };
         let last = entries.last().map_or(covered, |last| last.lsn);
         let gap = || OpenError::Durability("records after the last readable checkpoint".into());
-        let mut image = join_behind(image, covered, entries, last)?.ok_or_else(gap)?;
+        let mut image = replay_after(image, covered, entries, last)?.ok_or_else(gap)?;
         let snapshot =
             image.building.snapshot(&image.state, (model::Epoch::from_u64(0), last), ModSeq::default());
         // The epoch does not matter, because nothing is written.
-        let format = format::of_account(fs, &home, Kind::Maildir, Epoch::from_u64(0))?;
-        let unnamed = unnamed(&*format, &snapshot)?;
+        let format = format::of_account(fs, &home, StoreKind::Maildir, Epoch::from_u64(0))?;
+        let unnamed = count_unscanned(&*format, &snapshot)?;
         Ok(Some(Self { snapshot, unnamed, format }))
     }
 
@@ -68,7 +70,7 @@ impl Unowned {
     }
 }
 
-fn unnamed(format: &dyn Format, snapshot: &Snapshot) -> nfs_compat::Result<u64> {
+fn count_unscanned(format: &dyn Format, snapshot: &Snapshot) -> nfs_compat::Result<u64> {
     let mut unnamed = 0;
     for view in snapshot.mailboxes.values().filter_map(|entry| entry.view.as_ref()) {
         let files = match format.list(view.id) {
@@ -78,13 +80,13 @@ fn unnamed(format: &dyn Format, snapshot: &Snapshot) -> nfs_compat::Result<u64> 
         };
         let named: HashSet<_> = view.iter().map(|message| message.base.shared()).collect();
         // An unknown file that Roost named is being moved into or out of the mailbox.
-        let is_unnamed = |base: &&Arc<str>| made_under(base).is_none() && !named.contains(&***base);
+        let is_unnamed = |base: &&Arc<str>| base_epoch(base).is_none() && !named.contains(&***base);
         unnamed += files.iter().filter(is_unnamed).count() as u64;
     }
     Ok(unnamed)
 }
 
-fn unreadable(error: ReadError) -> OpenError {
+fn to_open_error(error: ReadError) -> OpenError {
     match error {
         ReadError::Fs(error) => OpenError::Fs(error),
         ReadError::Foreign { .. } => OpenError::Newer(error.to_string()),

@@ -18,7 +18,7 @@ use model::{EntryId, MailboxId};
 use nfs_compat::Error;
 use store::body::Body;
 use store::format::Format;
-use store::healed::{Harm, Healed};
+use store::healed::{DamageKind, Healed};
 
 use crate::astray::STALE_VIEW_US;
 use crate::inherit::is_damage;
@@ -27,23 +27,23 @@ use crate::reader::ReadError;
 use crate::setup::Now;
 use crate::snapshot::MessageView;
 
-const AT_A_TIME: usize = 100;
+const CHECKS_PER_TICK: usize = 100;
 
 /// The entries that readers failed to open. Readers add to the set without waiting for the owner.
 #[derive(Default)]
-pub(crate) struct Unread(Mutex<BTreeSet<EntryId>>);
+pub(crate) struct ReadFailures(Mutex<BTreeSet<EntryId>>);
 
 /// The read failures that the owner has yet to check.
 #[derive(Default)]
-pub(crate) struct Suspects {
-    pub(crate) unread: Arc<Unread>,
+pub(crate) struct SuspectBodies {
+    pub(crate) unread: Arc<ReadFailures>,
     /// When each entry is due for its check, in UNIX microseconds.
     due: BTreeMap<EntryId, u64>,
 }
 
-impl Unread {
+impl ReadFailures {
     /// Records a failure to open a body, and converts it to the reader's error.
-    pub(crate) fn note(&self, entry: EntryId, error: Error) -> ReadError {
+    pub(crate) fn record(&self, entry: EntryId, error: Error) -> ReadError {
         // Do not make the owner retry an unresponsive volume, because deliveries would wait behind it.
         if !is_damage(&error) {
             return error.into();
@@ -61,7 +61,7 @@ impl Unread {
     }
 }
 
-impl Suspects {
+impl SuspectBodies {
     /// When the next check is due.
     pub(crate) fn next_unix_us(&self) -> Option<u64> {
         if self.unread.is_empty() { self.due.values().min().copied() } else { Some(0) }
@@ -73,7 +73,7 @@ impl Suspects {
             self.due.entry(entry).or_insert(now.unix_us.saturating_add(wait_us));
         }
         let due = self.due.iter().filter(|(_, from_us)| **from_us <= now.unix_us);
-        let due: Vec<_> = due.map(|(entry, _)| *entry).take(AT_A_TIME).collect();
+        let due: Vec<_> = due.map(|(entry, _)| *entry).take(CHECKS_PER_TICK).collect();
         for entry in &due {
             self.due.remove(entry);
         }
@@ -82,7 +82,7 @@ impl Suspects {
 }
 
 /// Opens a body, and fails if it is truncated.
-pub(crate) fn open_whole(format: &dyn Format, id: MailboxId, message: &MessageView) -> Result<Body, Error> {
+pub(crate) fn open_checked(format: &dyn Format, id: MailboxId, message: &MessageView) -> Result<Body, Error> {
     let mut body = format.open_sized(id, &message.base, (message.size, message.wire_size))?;
     let size = body.size()?;
     // A file with converted line endings is shorter, but has the same wire form.
@@ -96,20 +96,20 @@ pub(crate) fn open_whole(format: &dyn Format, id: MailboxId, message: &MessageVi
 
 impl Owner {
     /// Checks the read failures that are due. Any resulting records join the current batch.
-    pub(crate) fn look_at_unread(&mut self, now: Now) {
-        self.heal_cache();
+    pub(crate) fn check_read_failures(&mut self, now: Now) {
+        self.report_cache_damage();
         let wait_us = if self.is_shared() { STALE_VIEW_US } else { 0 };
         let due = self.suspects.take_due(now, wait_us);
         // Group the messages, so that each fault is reported once.
-        let mut found: BTreeMap<(Harm, PathBuf, MailboxId, String), Vec<MessageView>> = BTreeMap::new();
+        let mut found: BTreeMap<(DamageKind, PathBuf, MailboxId, String), Vec<MessageView>> = BTreeMap::new();
         for entry in due {
             let Some((id, message, error)) = self.damage_of(entry) else { continue };
             let kind = if self.salvage(id, &message) {
-                Harm::BodyFound
+                DamageKind::BodyFound
             } else if error.source.kind() == ErrorKind::NotFound {
-                Harm::BodyGone
+                DamageKind::BodyGone
             } else {
-                Harm::BodyDamaged
+                DamageKind::BodyDamaged
             };
             found.entry((kind, error.path, id, error.source.to_string())).or_default().push(message);
         }
@@ -119,27 +119,27 @@ impl Owner {
         }
         for ((kind, file, id, why), mut messages) in found {
             messages.sort_by_key(|message| message.uid);
-            let which = self.which(id, messages.iter().map(|message| message.uid));
+            let which = self.describe_uids(id, messages.iter().map(|message| message.uid));
             let wrong = format!("messages cannot be read: {which}: {why}");
-            if kind == Harm::BodyFound {
-                self.heal(Healed::new(kind, file.display(), wrong, SALVAGED));
+            if kind == DamageKind::BodyFound {
+                self.report_damage(Healed::new(kind, file.display(), wrong, SALVAGED));
             } else {
-                self.note_lost(
+                self.record_missing_bodies(
                     now,
                     messages.into_iter().map(|message| (message.entry, message.base.shared())).collect(),
                 );
-                self.heal_hollow(kind, &file, wrong);
+                self.report_missing_bodies(kind, &file, wrong);
             }
         }
     }
 
     /// Returns the damage to a visible message's body, unless it is already known.
     fn damage_of(&self, entry: EntryId) -> Option<(MailboxId, MessageView, Error)> {
-        let (id, message) = self.image.shown(entry)?;
-        if !self.image.building.awaited.has_bytes(entry) || self.image.dues.place.contains_key(&entry) {
+        let (id, message) = self.image.visible(entry)?;
+        if !self.image.building.awaited.has_body(entry) || self.image.dues.place.contains_key(&entry) {
             return None;
         }
-        let error = open_whole(&*self.setup.format, id, &message).err()?;
+        let error = open_checked(&*self.setup.format, id, &message).err()?;
         let has_left = error.is_not_found() && self.setup.format.is_listed(&message.base);
         (is_damage(&error) && !has_left).then(|| (id, message.clone(), error))
     }
@@ -148,11 +148,11 @@ impl Owner {
     pub(crate) fn salvage(&self, id: MailboxId, message: &MessageView) -> bool {
         self.setup.format.salvage(&message.base, message.content.id()).unwrap_or_else(|error| {
             let what = format!("mailbox {id}, UID {}: {error}", message.uid);
-            self.report("cannot salvage a message from its damaged file", &what);
+            self.log_failure("cannot salvage a message from its damaged file", &what);
             false
         })
     }
 }
 
-/// The action reported for [`Harm::BodyFound`].
+/// The action reported for [`DamageKind::BodyFound`].
 pub(crate) const SALVAGED: &str = "they were found intact in the file and copied to files of their own";

@@ -4,7 +4,7 @@
 //! that step are reported, because a removed file cannot be distinguished from a lost one.
 //!
 //! Invariants:
-//! - The owner only lists the messages and then continues its work. Bodies are read separately ([`Check`]),
+//! - The owner only lists the messages and then continues its work. Bodies are read separately ([`BodyVerifier`]),
 //!   however long that takes.
 //! - A message that is removed in the meantime is not reported.
 
@@ -13,14 +13,14 @@ use std::sync::Arc;
 
 use model::{ContentId, EntryId, MailboxId, MailboxName, ModSeq};
 use serde::Serialize;
-use store::dovecot::Place;
+use store::dovecot::BodyExtent;
 use store::format::Format;
-use store::format::inherited::Inherited;
-use store::healed::{Harm, Healed};
+use store::format::inherited::AdoptedStore;
+use store::healed::{DamageKind, Healed};
 
-use crate::bookmark::Bookmark;
+use crate::bookmark::VerifyProgress;
 use crate::door::Request;
-use crate::open::Start;
+use crate::open::LoadedAccount;
 use crate::owner::Owner;
 use crate::setup::{Now, Setup};
 use crate::snapshot::{MailboxView, MessageView, Snapshot};
@@ -64,7 +64,7 @@ pub enum Problem {
 }
 
 /// A verification whose bodies are still to be read.
-pub struct Check {
+pub struct BodyVerifier {
     verified: Verified,
     format: Arc<dyn Format>,
     /// Entries whose bodies are known to be pending or missing.
@@ -75,14 +75,14 @@ pub struct Check {
     /// The mailbox index and rank of the next message.
     next: (usize, u32),
     total: u64,
-    bookmark: Bookmark,
+    bookmark: VerifyProgress,
     /// True if the current mailbox has a problem, so that the saved progress must not pass it.
     is_stuck: bool,
 }
 
-impl Check {
+impl BodyVerifier {
     /// The number of messages checked, and the total.
-    pub fn done(&self) -> (u64, u64) {
+    pub fn counts(&self) -> (u64, u64) {
         (self.verified.messages + self.verified.read_before, self.total)
     }
 
@@ -92,12 +92,12 @@ impl Check {
     }
 
     /// The progress from which a later run can resume.
-    pub fn bookmark(&self) -> &Bookmark {
+    pub fn progress(&self) -> &VerifyProgress {
         &self.bookmark
     }
 
     /// Skips the messages that an earlier run verified. Call it before reading any.
-    pub fn go_on_from(&mut self, bookmark: Bookmark) {
+    pub fn resume_from(&mut self, bookmark: VerifyProgress) {
         self.bookmark = bookmark;
     }
 
@@ -120,7 +120,7 @@ impl Check {
                 let problem = if is_hollow {
                     Some(missing(name, &message))
                 } else {
-                    bytes_problem(&*self.format, name, view.id, &message)
+                    body_problem(&*self.format, name, view.id, &message)
                 };
                 self.is_stuck |= problem.is_some();
                 if !self.is_stuck {
@@ -136,7 +136,7 @@ impl Check {
 
     /// Completes the result against the current snapshot. A message with a problem is read again if it has
     /// moved, and ignored if it was removed.
-    pub fn end(self, shown: &Snapshot) -> Verified {
+    pub fn finish(self, shown: &Snapshot) -> Verified {
         let Self { mut verified, found, format, .. } = self;
         let mut wrong: HashMap<EntryId, Problem> = found.into_iter().collect();
         if wrong.is_empty() {
@@ -146,10 +146,10 @@ impl Check {
             let Some(view) = &entry.view else { continue };
             for message in view.iter() {
                 let Some(problem) = wrong.remove(&message.entry) else { continue };
-                let problem = if problem.is_of(name, &message) {
+                let problem = if problem.applies_to(name, &message) {
                     Some(problem)
                 } else {
-                    bytes_problem(&*format, name, view.id, &message)
+                    body_problem(&*format, name, view.id, &message)
                 };
                 verified.problems.extend(problem);
             }
@@ -160,7 +160,7 @@ impl Check {
 
 impl Problem {
     /// Whether the problem was found at the message's current mailbox and UID.
-    fn is_of(&self, name: &MailboxName, message: &MessageView) -> bool {
+    fn applies_to(&self, name: &MailboxName, message: &MessageView) -> bool {
         match self {
             Self::Missing { mailbox, uid, .. }
             | Self::NeverHere { mailbox, uid, .. }
@@ -179,17 +179,17 @@ impl Problem {
 impl Owner {
     /// Compares the journal with the snapshot, and the file listings with the messages. The returned value
     /// then reads the bodies.
-    pub fn verify(&mut self, now: Now) -> Check {
+    pub fn verify(&mut self, now: Now) -> BodyVerifier {
         let mut verified = Verified::default();
         let before = self.snapshot();
-        self.setup.format.let_go();
-        if self.is_sound() {
-            self.find_all_again(now);
+        self.setup.format.close_read_files();
+        if self.is_healthy() {
+            self.recheck_missing_bodies(now);
         }
         let looked = self.commit(now, vec![Request::Observe { mailbox: None }]);
         let refused = looked.into_iter().filter_map(Result::err);
         verified.problems.extend(refused.map(|refused| Problem::Unlisted { what: refused.to_string() }));
-        if self.is_sound() {
+        if self.is_healthy() {
             verified.problems.extend(self.removed_since(&before));
         }
         let snapshot = self.snapshot();
@@ -199,23 +199,24 @@ impl Owner {
             .collect();
         for (name, view) in &mailboxes {
             verified.problems.extend(orphans(&*self.setup.format, name, view));
-            verified.problems.extend(self.spoilt_in(name, view));
-            if self.is_sound()
-                && let Err(error) = self.mend_list(name, view)
+            verified.problems.extend(self.legacy_damage_in(name, view));
+            if self.is_healthy()
+                && let Err(error) = self.repair_uidlist(name, view)
             {
-                self.report("cannot verify dovecot-uidlist", &error.to_string());
+                self.log_failure("cannot verify dovecot-uidlist", &error.to_string());
             }
         }
         // Missing and damaged messages are not repaired, and are reported individually.
-        let is_right =
-            |healed: &&Healed| !matches!(healed.kind, Harm::FileRemoved | Harm::BodyGone | Harm::BodyDamaged);
+        let is_right = |healed: &&Healed| {
+            !matches!(healed.kind, DamageKind::FileRemoved | DamageKind::BodyGone | DamageKind::BodyDamaged)
+        };
         let healed = self.healed.iter().filter(is_right);
         verified.problems.extend(healed.map(|healed| Problem::Healed { what: healed.to_string() }));
         verified
             .problems
             .extend(journal_problem(&self.setup, &snapshot).map(|what| Problem::Journal { what }));
         let awaited = &self.image.building.awaited;
-        Check {
+        BodyVerifier {
             verified,
             format: Arc::clone(&self.setup.format),
             hollow: awaited.hollow.iter().chain(&awaited.lost).copied().collect(),
@@ -223,7 +224,7 @@ impl Owner {
             mailboxes,
             found: Vec::new(),
             next: (0, 0),
-            bookmark: Bookmark::new(now.unix_s()),
+            bookmark: VerifyProgress::new(now.unix_s()),
             is_stuck: false,
         }
     }
@@ -253,11 +254,11 @@ impl Owner {
 
     /// Rewrites a damaged or missing `dovecot-uidlist`. It exists for other programs; Roost does not depend
     /// on it while it has a journal.
-    fn mend_list(&mut self, name: &MailboxName, view: &MailboxView) -> nfs_compat::Result<()> {
+    fn repair_uidlist(&mut self, name: &MailboxName, view: &MailboxView) -> nfs_compat::Result<()> {
         if !view.iter().any(|message| self.setup.format.is_listed(&message.base)) {
             return Ok(());
         }
-        let lists = self.setup.format.former_lists(name)?;
+        let lists = self.setup.format.legacy_lists(name)?;
         let is_gone = lists.uid_validity.is_none() && !self.image.dues.lists.contains(&view.id);
         let damage =
             lists.damage.first().map(|line| line.rsplit_once(": ").map_or(&**line, |(_, what)| what));
@@ -265,20 +266,25 @@ impl Owner {
         self.image.dues.lists.insert(view.id);
         self.write_lists()?;
         let file = self.maildir_of(view.id).join("dovecot-uidlist");
-        self.heal(Healed::new(Harm::Uidlist, file.display(), wrong, "it is rewritten from the journal"));
+        self.report_damage(Healed::new(
+            DamageKind::Uidlist,
+            file.display(),
+            wrong,
+            "it is rewritten from the journal",
+        ));
         Ok(())
     }
 }
 
 fn missing(name: &MailboxName, message: &MessageView) -> Problem {
     let (mailbox, uid, base) = (name.as_str().to_owned(), message.uid.get(), message.base.to_string());
-    match Inherited::place_of(&base).filter(Place::is_nowhere) {
+    match AdoptedStore::extent_of(&base).filter(BodyExtent::is_missing) {
         Some(place) => Problem::NeverHere { mailbox, uid, file: place.file.to_string() },
         None => Problem::Missing { mailbox, uid, base },
     }
 }
 
-fn bytes_problem(
+fn body_problem(
     format: &dyn Format,
     name: &MailboxName,
     id: MailboxId,
@@ -320,13 +326,13 @@ fn journal_problem(setup: &Setup, shown: &Snapshot) -> Option<String> {
         Ok(witness) => witness,
         Err(error) => return Some(error.to_string()),
     };
-    let mut start = match Start::counted(&setup.unspilled(), witness.as_ref()) {
+    let mut start = match LoadedAccount::read_committed(&setup.without_paging(), witness.as_ref()) {
         Ok(start) => start,
         Err(error) => return Some(error.to_string()),
     };
     // A torn tail was already reported when the account was opened.
     if let Some(Healed { wrong, file, .. }) =
-        start.healed.iter().find(|healed| healed.kind == Harm::Checkpoint)
+        start.healed.iter().find(|healed| healed.kind == DamageKind::Checkpoint)
     {
         return Some(format!(
             "{file}: {wrong}; it is made again by --repair, or when the account is opened next"
@@ -338,8 +344,9 @@ fn journal_problem(setup: &Setup, shown: &Snapshot) -> Option<String> {
         (model::Epoch::from_u64(0), lsn),
         ModSeq::default(),
     );
-    (fingerprint(&read) != fingerprint(shown))
-        .then(|| format!("replay up to record {lsn} gives a different state than the snapshot at record {}", shown.lsn))
+    (fingerprint(&read) != fingerprint(shown)).then(|| {
+        format!("replay up to record {lsn} gives a different state than the snapshot at record {}", shown.lsn)
+    })
 }
 
 /// A hash of the client-visible state.

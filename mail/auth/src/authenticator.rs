@@ -6,7 +6,7 @@
 //!   queued. Further logins get a temporary failure.
 //! - A login for an unknown user is checked against a decoy hash, so that it costs work as a wrong password
 //!   does.
-//! - The caller must wait for [`Checked::delay`] before it replies to the client, whatever the outcome.
+//! - The caller must wait for [`LoginVerdict::delay`] before it replies to the client, whatever the outcome.
 
 mod exchange;
 mod throttle;
@@ -22,18 +22,18 @@ use std::time::{Duration, Instant};
 use nfs_compat::Fs;
 use tokio::sync::Semaphore;
 
-pub use exchange::{Exchange, Progress};
+pub use exchange::{SaslExchange, SaslProgress};
 
 use crate::mechanism::{Mechanism, Password};
 use crate::passdb::{
-    Entry, Fixed, FixedOptions, Listed, Network, Passdb, PasswdFile, PasswdFileOptions, Secret, Storage,
-    Unavailable,
+    AccountStorage, ListedUser, Network, Passdb, PassdbEntry, PasswdFile, PasswdFileOptions, Secret,
+    StaticPassdb, StaticPassdbOptions, Unavailable,
 };
 use crate::penalty::PenaltyOptions;
-use crate::scheme::{self, Scheme, SchemeError, Stored};
+use crate::scheme::{self, Scheme, SchemeError, StoredPassword};
 use model::user::UserName;
 use throttle::{Attempt, Throttle};
-use users::{Found, Users};
+use users::{ResolvedUser, UserResolver};
 
 #[derive(Clone, Debug)]
 pub struct Options {
@@ -42,7 +42,7 @@ pub struct Options {
     pub mechanisms: Vec<Mechanism>,
     /// The domain added to user names that have none.
     pub default_realm: Option<String>,
-    pub plaintext_without_tls: Plaintext,
+    pub plaintext_without_tls: PlaintextPolicy,
     pub penalty: PenaltyOptions,
     /// Addresses that many users share, such as those of webmail servers.
     pub trusted_networks: Vec<Network>,
@@ -61,7 +61,7 @@ impl Default for Options {
             passdbs: Vec::new(),
             mechanisms: vec![Mechanism::Plain, Mechanism::Login, Mechanism::ScramSha256],
             default_realm: None,
-            plaintext_without_tls: Plaintext::Loopback,
+            plaintext_without_tls: PlaintextPolicy::Loopback,
             penalty: PenaltyOptions::default(),
             trusted_networks: Vec::new(),
             verifications_max: 0,
@@ -81,12 +81,12 @@ pub fn fresh_secret() -> [u8; 32] {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PassdbOptions {
     PasswdFile(PasswdFileOptions),
-    Static(FixedOptions),
+    Static(StaticPassdbOptions),
 }
 
 /// The connections on which a client may send a password without TLS.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Plaintext {
+pub enum PlaintextPolicy {
     Never,
     /// Only connections from this machine.
     Loopback,
@@ -95,7 +95,7 @@ pub enum Plaintext {
 
 /// The connection on which a login is attempted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Facts {
+pub struct LoginContext {
     /// The protocol name for the log, such as `imap` or `pop3`.
     pub service: &'static str,
     /// The client's address. Loopback for a UNIX socket.
@@ -118,7 +118,7 @@ pub struct UserRecord {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Outcome {
+pub enum LoginOutcome {
     Ok(UserRecord),
     /// Unknown user, wrong password, disallowed network or invalid SASL exchange. The client must not learn
     /// which.
@@ -133,14 +133,14 @@ pub enum Outcome {
 
 /// The outcome of a login, and how long to wait before replying to the client.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Checked {
-    pub outcome: Outcome,
+pub struct LoginVerdict {
+    pub outcome: LoginOutcome,
     pub delay: Duration,
 }
 
 /// Login statistics for the metrics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Counters {
+pub struct LoginCounters {
     pub succeeded: u64,
     pub failed: u64,
     pub disabled: u64,
@@ -151,7 +151,7 @@ pub struct Counters {
 }
 
 #[derive(Default)]
-struct Counts {
+struct AtomicLoginCounters {
     succeeded: AtomicU64,
     failed: AtomicU64,
     disabled: AtomicU64,
@@ -169,23 +169,27 @@ pub enum StartError {
 }
 
 pub struct Authenticator {
-    users: Arc<Users>,
+    users: Arc<UserResolver>,
     mechanisms: Vec<Mechanism>,
     default_realm: Option<String>,
-    plaintext: Plaintext,
+    plaintext: PlaintextPolicy,
     throttle: Mutex<Throttle>,
     trusted_networks: Vec<Network>,
     permits: Arc<Semaphore>,
     waiting: AtomicUsize,
     waiting_max: usize,
     decoy_secret: [u8; 32],
-    decoy: Stored,
-    counts: Counts,
+    decoy: StoredPassword,
+    counts: AtomicLoginCounters,
 }
 
 impl Authenticator {
     /// Blocking: reads the user databases.
-    pub fn new(options: Options, fs: Arc<dyn Fs>, storage: Arc<dyn Storage>) -> Result<Self, StartError> {
+    pub fn new(
+        options: Options,
+        fs: Arc<dyn Fs>,
+        storage: Arc<dyn AccountStorage>,
+    ) -> Result<Self, StartError> {
         let realm = options.default_realm.as_deref();
         let open = |options: &PassdbOptions| -> Result<Arc<dyn Passdb>, StartError> {
             Ok(match options {
@@ -193,7 +197,7 @@ impl Authenticator {
                     Arc::new(PasswdFile::new(options.clone(), realm, fs.clone(), storage.clone()))
                 }
                 PassdbOptions::Static(options) => {
-                    Arc::new(Fixed::new(options, realm, storage.clone()).map_err(StartError::Static)?)
+                    Arc::new(StaticPassdb::new(options, realm, storage.clone()).map_err(StartError::Static)?)
                 }
             })
         };
@@ -202,7 +206,7 @@ impl Authenticator {
         let permits = if options.verifications_max == 0 { processors } else { options.verifications_max };
         let decoy = scheme::hash(Scheme::Argon2id, "nobody's").map_err(StartError::Decoy)?;
         Ok(Self {
-            users: Arc::new(Users { passdbs, storage }),
+            users: Arc::new(UserResolver { passdbs, storage }),
             mechanisms: options.mechanisms,
             plaintext: options.plaintext_without_tls,
             throttle: Mutex::new(Throttle::new(options.penalty)),
@@ -211,9 +215,9 @@ impl Authenticator {
             waiting: AtomicUsize::new(0),
             waiting_max: options.verifications_waiting_max,
             decoy_secret: options.decoy_secret,
-            decoy: Stored::parse(&decoy, Scheme::Crypt).map_err(StartError::Decoy)?,
+            decoy: StoredPassword::parse(&decoy, Scheme::Crypt).map_err(StartError::Decoy)?,
             default_realm: options.default_realm,
-            counts: Counts::default(),
+            counts: AtomicLoginCounters::default(),
         })
     }
 
@@ -226,7 +230,7 @@ impl Authenticator {
         self.mechanisms
             .iter()
             .filter(|mechanism| match mechanism.scram_digest() {
-                Some(digest) => self.users.passdbs.iter().all(|passdb| passdb.serves_scram(digest)),
+                Some(digest) => self.users.passdbs.iter().all(|passdb| passdb.supports_scram(digest)),
                 None => plaintext,
             })
             .map(|mechanism| mechanism.name())
@@ -237,16 +241,22 @@ impl Authenticator {
     /// LOGINDISABLED.
     pub fn plaintext_allowed(&self, tls: bool, loopback: bool) -> bool {
         match self.plaintext {
-            Plaintext::Never => tls,
-            Plaintext::Loopback => tls || loopback,
-            Plaintext::Always => true,
+            PlaintextPolicy::Never => tls,
+            PlaintextPolicy::Loopback => tls || loopback,
+            PlaintextPolicy::Always => true,
         }
     }
 
     /// Checks a name and a password: IMAP LOGIN, POP3 USER and PASS, SASL PLAIN and LOGIN.
-    pub async fn login(&self, user: &str, password: &Password, facts: &Facts, now: Instant) -> Checked {
+    pub async fn login(
+        &self,
+        user: &str,
+        password: &Password,
+        facts: &LoginContext,
+        now: Instant,
+    ) -> LoginVerdict {
         if !self.plaintext_allowed(facts.tls, facts.remote.to_canonical().is_loopback()) {
-            return self.conclude(Outcome::PlaintextForbidden, user, facts, now);
+            return self.conclude(LoginOutcome::PlaintextForbidden, user, facts, now);
         }
         let outcome = self.check(user, password, facts.remote).await;
         self.conclude(outcome, user, facts, now)
@@ -260,14 +270,14 @@ impl Authenticator {
 
     /// Like [`Self::lookup`], but a user who was removed from the databases gets the default home. Returns
     /// `None` if `user` is not a valid user name.
-    pub async fn lookup_or_former(&self, user: &str) -> Result<Option<UserRecord>, Unavailable> {
+    pub async fn lookup_or_removed(&self, user: &str) -> Result<Option<UserRecord>, Unavailable> {
         let Some(user) = self.name(user) else { return Ok(None) };
         let users = self.users.clone();
         let entry = blocking(move || {
             let listed =
                 users.passdbs.iter().map(|passdb| passdb.lookup(&user)).collect::<Result<Vec<_>, _>>()?;
             let found = if listed.iter().any(Option::is_some) { users.find(&user)? } else { None };
-            found.map_or_else(|| users.former(&user), |found| Ok(found.owner))
+            found.map_or_else(|| users.removed_entry(&user), |found| Ok(found.owner))
         });
         Ok(Some(record(entry.await??)))
     }
@@ -278,7 +288,7 @@ impl Authenticator {
     }
 
     /// Lists one user for each account, from all databases that support listing.
-    pub async fn users(&self) -> Result<Vec<Listed>, Unavailable> {
+    pub async fn users(&self) -> Result<Vec<ListedUser>, Unavailable> {
         let users = self.users.clone();
         blocking(move || users.list()).await?
     }
@@ -297,8 +307,8 @@ impl Authenticator {
         };
         Ok(match found.map(|found| found.login) {
             None => "no such user".to_owned(),
-            Some(Entry { refusal: Some(refusal), .. }) => refusal,
-            Some(entry) if !entry.may_come_from(remote) => {
+            Some(PassdbEntry { refusal: Some(refusal), .. }) => refusal,
+            Some(entry) if !entry.allows_address(remote) => {
                 "the user may log in only from certain networks".to_owned()
             }
             Some(_) => "the user has another password".to_owned(),
@@ -310,9 +320,9 @@ impl Authenticator {
         self.trusted_networks.iter().any(|network| network.contains(remote))
     }
 
-    pub fn counters(&self) -> Counters {
+    pub fn counters(&self) -> LoginCounters {
         let read = |count: &AtomicU64| count.load(Ordering::Relaxed);
-        Counters {
+        LoginCounters {
             succeeded: read(&self.counts.succeeded),
             failed: read(&self.counts.failed),
             disabled: read(&self.counts.disabled),
@@ -322,11 +332,11 @@ impl Authenticator {
         }
     }
 
-    async fn check(&self, user: &str, password: &Password, remote: IpAddr) -> Outcome {
+    async fn check(&self, user: &str, password: &Password, remote: IpAddr) -> LoginOutcome {
         let entry = match UserName::parse(user, self.default_realm.as_deref()) {
             Ok(user) => match self.find(user).await {
                 Ok(entry) => entry,
-                Err(Unavailable(reason)) => return Outcome::TemporaryFailure(reason),
+                Err(Unavailable(reason)) => return LoginOutcome::TemporaryFailure(reason),
             },
             Err(_) => None,
         };
@@ -342,33 +352,33 @@ impl Authenticator {
             None => Ok(Ok(true)),
             Some(stored) => {
                 let password = password.clone();
-                self.slow(move || stored.verify(&password.0)).await
+                self.run_hash(move || stored.verify(&password.0)).await
             }
         };
         let entry = admitted.filter(|found| found.login.password != Secret::Never);
         match (right, entry) {
-            (Err(Unavailable(reason)), _) => Outcome::TemporaryFailure(reason),
+            (Err(Unavailable(reason)), _) => LoginOutcome::TemporaryFailure(reason),
             (Ok(Err(error)), entry) => {
                 tracing::warn!(user = entry.as_ref().map(|found| found.login.user.as_str()), %error, "login failed: the stored password hash is unusable");
-                Outcome::BadCredentials
+                LoginOutcome::BadCredentials
             }
-            (Ok(Ok(true)), Some(entry)) if entry.login.nologin => Outcome::Disabled,
-            (Ok(Ok(true)), Some(entry)) => Outcome::Ok(record(entry.owner)),
-            (Ok(Ok(true | false)), _) => Outcome::BadCredentials,
+            (Ok(Ok(true)), Some(entry)) if entry.login.nologin => LoginOutcome::Disabled,
+            (Ok(Ok(true)), Some(entry)) => LoginOutcome::Ok(record(entry.owner)),
+            (Ok(Ok(true | false)), _) => LoginOutcome::BadCredentials,
         }
     }
 
-    async fn find(&self, user: UserName) -> Result<Option<Found>, Unavailable> {
+    async fn find(&self, user: UserName) -> Result<Option<ResolvedUser>, Unavailable> {
         let users = self.users.clone();
         blocking(move || users.find(&user)).await?
     }
 
     /// Runs a hash computation on a blocking thread once a permit is free. Fails if the queue is full.
-    async fn slow<T: Send + 'static>(
+    async fn run_hash<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Unavailable> {
-        let _place = Place::take(&self.waiting, self.waiting_max)?;
+        let _place = HashQueueSlot::take(&self.waiting, self.waiting_max)?;
         let permit =
             self.permits.clone().acquire_owned().await.map_err(|_| Unavailable("stopping".to_owned()))?;
         blocking(move || {
@@ -380,25 +390,33 @@ impl Authenticator {
     }
 
     /// Counts and logs an outcome, and computes the delay before the reply.
-    fn conclude(&self, outcome: Outcome, user: &str, facts: &Facts, now: Instant) -> Checked {
+    fn conclude(
+        &self,
+        outcome: LoginOutcome,
+        user: &str,
+        facts: &LoginContext,
+        now: Instant,
+    ) -> LoginVerdict {
         let name = self.name(user);
         let (remote, is_trusted) = (facts.remote, self.is_trusted(facts.remote));
         let attempt = Attempt { user: name.as_ref().map_or(user, UserName::as_str), remote, is_trusted };
         let (count, delay) = match &outcome {
-            Outcome::Ok(_) | Outcome::Disabled => {
+            LoginOutcome::Ok(_) | LoginOutcome::Disabled => {
                 let mut throttle = self.throttle();
                 let delay = throttle.delay(attempt, now);
                 throttle.succeeded(attempt);
-                let disabled = outcome == Outcome::Disabled;
+                let disabled = outcome == LoginOutcome::Disabled;
                 (if disabled { &self.counts.disabled } else { &self.counts.succeeded }, delay)
             }
-            Outcome::BadCredentials => (&self.counts.failed, self.throttle().failed(attempt, now)),
-            Outcome::TemporaryFailure(_) => (&self.counts.temporary, self.throttle().delay(attempt, now)),
-            Outcome::PlaintextForbidden => (&self.counts.plaintext_forbidden, Duration::ZERO),
+            LoginOutcome::BadCredentials => (&self.counts.failed, self.throttle().failed(attempt, now)),
+            LoginOutcome::TemporaryFailure(_) => {
+                (&self.counts.temporary, self.throttle().delay(attempt, now))
+            }
+            LoginOutcome::PlaintextForbidden => (&self.counts.plaintext_forbidden, Duration::ZERO),
         };
         count.fetch_add(1, Ordering::Relaxed);
         log(&outcome, user, facts);
-        Checked { outcome, delay }
+        LoginVerdict { outcome, delay }
     }
 
     fn throttle(&self) -> MutexGuard<'_, Throttle> {
@@ -407,9 +425,9 @@ impl Authenticator {
 }
 
 /// A slot in the queue of hash computations, released on drop.
-struct Place<'a>(&'a AtomicUsize);
+struct HashQueueSlot<'a>(&'a AtomicUsize);
 
-impl<'a> Place<'a> {
+impl<'a> HashQueueSlot<'a> {
     fn take(waiting: &'a AtomicUsize, max: usize) -> Result<Self, Unavailable> {
         if waiting.fetch_add(1, Ordering::Relaxed) >= max {
             waiting.fetch_sub(1, Ordering::Relaxed);
@@ -419,7 +437,7 @@ impl<'a> Place<'a> {
     }
 }
 
-impl Drop for Place<'_> {
+impl Drop for HashQueueSlot<'_> {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }
@@ -432,9 +450,9 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) 
 }
 
 /// Whether the user's entry allows a login from this address. If not, the reason is logged.
-fn admits(entry: &Entry, remote: IpAddr) -> bool {
+fn admits(entry: &PassdbEntry, remote: IpAddr) -> bool {
     let elsewhere =
-        (!entry.may_come_from(remote)).then_some("the address is not in the user's allowed networks");
+        (!entry.allows_address(remote)).then_some("the address is not in the user's allowed networks");
     let reason = entry.refusal.as_deref().or(elsewhere);
     if let Some(reason) = reason {
         tracing::info!(user = entry.user.as_str(), %remote, reason, "the user may not log in");
@@ -442,23 +460,23 @@ fn admits(entry: &Entry, remote: IpAddr) -> bool {
     reason.is_none()
 }
 
-fn record(entry: Entry) -> UserRecord {
-    let Entry { user, account, home, mail, extra, .. } = entry;
+fn record(entry: PassdbEntry) -> UserRecord {
+    let PassdbEntry { user, account, home, mail, extra, .. } = entry;
     UserRecord { user, account, home, mail, extra }
 }
 
 /// Logs a login attempt. The user name is untrusted input, so it is quoted and truncated.
-fn log(outcome: &Outcome, user: &str, facts: &Facts) {
+fn log(outcome: &LoginOutcome, user: &str, facts: &LoginContext) {
     let user: String = user.chars().take(80).collect();
     let (service, remote) = (facts.service, facts.remote);
     match outcome {
-        Outcome::Ok(_) => tracing::info!(?user, service, %remote, tls = facts.tls, "login"),
-        Outcome::BadCredentials => tracing::info!(?user, service, %remote, "login failed"),
-        Outcome::Disabled => tracing::info!(?user, service, %remote, "login refused: nologin"),
-        Outcome::PlaintextForbidden => {
+        LoginOutcome::Ok(_) => tracing::info!(?user, service, %remote, tls = facts.tls, "login"),
+        LoginOutcome::BadCredentials => tracing::info!(?user, service, %remote, "login failed"),
+        LoginOutcome::Disabled => tracing::info!(?user, service, %remote, "login refused: nologin"),
+        LoginOutcome::PlaintextForbidden => {
             tracing::info!(service, %remote, "login refused: plaintext without TLS")
         }
-        Outcome::TemporaryFailure(reason) => {
+        LoginOutcome::TemporaryFailure(reason) => {
             tracing::error!(?user, service, %remote, reason, "login not checked")
         }
     }

@@ -15,11 +15,11 @@ pub mod penalty;
 pub mod scheme;
 
 pub use authenticator::{
-    Authenticator, Checked, Counters, Exchange, Facts, Options, Outcome, PassdbOptions, Plaintext, Progress,
-    StartError, UserRecord, fresh_secret,
+    Authenticator, LoginContext, LoginCounters, LoginOutcome, LoginVerdict, Options, PassdbOptions,
+    PlaintextPolicy, SaslExchange, SaslProgress, StartError, UserRecord, fresh_secret,
 };
 pub use mechanism::{Mechanism, Password};
 pub use model::user::UserName;
-pub use passdb::{FixedOptions, Listed, PasswdFileOptions, Unavailable};
+pub use passdb::{ListedUser, PasswdFileOptions, StaticPassdbOptions, Unavailable};
 pub use penalty::PenaltyOptions;
 pub use scheme::Scheme;

@@ -37,19 +37,19 @@ impl Default for PenaltyOptions {
 const FAILURES_MAX: u32 = 10;
 
 /// A key under which failures are counted.
-pub trait Source: Copy + Eq + Hash {
+pub trait PenaltyKey: Copy + Eq + Hash {
     /// Addresses of one IPv6 network share a count.
     fn grouped(self) -> Self;
 }
 
-impl Source for IpAddr {
+impl PenaltyKey for IpAddr {
     fn grouped(self) -> Self {
         network(self)
     }
 }
 
 /// One user, by a hash of the name, at one address.
-impl Source for (IpAddr, u64) {
+impl PenaltyKey for (IpAddr, u64) {
     fn grouped(self) -> Self {
         (network(self.0), self.1)
     }
@@ -67,7 +67,7 @@ struct Failures {
     last: Instant,
 }
 
-impl<S: Source> Penalties<S> {
+impl<S: PenaltyKey> Penalties<S> {
     pub fn new(options: PenaltyOptions) -> Self {
         Self { options, table: HashMap::new() }
     }
@@ -82,7 +82,7 @@ impl<S: Source> Penalties<S> {
         let network = address.grouped();
         let count = self.count(&network, now).saturating_add(1).min(FAILURES_MAX);
         if !self.table.contains_key(&network) && self.table.len() >= self.options.addresses_max {
-            self.make_room(now);
+            self.evict(now);
         }
         self.table.insert(network, Failures { count, last: now });
         self.delay_of(count)
@@ -121,7 +121,7 @@ impl<S: Source> Penalties<S> {
 
     /// Removes expired entries and then, if the table is still full, the older half. This is rare, so a full
     /// scan is acceptable.
-    fn make_room(&mut self, now: Instant) {
+    fn evict(&mut self, now: Instant) {
         let mut table = std::mem::take(&mut self.table);
         table.retain(|_, failures| self.remaining(failures, now) > 0);
         if table.len() >= self.options.addresses_max {

@@ -127,10 +127,7 @@ fn auth(id: u32, mechanism: String, minor: u32, words: impl Iterator<Item = Vec<
 }
 
 fn number(word: &[u8]) -> Result<u32, BadLine> {
-    std::str::from_utf8(word)
-        .ok()
-        .and_then(|text| text.parse().ok())
-        .ok_or(BadLine("the id is not a number"))
+    std::str::from_utf8(word).ok().and_then(|text| text.parse().ok()).ok_or(BadLine("the id is not a number"))
 }
 
 fn text(word: Vec<u8>) -> Result<String, BadLine> {
@@ -180,7 +177,7 @@ fn escaped(text: &str) -> String {
 
 /// Why a login failed. MTAs reply 454 to a temporary failure and 535 to the others (RFC 4954 §6).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Failure {
+pub enum MtaAuthFailure {
     Credentials,
     Disabled,
     /// The client may retry.
@@ -209,11 +206,11 @@ pub fn challenge(id: u32, data: &[u8]) -> String {
     format!("CONT\t{id}\t{}\n", STANDARD.encode(data))
 }
 
-pub fn fail(id: u32, why: Failure, reason: Option<&str>) -> String {
+pub fn fail(id: u32, why: MtaAuthFailure, reason: Option<&str>) -> String {
     let code = match why {
-        Failure::Credentials => "",
-        Failure::Disabled => "\tuser_disabled\tcode=user_disabled",
-        Failure::Temporary => "\ttemp\tcode=temp_fail",
+        MtaAuthFailure::Credentials => "",
+        MtaAuthFailure::Disabled => "\tuser_disabled\tcode=user_disabled",
+        MtaAuthFailure::Temporary => "\ttemp\tcode=temp_fail",
     };
     let reason = reason.map(|reason| format!("\treason={}", escaped(reason))).unwrap_or_default();
     format!("FAIL\t{id}{code}{reason}\n")
@@ -239,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn what_postfix_says_is_understood() {
+    fn postfix_requests_are_parsed() {
         assert_eq!(parse(b"VERSION\t1\t1"), Ok(Request::Version { is_known: true, minor: 1 }));
         assert_eq!(parse(b"VERSION\t2\t0"), Ok(Request::Version { is_known: false, minor: 0 }));
         assert_eq!(parse(b"CPID\t123"), Ok(Request::Other));
@@ -260,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_none_is_refused_and_what_is_new_is_not() {
+    fn malformed_lines_are_rejected_and_unknown_fields_ignored() {
         for bad in [&b"AUTH"[..], b"AUTH\tx\tPLAIN", b"AUTH\t1", b"CONT\t1"] {
             assert!(parse(bad).is_err(), "{:?}", String::from_utf8_lossy(bad));
         }
@@ -281,10 +278,10 @@ mod tests {
     }
 
     #[test]
-    fn answers_are_as_mtas_read_them() {
-        assert_eq!(fail(3, Failure::Credentials, None), "FAIL\t3\n");
+    fn replies_have_the_format_that_mtas_expect() {
+        assert_eq!(fail(3, MtaAuthFailure::Credentials, None), "FAIL\t3\n");
         assert_eq!(
-            fail(3, Failure::Temporary, Some("later")),
+            fail(3, MtaAuthFailure::Temporary, Some("later")),
             "FAIL\t3\ttemp\tcode=temp_fail\treason=later\n"
         );
         assert_eq!(challenge(3, b"x"), "CONT\t3\teA==\n");

@@ -20,10 +20,10 @@ pub fn pop3(data: &[u8]) {
     for line in lines(data, pop3::COMMAND_BYTES_MAX) {
         match pop3::Command::parse(&line) {
             Ok(command) => assert_eq!(pop3::Command::parse(&command.encode()), Ok(command)),
-            Err(error) => one_line(|out| pop3::Status::err(None, error.to_string()).encode(out)),
+            Err(error) => assert_one_line(|out| pop3::Status::err(None, error.to_string()).encode(out)),
         }
         let text = String::from_utf8_lossy(&line).into_owned();
-        one_line(|out| pop3::Status::ok(text).encode(out));
+        assert_one_line(|out| pop3::Status::ok(text).encode(out));
     }
     let wire = message::wire::convert(data);
     let whole = stuffed(&wire, wire.len());
@@ -49,7 +49,10 @@ pub fn managesieve(data: &[u8]) {
             for chunk in data.chunks(size.max(1)) {
                 framer.push(chunk);
                 found.extend(std::iter::from_fn(|| framer.next_frame()));
-                assert!(framer.buffered().len() <= limits.line_bytes_max + 1, "more than one line is buffered");
+                assert!(
+                    framer.buffered().len() <= limits.line_bytes_max + 1,
+                    "more than one line is buffered"
+                );
             }
             found
         };
@@ -74,10 +77,10 @@ pub fn lmtp(data: &[u8]) {
                 assert!(!text.contains(|c: char| c.is_control() || "<>".contains(c)));
             }
             Ok(command) => assert_eq!(lmtp::Command::parse(command.encode().as_bytes()), Ok(command)),
-            Err(error) => one_line(|out| error.reply().encode(out)),
+            Err(error) => assert_one_line(|out| error.reply().encode(out)),
         }
         let text = String::from_utf8_lossy(&line).into_owned();
-        one_line(|out| lmtp::Reply::new(550, Some("5.1.1"), text).encode(out));
+        assert_one_line(|out| lmtp::Reply::new(550, Some("5.1.1"), text).encode(out));
     }
     let whole = unstuffed(data, data.len());
     for size in [1, 2, 3, 7] {
@@ -116,7 +119,7 @@ fn lines(data: &[u8], line_bytes_max: usize) -> Vec<BytesMut> {
         .collect()
 }
 
-fn one_line(encode: impl FnOnce(&mut BytesMut)) {
+fn assert_one_line(encode: impl FnOnce(&mut BytesMut)) {
     let mut out = BytesMut::new();
     encode(&mut out);
     assert!(out.ends_with(b"\r\n"));

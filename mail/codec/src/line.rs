@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn what_follows_a_line_can_be_taken() {
+    fn take_rest_returns_the_input_after_a_line() {
         let mut reader = LineReader::new(10);
         reader.feed(b"DATA\r\nmail");
         assert_eq!(reader.next_line(), Some(Line::Complete(BytesMut::from("DATA"))));

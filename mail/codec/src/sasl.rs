@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn a_scram_first_message_is_taken_apart() {
+    fn a_scram_first_message_is_parsed() {
         let message = parse_scram_client_first(b"n,,n=user,r=fyko+d2lbbFgONRv9qkxdawL,x=ext").unwrap();
         assert_eq!(message.channel_binding, ChannelBinding::None);
         assert_eq!((message.user.as_str(), message.nonce), ("user", "fyko+d2lbbFgONRv9qkxdawL"));
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn a_scram_final_message_gives_back_what_was_signed() {
+    fn a_scram_final_message_exposes_the_signed_text() {
         let message = parse_scram_client_final(b"c=biws,r=abc,x=y,p=AAEC").unwrap();
         assert_eq!((message.channel_binding.as_slice(), message.nonce), (&b"n,,"[..], "abc"));
         assert_eq!((message.proof.as_slice(), message.without_proof), (&[0, 1, 2][..], "c=biws,r=abc,x=y"));

@@ -8,27 +8,27 @@ use codec::exercise;
 const MUTATIONS: usize = 300;
 
 #[test]
-fn pop3_keeps_its_promises_on_the_corpus() {
+fn pop3_invariants_hold_on_the_corpus() {
     run("pop3", exercise::pop3);
 }
 
 #[test]
-fn lmtp_keeps_its_promises_on_the_corpus() {
+fn lmtp_invariants_hold_on_the_corpus() {
     run("lmtp", exercise::lmtp);
 }
 
 #[test]
-fn imap_keeps_its_promises_on_the_corpus() {
+fn imap_invariants_hold_on_the_corpus() {
     run("imap", exercise::imap);
 }
 
 #[test]
-fn managesieve_keeps_its_promises_on_the_corpus() {
+fn managesieve_invariants_hold_on_the_corpus() {
     run("managesieve", exercise::managesieve);
 }
 
 #[test]
-fn messages_keep_their_promises_on_the_corpus() {
+fn message_invariants_hold_on_the_corpus() {
     run("message", exercise::message);
 }
 

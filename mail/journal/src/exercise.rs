@@ -6,7 +6,7 @@ use bincode::Options as _;
 use model::{AccountId, Epoch, Record};
 use nfs_compat::{Fs, SimFs};
 
-use crate::{SegmentName, Show, Shown, read_tail, whose};
+use crate::{JournalItem, JournalListing, SegmentName, account_of, read_tail};
 
 /// Reads `data` as the only segment of a journal, and also, without checksums, as a header and as a record.
 ///
@@ -20,10 +20,10 @@ pub fn journal(data: &[u8]) {
     let name = SegmentName { epoch: Epoch::new(1, 1), segment: 0 };
     let put = fs.create_dir(directory).and_then(|()| fs.create(&directory.join(name.to_string())));
     put.and_then(|file| file.write_at(data, 0)).unwrap_or_else(|error| panic!("{error}"));
-    let account = whose(&fs, directory).ok().flatten().unwrap_or(AccountId::from_bytes([0; 16]));
+    let account = account_of(&fs, directory).ok().flatten().unwrap_or(AccountId::from_bytes([0; 16]));
     let Ok(tail) = read_tail(&fs, directory, account, None) else { return };
-    let Ok(shown) = Show::new(&fs, directory, account) else { return };
-    let shown = shown.filter(|line| matches!(line, Ok(Shown::Record(_)))).count();
+    let Ok(shown) = JournalListing::new(&fs, directory, account) else { return };
+    let shown = shown.filter(|line| matches!(line, Ok(JournalItem::Record(_)))).count();
     assert!(shown >= tail.entries.len(), "the listing must include every committed record");
 }
 
@@ -33,7 +33,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn whatever_stands_in_a_segment_it_is_read_to_its_end(
+        fn an_arbitrary_segment_does_not_panic(
             begins in any::<bool>(),
             data in prop::collection::vec(any::<u8>(), 0..300),
         ) {

@@ -20,13 +20,13 @@ mod whose;
 
 pub use name::{CheckpointName, SegmentName};
 pub use reader::{
-    Garbled, Orphan, ReadError, Replay, Tail, Torn, holds, lacks_last_segment, read_beyond, read_exact,
-    read_left, read_tail,
+    JournalCorruption, Orphan, ReadError, Replay, Tail, Torn, lacks_last_segment, read_beyond, read_exact,
+    read_remaining, read_tail, verify_mark,
 };
 pub use record::RECORD_BYTES_MAX;
 pub use scan::Entry;
 pub use segment::{
     CheckpointPin, Header, Mark, SEGMENT_BYTES_MAX, SegmentPin, WriteError, Writer, content_hash,
 };
-pub use show::{Show, Shown};
-pub use whose::whose;
+pub use show::{JournalItem, JournalListing};
+pub use whose::account_of;

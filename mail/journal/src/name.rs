@@ -71,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_read_as_they_are_written_and_rise() {
+    fn names_round_trip_and_ascend() {
         let name = SegmentName { epoch: Epoch::new(1, 7), segment: 0x2a };
         assert_eq!(name.to_string(), "0000000100000007-002a.seg");
         assert_eq!(SegmentName::parse(&name.to_string()), Some(name));
@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn other_names_are_not_ours() {
+    fn malformed_names_are_rejected() {
         for name in ["", "-.seg", "0000000100000007-02A.seg", "0000000100000007-+02a.seg", "7-002a.seg"] {
             assert_eq!(SegmentName::parse(name), None, "{name}");
         }

@@ -15,7 +15,7 @@ use model::{AccountId, Epoch};
 use nfs_compat::Fs;
 
 use crate::name::SegmentName;
-use crate::scan::{End, Entry, Found, Loaded, Scan, load};
+use crate::scan::{Entry, LoadedSegment, Scan, SegmentEnd, SegmentFile, load};
 use crate::segment::{CheckpointPin, Header, Mark, SegmentPin};
 
 /// A journal up to a mark.
@@ -74,7 +74,7 @@ pub struct Orphan {
 
 /// Corruption in data that had been synced.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Garbled {
+pub struct JournalCorruption {
     pub segment: SegmentName,
     pub offset: u32,
     pub checkpoint: Option<CheckpointPin>,
@@ -95,7 +95,7 @@ pub enum ReadError {
     Mismatch { segment: SegmentName },
     /// The files themselves show that synced data is unreadable. The caller decides how to recover.
     #[error("segment {} is garbled at {}", .0.segment, .0.offset)]
-    Garbled(Box<Garbled>),
+    Garbled(Box<JournalCorruption>),
     /// A newer version wrote the data. The account is unavailable until this node is upgraded (R-OP3).
     #[error("segment {segment} at {offset} is of version {version}, which this program cannot read")]
     Foreign { segment: SegmentName, offset: u32, version: u8 },
@@ -112,7 +112,7 @@ pub fn read_exact(
 ) -> Result<Replay, ReadError> {
     let chain = Chain { fs, directory, account, expected: None };
     let last = chain.pinned(&mark.pin())?;
-    let scan = whole(&last, &mark.pin())?;
+    let scan = scan_pinned(&last, &mark.pin())?;
     if scan.lsn != mark.lsn {
         return Err(ReadError::Mismatch { segment: mark.name() });
     }
@@ -135,7 +135,7 @@ pub fn read_beyond(
         {
             continue;
         }
-        if let Found::Segment(loaded) = load(fs, directory, account, name)? {
+        if let SegmentFile::Segment(loaded) = load(fs, directory, account, name)? {
             beyond.extend(
                 loaded.scan(loaded.length()).entries.into_iter().filter(|entry| entry.lsn > mark.lsn),
             );
@@ -145,7 +145,7 @@ pub fn read_beyond(
 }
 
 /// Checks that the segment of `mark` is intact up to the mark. Earlier segments are not checked.
-pub fn holds(fs: &dyn Fs, directory: &Path, account: AccountId, mark: &Mark) -> Result<(), ReadError> {
+pub fn verify_mark(fs: &dyn Fs, directory: &Path, account: AccountId, mark: &Mark) -> Result<(), ReadError> {
     Chain { fs, directory, account, expected: None }.pinned(&mark.pin()).map(drop)
 }
 
@@ -159,12 +159,14 @@ pub fn lacks_last_segment(
     let later = segment_names(fs, directory)?.into_iter().filter(|name| *name > mark.name());
     for name in std::iter::once(mark.name()).chain(later) {
         let is_blank = match load(fs, directory, account, name)? {
-            Found::Missing => true,
-            Found::Headless(found) => {
+            SegmentFile::Missing => true,
+            SegmentFile::Headless(found) => {
                 found.entries.is_empty() && (name > mark.name() || found.bytes <= mark.length)
             }
-            Found::Segment(loaded) => name > mark.name() && loaded.scan(loaded.length()).entries.is_empty(),
-            Found::Foreign { .. } => false,
+            SegmentFile::Segment(loaded) => {
+                name > mark.name() && loaded.scan(loaded.length()).entries.is_empty()
+            }
+            SegmentFile::Foreign { .. } => false,
         };
         if !is_blank {
             return Ok(false);
@@ -202,7 +204,7 @@ pub fn read_tail(
     let headless = expected.filter(|mark| tail.orphans.iter().any(|orphan| orphan.name == mark.name()));
     let chain = Chain { expected: expected.filter(|_| headless.is_none()), ..chain };
     chain.refuse_garbled_end(&last, &scan)?;
-    let in_chain = chain.go_back(&last, scan, &mut tail)?;
+    let in_chain = chain.fill_tail(&last, scan, &mut tail)?;
     chain.refuse_lost_headers(&tail.orphans, tail.checkpoint, &tail.entries)?;
     chain.refuse_lost_header_of(headless, &tail)?;
     if let Some(mark) = headless {
@@ -218,7 +220,7 @@ pub fn read_tail(
 ///
 /// If the last segment is not the witnessed one, its last batch is omitted. That batch may never have been
 /// committed, and a later owner may have reused its numbers (J3, J4).
-pub fn read_left(
+pub fn read_remaining(
     fs: &dyn Fs,
     directory: &Path,
     account: AccountId,
@@ -235,7 +237,7 @@ pub fn read_left(
     } else {
         last.scan(last.length()).without_unfinished().without_last()
     };
-    chain.go_back(&last, scan, &mut tail)?;
+    chain.fill_tail(&last, scan, &mut tail)?;
     Ok(tail)
 }
 
@@ -261,14 +263,14 @@ pub(crate) struct Chain<'a> {
 
 /// A segment's predecessor in the chain.
 struct Previous {
-    loaded: Loaded,
+    loaded: LoadedSegment,
     pin: SegmentPin,
     /// Its records up to the pin.
     entries: Vec<Entry>,
 }
 
 /// A chain that was verified back to its checkpoint.
-struct Followed {
+struct VerifiedChain {
     /// The records after the checkpoint, in order.
     entries: Vec<Entry>,
     /// The segments, newest first.
@@ -276,7 +278,7 @@ struct Followed {
 }
 
 /// A chain that failed verification.
-struct Broken {
+struct BrokenChain {
     error: ReadError,
     /// The pin that was not satisfied, if that is the reason.
     pin: Option<SegmentPin>,
@@ -285,7 +287,7 @@ struct Broken {
 }
 
 impl Chain<'_> {
-    fn load(&self, name: SegmentName) -> Result<Found, ReadError> {
+    fn load(&self, name: SegmentName) -> Result<SegmentFile, ReadError> {
         Ok(load(self.fs, self.directory, self.account, name)?)
     }
 
@@ -296,15 +298,15 @@ impl Chain<'_> {
         &self,
         names: &[SegmentName],
         orphans: &mut Vec<Orphan>,
-    ) -> Result<Option<Loaded>, ReadError> {
+    ) -> Result<Option<LoadedSegment>, ReadError> {
         for name in names.iter().rev() {
             match self.load(*name)? {
-                Found::Segment(loaded) => return Ok(Some(loaded)),
-                Found::Headless(found) => {
+                SegmentFile::Segment(loaded) => return Ok(Some(loaded)),
+                SegmentFile::Headless(found) => {
                     orphans.push(Orphan { name: *name, records: found.entries.len() });
                 }
-                Found::Missing => {}
-                Found::Foreign { version } => {
+                SegmentFile::Missing => {}
+                SegmentFile::Foreign { version } => {
                     return Err(ReadError::Foreign { segment: *name, offset: 0, version });
                 }
             }
@@ -313,15 +315,17 @@ impl Chain<'_> {
     }
 
     /// Loads a segment and checks it against the pin's length and hash.
-    pub(crate) fn pinned(&self, pin: &SegmentPin) -> Result<Loaded, ReadError> {
+    pub(crate) fn pinned(&self, pin: &SegmentPin) -> Result<LoadedSegment, ReadError> {
         let stale = |have| ReadError::Stale { segment: pin.name, have, want: pin.length };
         let mismatch = ReadError::Mismatch { segment: pin.name };
         match self.load(pin.name)? {
-            Found::Missing => Err(stale(0)),
-            Found::Headless(found) if found.bytes < pin.length => Err(stale(found.bytes)),
-            Found::Headless(_) => Err(mismatch),
-            Found::Foreign { version } => Err(ReadError::Foreign { segment: pin.name, offset: 0, version }),
-            Found::Segment(loaded) => match loaded.hash(pin.length) {
+            SegmentFile::Missing => Err(stale(0)),
+            SegmentFile::Headless(found) if found.bytes < pin.length => Err(stale(found.bytes)),
+            SegmentFile::Headless(_) => Err(mismatch),
+            SegmentFile::Foreign { version } => {
+                Err(ReadError::Foreign { segment: pin.name, offset: 0, version })
+            }
+            SegmentFile::Segment(loaded) => match loaded.hash(pin.length) {
                 None => Err(stale(loaded.length())),
                 Some(hash) if hash == pin.hash => Ok(loaded),
                 Some(_) => Err(mismatch),
@@ -331,22 +335,29 @@ impl Chain<'_> {
 
     /// Fills `tail` with the chain that ends at this scan of the last segment. Returns the chain's segment
     /// names, newest first.
-    fn go_back(&self, last: &Loaded, scan: Scan, tail: &mut Tail) -> Result<Vec<SegmentName>, ReadError> {
+    fn fill_tail(
+        &self,
+        last: &LoadedSegment,
+        scan: Scan,
+        tail: &mut Tail,
+    ) -> Result<Vec<SegmentName>, ReadError> {
         let checkpoint = last.header.checkpoint;
         let (length, lsn) = (scan.length, scan.lsn);
         match scan.end {
-            End::Clean => {}
-            End::Torn(_) => {
+            SegmentEnd::Clean => {}
+            SegmentEnd::Torn(_) => {
                 let bytes = last.length().saturating_sub(length);
                 tail.torn = Some(Torn { segment: last.name(), offset: length, bytes });
             }
-            End::Garbled(after) => return Err(self.garbled(last, scan.entries, length, checkpoint, after)),
-            End::Foreign { version } => {
+            SegmentEnd::Garbled(after) => {
+                return Err(self.corruption_error(last, scan.entries, length, checkpoint, after));
+            }
+            SegmentEnd::Foreign { version } => {
                 return Err(ReadError::Foreign { segment: last.name(), offset: length, version });
             }
         }
         let followed = self.follow(last, scan.entries, length);
-        let followed = followed.map_err(|broken| self.explain(broken, checkpoint))?;
+        let followed = followed.map_err(|broken| self.diagnose(broken, checkpoint))?;
         tail.entries = followed.entries;
         tail.checkpoint = checkpoint;
         tail.mark = Some(Mark {
@@ -361,30 +372,35 @@ impl Chain<'_> {
 
     /// Walks back from the last segment to the checkpoint, and returns all records after the checkpoint.
     /// `entries` are the last segment's records up to `length`.
-    fn follow(&self, last: &Loaded, entries: Vec<Entry>, length: u32) -> Result<Followed, Broken> {
+    fn follow(
+        &self,
+        last: &LoadedSegment,
+        entries: Vec<Entry>,
+        length: u32,
+    ) -> Result<VerifiedChain, BrokenChain> {
         let covered = last.header.checkpoint.map_or(0, |checkpoint| checkpoint.name.lsn);
         let mut parts = vec![entries];
         let mut names = vec![last.name()];
-        let mut met = self.meets(last, length);
+        let mut met = self.check_expected(last, length);
         let mut header = last.header.clone();
         while header.first_lsn > covered.saturating_add(1) {
             let Previous { loaded, pin, entries } = match self.previous(&header) {
                 Ok(previous) => previous,
-                Err((error, pin)) => return Err(Broken { error, pin, later: in_order(parts, covered) }),
+                Err((error, pin)) => return Err(BrokenChain { error, pin, later: in_order(parts, covered) }),
             };
             parts.push(entries);
             names.push(pin.name);
-            met = met.or(self.meets(&loaded, pin.length));
+            met = met.or(self.check_expected(&loaded, pin.length));
             header = loaded.header;
         }
         let entries = in_order(parts, covered);
         match (self.expected, met) {
-            (_, Some(Err(error))) => Err(Broken { error, pin: None, later: entries }),
+            (_, Some(Err(error))) => Err(BrokenChain { error, pin: None, later: entries }),
             (Some(mark), None) if mark.lsn > covered => {
                 let error = ReadError::Stale { segment: mark.name(), have: 0, want: mark.length };
-                Err(Broken { error, pin: None, later: entries })
+                Err(BrokenChain { error, pin: None, later: entries })
             }
-            (Some(_) | None, None | Some(Ok(()))) => Ok(Followed { entries, names }),
+            (Some(_) | None, None | Some(Ok(()))) => Ok(VerifiedChain { entries, names }),
         }
     }
 
@@ -394,7 +410,7 @@ impl Chain<'_> {
         // Names must decrease, so the walk terminates.
         let pin = header.previous.filter(|pin| pin.name < header.name).ok_or_else(|| (mismatch(), None))?;
         let loaded = self.pinned(&pin).map_err(|error| (error, Some(pin)))?;
-        let scan = whole(&loaded, &pin).map_err(|error| (error, Some(pin)))?;
+        let scan = scan_pinned(&loaded, &pin).map_err(|error| (error, Some(pin)))?;
         if scan.lsn.saturating_add(1) != header.first_lsn {
             return Err((mismatch(), None));
         }
@@ -402,7 +418,7 @@ impl Chain<'_> {
     }
 
     /// Checks the expected mark, or returns `None` if it is not in this segment.
-    fn meets(&self, loaded: &Loaded, length: u32) -> Option<Result<(), ReadError>> {
+    fn check_expected(&self, loaded: &LoadedSegment, length: u32) -> Option<Result<(), ReadError>> {
         let mark = self.expected.filter(|mark| mark.name() == loaded.name())?;
         let segment = mark.name();
         Some(if length < mark.length {
@@ -416,7 +432,7 @@ impl Chain<'_> {
 
     /// Reports an unsatisfied pin as corruption. Pins cover only synced data, so on a private volume that
     /// data is lost.
-    fn explain(&self, broken: Broken, checkpoint: Option<CheckpointPin>) -> ReadError {
+    fn diagnose(&self, broken: BrokenChain, checkpoint: Option<CheckpointPin>) -> ReadError {
         let pin = match (&broken.error, broken.pin) {
             (ReadError::Stale { .. } | ReadError::Mismatch { .. }, Some(pin)) => pin,
             (
@@ -429,20 +445,21 @@ impl Chain<'_> {
             ) => return broken.error,
         };
         match self.load(pin.name) {
-            Ok(Found::Segment(loaded)) => {
+            Ok(SegmentFile::Segment(loaded)) => {
                 let scan = loaded.scan(pin.length);
                 let mut after = match scan.end {
-                    End::Torn(behind) | End::Garbled(behind) => behind,
-                    End::Clean | End::Foreign { .. } => Vec::new(),
+                    SegmentEnd::Torn(behind) | SegmentEnd::Garbled(behind) => behind,
+                    SegmentEnd::Clean | SegmentEnd::Foreign { .. } => Vec::new(),
                 };
                 after.extend(broken.later);
-                self.garbled(&loaded, scan.entries, scan.length, checkpoint, after)
+                self.corruption_error(&loaded, scan.entries, scan.length, checkpoint, after)
             }
-            Ok(found @ (Found::Missing | Found::Headless(_) | Found::Foreign { .. })) => {
+            Ok(found @ (SegmentFile::Missing | SegmentFile::Headless(_) | SegmentFile::Foreign { .. })) => {
                 let segment = pin.name;
-                let mut after = if let Found::Headless(found) = found { found.entries } else { Vec::new() };
+                let mut after =
+                    if let SegmentFile::Headless(found) = found { found.entries } else { Vec::new() };
                 after.extend(broken.later);
-                ReadError::Garbled(Box::new(Garbled {
+                ReadError::Garbled(Box::new(JournalCorruption {
                     segment,
                     offset: 0,
                     checkpoint,
@@ -455,9 +472,9 @@ impl Chain<'_> {
     }
 
     /// Builds the corruption error. `entries` are the damaged segment's readable records before `offset`.
-    fn garbled(
+    fn corruption_error(
         &self,
-        damaged: &Loaded,
+        damaged: &LoadedSegment,
         entries: Vec<Entry>,
         offset: u32,
         checkpoint: Option<CheckpointPin>,
@@ -469,22 +486,28 @@ impl Chain<'_> {
             Err(broken) => broken.later,
         };
         let before = before.into_iter().filter(|entry| entry.lsn > covered).collect();
-        ReadError::Garbled(Box::new(Garbled { segment: damaged.name(), offset, checkpoint, before, after }))
+        ReadError::Garbled(Box::new(JournalCorruption {
+            segment: damaged.name(),
+            offset,
+            checkpoint,
+            before,
+            after,
+        }))
     }
 
     /// Fails if the last segment is long enough for the expected mark but unreadable before it. Without the
     /// mark, this corruption would look like a torn write.
-    fn refuse_garbled_end(&self, last: &Loaded, scan: &Scan) -> Result<(), ReadError> {
+    fn refuse_garbled_end(&self, last: &LoadedSegment, scan: &Scan) -> Result<(), ReadError> {
         let is_there = |mark: &&Mark| mark.name() == last.name() && last.length() >= mark.length;
         if self.expected.filter(is_there).is_none_or(|mark| scan.length >= mark.length) {
             return Ok(());
         }
         let after = match &scan.end {
-            End::Torn(behind) | End::Garbled(behind) => behind.clone(),
-            End::Clean | End::Foreign { .. } => return Ok(()),
+            SegmentEnd::Torn(behind) | SegmentEnd::Garbled(behind) => behind.clone(),
+            SegmentEnd::Clean | SegmentEnd::Foreign { .. } => return Ok(()),
         };
         let chain = Chain { expected: None, ..*self };
-        Err(chain.garbled(last, scan.entries.clone(), scan.length, last.header.checkpoint, after))
+        Err(chain.corruption_error(last, scan.entries.clone(), scan.length, last.header.checkpoint, after))
     }
 
     /// Fails if a newer segment was synced and then lost its header, because it holds acknowledged records.
@@ -495,10 +518,10 @@ impl Chain<'_> {
         before: &[Entry],
     ) -> Result<(), ReadError> {
         for orphan in orphans.iter().filter(|orphan| orphan.records > 0) {
-            if let Found::Headless(found) = self.load(orphan.name)?
+            if let SegmentFile::Headless(found) = self.load(orphan.name)?
                 && found.was_synced
             {
-                return Err(ReadError::Garbled(Box::new(Garbled {
+                return Err(ReadError::Garbled(Box::new(JournalCorruption {
                     segment: orphan.name,
                     offset: 0,
                     checkpoint,
@@ -515,8 +538,8 @@ impl Chain<'_> {
     fn refuse_lost_header_of(&self, expected: Option<&Mark>, tail: &Tail) -> Result<(), ReadError> {
         let Some(mark) = expected else { return Ok(()) };
         match self.load(mark.name())? {
-            Found::Headless(found) if found.bytes >= mark.length => {
-                Err(ReadError::Garbled(Box::new(Garbled {
+            SegmentFile::Headless(found) if found.bytes >= mark.length => {
+                Err(ReadError::Garbled(Box::new(JournalCorruption {
                     segment: mark.name(),
                     offset: 0,
                     checkpoint: tail.checkpoint,
@@ -524,7 +547,10 @@ impl Chain<'_> {
                     after: found.entries,
                 })))
             }
-            Found::Headless(_) | Found::Missing | Found::Segment(_) | Found::Foreign { .. } => Ok(()),
+            SegmentFile::Headless(_)
+            | SegmentFile::Missing
+            | SegmentFile::Segment(_)
+            | SegmentFile::Foreign { .. } => Ok(()),
         }
     }
 
@@ -536,9 +562,9 @@ impl Chain<'_> {
         let mut forks = Vec::new();
         for name in names.iter().filter(|name| (oldest..newest).contains(name) && !in_chain.contains(name)) {
             let records = match self.load(*name)? {
-                Found::Segment(loaded) => loaded.scan(loaded.length()).entries.len(),
-                Found::Headless(found) => found.entries.len(),
-                Found::Missing | Found::Foreign { .. } => 0,
+                SegmentFile::Segment(loaded) => loaded.scan(loaded.length()).entries.len(),
+                SegmentFile::Headless(found) => found.entries.len(),
+                SegmentFile::Missing | SegmentFile::Foreign { .. } => 0,
             };
             forks.push(Orphan { name: *name, records });
         }
@@ -547,14 +573,16 @@ impl Chain<'_> {
 }
 
 /// Scans a segment that matches its pin. The records must end exactly at the pinned length.
-fn whole(loaded: &Loaded, pin: &SegmentPin) -> Result<Scan, ReadError> {
+fn scan_pinned(loaded: &LoadedSegment, pin: &SegmentPin) -> Result<Scan, ReadError> {
     let scan = loaded.scan(pin.length);
     match scan.end {
-        End::Foreign { version } => {
+        SegmentEnd::Foreign { version } => {
             Err(ReadError::Foreign { segment: pin.name, offset: scan.length, version })
         }
-        End::Clean if scan.length == pin.length => Ok(scan),
-        End::Clean | End::Torn(_) | End::Garbled(_) => Err(ReadError::Mismatch { segment: pin.name }),
+        SegmentEnd::Clean if scan.length == pin.length => Ok(scan),
+        SegmentEnd::Clean | SegmentEnd::Torn(_) | SegmentEnd::Garbled(_) => {
+            Err(ReadError::Mismatch { segment: pin.name })
+        }
     }
 }
 

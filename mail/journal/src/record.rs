@@ -97,7 +97,7 @@ pub fn encode(into: &mut Vec<u8>, lsn: u64, synced: u32, record: &Record) -> Res
 }
 
 /// Marks the record at `start` as followed by another in the same sync, and updates its checksum.
-pub fn note_more(bytes: &mut [u8], start: usize) {
+pub fn set_more_flag(bytes: &mut [u8], start: usize) {
     let Some(rest) = bytes.get_mut(start..) else { return };
     let Some((length, _)) = frame(rest) else { return };
     let end = FRAME_BYTES.saturating_add(usize::try_from(length).unwrap_or(usize::MAX));
@@ -219,14 +219,14 @@ mod tests {
     #[test]
     fn a_record_says_whether_more_of_its_sync_follows() {
         let mut bytes = encoded(1, 0, "x");
-        note_more(&mut bytes, 0);
+        set_more_flag(&mut bytes, 0);
         assert!(decode(&bytes, 0).unwrap().unwrap().more);
         assert_eq!(find(&bytes, 0, None).map(|(position, framed)| (position, framed.lsn)), Some((0, 1)));
     }
 
     proptest! {
         #[test]
-        fn what_is_encoded_is_decoded(lsn: u64, synced: u32, name in ".{0,40}") {
+        fn a_record_round_trips(lsn: u64, synced: u32, name in ".{0,40}") {
             let bytes = encoded(lsn, synced, &name);
             let framed = decode(&bytes, 0).unwrap().unwrap();
             prop_assert_eq!(framed, Framed { lsn, synced, more: false, record: record(name), length: bytes.len() });
@@ -250,7 +250,7 @@ mod tests {
         }
 
         #[test]
-        fn the_next_whole_record_is_found_behind_garbage(garbage in prop::collection::vec(any::<u8>(), 0..100)) {
+        fn the_next_intact_record_is_found_after_garbage(garbage in prop::collection::vec(any::<u8>(), 0..100)) {
             let mut bytes = garbage.clone();
             bytes.extend(encoded(8, 0, "x"));
             let (position, framed) = find(&bytes, 0, Some(7)).unwrap();

@@ -20,7 +20,7 @@ pub struct Entry {
 }
 
 /// A segment with a valid header.
-pub(crate) struct Loaded {
+pub(crate) struct LoadedSegment {
     pub(crate) header: Header,
     header_length: u32,
     bytes: Vec<u8>,
@@ -35,8 +35,8 @@ pub(crate) struct Headless {
 }
 
 /// The result of loading a segment by name.
-pub(crate) enum Found {
-    Segment(Loaded),
+pub(crate) enum SegmentFile {
+    Segment(LoadedSegment),
     Missing,
     /// The header is unreadable, or belongs to another segment or account.
     Headless(Headless),
@@ -47,7 +47,7 @@ pub(crate) enum Found {
 
 /// How the records of a segment end.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum End {
+pub(crate) enum SegmentEnd {
     Clean,
     /// The rest was never synced, including these intact records.
     Torn(Vec<Entry>),
@@ -65,7 +65,7 @@ pub(crate) struct Scan {
     pub(crate) length: u32,
     /// The LSN of the last record, which precedes this segment if the scan is empty.
     pub(crate) lsn: u64,
-    pub(crate) end: End,
+    pub(crate) end: SegmentEnd,
     /// The record count, length and LSN at the end of the last complete batch.
     whole: (usize, u32, u64),
     /// The same values for the batch before that.
@@ -76,12 +76,12 @@ impl Scan {
     /// Drops an incomplete batch at the end of the journal. It was torn, and so was never acknowledged.
     pub(crate) fn without_unfinished(mut self) -> Self {
         let (entries, length, lsn) = self.whole;
-        if entries < self.entries.len() && matches!(self.end, End::Clean | End::Torn(_)) {
+        if entries < self.entries.len() && matches!(self.end, SegmentEnd::Clean | SegmentEnd::Torn(_)) {
             let mut behind = self.entries.split_off(entries);
-            if let End::Torn(known) = self.end {
+            if let SegmentEnd::Torn(known) = self.end {
                 behind.extend(known);
             }
-            self.end = End::Torn(behind);
+            self.end = SegmentEnd::Torn(behind);
             (self.length, self.lsn) = (length, lsn);
         }
         self
@@ -91,13 +91,13 @@ impl Scan {
     /// a batch only after the previous one commits, so the last batch is dropped. Records after damage are
     /// dropped too.
     pub(crate) fn without_last(mut self) -> Self {
-        if matches!(self.end, End::Clean | End::Torn(_)) {
+        if matches!(self.end, SegmentEnd::Clean | SegmentEnd::Torn(_)) {
             let (entries, length, lsn) = self.before_last;
             self.entries.truncate(entries);
             (self.length, self.lsn) = (length, lsn);
         }
-        if !matches!(self.end, End::Foreign { .. }) {
-            self.end = End::Clean;
+        if !matches!(self.end, SegmentEnd::Foreign { .. }) {
+            self.end = SegmentEnd::Clean;
         }
         self
     }
@@ -108,18 +108,20 @@ pub(crate) fn load(
     directory: &Path,
     account: AccountId,
     name: SegmentName,
-) -> nfs_compat::Result<Found> {
+) -> nfs_compat::Result<SegmentFile> {
     let bytes = match fs.read(&directory.join(name.to_string()), u64::from(SEGMENT_BYTES_MAX)) {
         Ok(bytes) => bytes,
-        Err(error) if error.is_not_found() || error.kind == ErrorKind::Stale => return Ok(Found::Missing),
+        Err(error) if error.is_not_found() || error.kind == ErrorKind::Stale => {
+            return Ok(SegmentFile::Missing);
+        }
         Err(error) => return Err(error),
     };
     Ok(match Header::decode(&bytes) {
         Ok((header, header_length)) if header.name == name && header.account == account => {
-            Found::Segment(Loaded { header, header_length, bytes })
+            SegmentFile::Segment(LoadedSegment { header, header_length, bytes })
         }
-        Ok(_) | Err(HeaderDamage::Unreadable) => Found::Headless(salvage(name, &bytes)),
-        Err(HeaderDamage::Foreign { version }) => Found::Foreign { version },
+        Ok(_) | Err(HeaderDamage::Unreadable) => SegmentFile::Headless(salvage(name, &bytes)),
+        Err(HeaderDamage::Foreign { version }) => SegmentFile::Foreign { version },
     })
 }
 
@@ -140,7 +142,7 @@ fn is_read_only(error: &nfs_compat::Error) -> bool {
     matches!(error.kind, ErrorKind::ReadOnly | ErrorKind::NotPermitted)
 }
 
-impl Loaded {
+impl LoadedSegment {
     pub(crate) fn name(&self) -> SegmentName {
         self.header.name
     }
@@ -179,7 +181,7 @@ impl Loaded {
             entries: Vec::new(),
             length: self.header_length,
             lsn: begin.2,
-            end: End::Clean,
+            end: SegmentEnd::Clean,
             whole: begin,
             before_last: begin,
         };
@@ -203,7 +205,7 @@ impl Loaded {
                     return scan;
                 }
                 Err(Damage::Foreign { version, .. }) => {
-                    scan.end = End::Foreign { version };
+                    scan.end = SegmentEnd::Foreign { version };
                     return scan;
                 }
             }
@@ -212,7 +214,7 @@ impl Loaded {
 
     /// Classifies the unreadable bytes at `damaged`. They are corrupt if a later record says that they were
     /// synced.
-    fn torn_or_garbled(&self, bytes: &[u8], damaged: usize, lsn: u64) -> End {
+    fn torn_or_garbled(&self, bytes: &[u8], damaged: usize, lsn: u64) -> SegmentEnd {
         let mut behind = Vec::new();
         let mut was_synced = false;
         let (mut from, mut lsn) = (damaged, lsn);
@@ -222,7 +224,7 @@ impl Loaded {
             lsn = framed.lsn;
             behind.push(entry(self.name(), position, framed));
         }
-        if was_synced { End::Garbled(behind) } else { End::Torn(behind) }
+        if was_synced { SegmentEnd::Garbled(behind) } else { SegmentEnd::Torn(behind) }
     }
 }
 

@@ -34,7 +34,7 @@ pub const SEGMENT_BYTES_MAX: u32 = 64 << 20;
 const _: () = assert!(SEGMENT_BYTES_MAX > 2 * record::RECORD_BYTES_MAX);
 
 /// Disk space is allocated in steps of this size before writing.
-const ROOM_BYTES: u64 = 16 << 10;
+const PREALLOCATE_BYTES: u64 = 16 << 10;
 
 pub(crate) const MAGIC: [u8; 8] = *b"roostjnl";
 const VERSION: u8 = 1;
@@ -44,10 +44,10 @@ const HEADER_BODY_BYTES_MAX: u16 = 1024;
 
 /// The hash used in pins and marks: the first 64 bits of BLAKE3.
 pub fn content_hash(bytes: &[u8]) -> u64 {
-    short(&blake3::hash(bytes))
+    truncate_hash(&blake3::hash(bytes))
 }
 
-fn short(hash: &blake3::Hash) -> u64 {
+fn truncate_hash(hash: &blake3::Hash) -> u64 {
     let (first, _) = hash.as_bytes().split_first_chunk::<8>().unwrap_or_else(|| unreachable!("32 bytes"));
     u64::from_le_bytes(*first)
 }
@@ -292,7 +292,7 @@ impl Writer {
             return Err(WriteError::Full(self.name()));
         }
         if let Some(last) = self.last.replace(before) {
-            record::note_more(&mut self.buffer, last);
+            record::set_more_flag(&mut self.buffer, last);
         }
         self.lsn = lsn;
         self.records += 1;
@@ -310,7 +310,7 @@ impl Writer {
         }
         // Allocate first, so that a full disk fails before any write and leaves the writer usable.
         if self.len() > self.room {
-            let room = self.len().next_multiple_of(ROOM_BYTES);
+            let room = self.len().next_multiple_of(PREALLOCATE_BYTES);
             self.file.allocate(room)?;
             self.room = room;
         }
@@ -332,7 +332,7 @@ impl Writer {
             epoch: self.header.name.epoch,
             segment: self.header.name.segment,
             length: self.synced,
-            hash: short(&self.hasher.finalize()),
+            hash: truncate_hash(&self.hasher.finalize()),
             lsn: self.lsn,
         };
         self.mark = Some(mark);

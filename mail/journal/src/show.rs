@@ -10,12 +10,12 @@ use nfs_compat::Fs;
 
 use crate::name::SegmentName;
 use crate::reader::{Chain, Orphan, ReadError, Torn, segment_names};
-use crate::scan::{End, Entry, Found, load};
+use crate::scan::{Entry, SegmentEnd, SegmentFile, load};
 
 /// One item of the listing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[expect(clippy::large_enum_variant, reason = "nearly every line is a record")]
-pub enum Shown {
+pub enum JournalItem {
     Record(Entry),
     /// Trailing bytes that do not form a record.
     Torn(Torn),
@@ -29,16 +29,16 @@ pub enum Shown {
 }
 
 /// Iterates over the chain that ends in the newest segment, oldest first, holding one segment at a time.
-pub struct Show<'a> {
+pub struct JournalListing<'a> {
     fs: &'a dyn Fs,
     directory: &'a Path,
     account: AccountId,
     /// The remaining segments, each with the length to read.
     segments: VecDeque<(SegmentName, u32)>,
-    lines: VecDeque<Shown>,
+    lines: VecDeque<JournalItem>,
 }
 
-impl<'a> Show<'a> {
+impl<'a> JournalListing<'a> {
     pub fn new(fs: &'a dyn Fs, directory: &'a Path, account: AccountId) -> Result<Self, ReadError> {
         let names = segment_names(fs, directory)?;
         let chain = Chain { fs, directory, account, expected: None };
@@ -49,33 +49,33 @@ impl<'a> Show<'a> {
             let mut header = last.header;
             // The listing starts after the last trimmed or unreadable segment.
             while let Some(pin) = header.previous.filter(|pin| pin.name < header.name)
-                && let Found::Segment(loaded) = load(fs, directory, account, pin.name)?
+                && let SegmentFile::Segment(loaded) = load(fs, directory, account, pin.name)?
             {
                 segments.push_front((pin.name, pin.length));
                 header = loaded.header;
             }
         }
-        let lines = orphans.into_iter().map(Shown::Orphan).collect();
+        let lines = orphans.into_iter().map(JournalItem::Orphan).collect();
         Ok(Self { fs, directory, account, segments, lines })
     }
 
     fn read(&mut self, name: SegmentName, limit: u32) -> Result<(), ReadError> {
-        let Found::Segment(loaded) = load(self.fs, self.directory, self.account, name)? else {
-            self.lines.push_back(Shown::Garbled { segment: name, offset: 0 });
+        let SegmentFile::Segment(loaded) = load(self.fs, self.directory, self.account, name)? else {
+            self.lines.push_back(JournalItem::Garbled { segment: name, offset: 0 });
             return Ok(());
         };
         let scan = loaded.scan(limit);
-        self.lines.extend(scan.entries.into_iter().map(Shown::Record));
-        let torn = |bytes| Shown::Torn(Torn { segment: name, offset: scan.length, bytes });
+        self.lines.extend(scan.entries.into_iter().map(JournalItem::Record));
+        let torn = |bytes| JournalItem::Torn(Torn { segment: name, offset: scan.length, bytes });
         match scan.end {
-            End::Clean if scan.length < limit => self.lines.push_back(torn(limit - scan.length)),
-            End::Clean => {}
-            End::Torn(_) => self.lines.push_back(torn(limit.saturating_sub(scan.length))),
-            End::Garbled(behind) => {
-                self.lines.push_back(Shown::Garbled { segment: name, offset: scan.length });
-                self.lines.extend(behind.into_iter().map(Shown::Record));
+            SegmentEnd::Clean if scan.length < limit => self.lines.push_back(torn(limit - scan.length)),
+            SegmentEnd::Clean => {}
+            SegmentEnd::Torn(_) => self.lines.push_back(torn(limit.saturating_sub(scan.length))),
+            SegmentEnd::Garbled(behind) => {
+                self.lines.push_back(JournalItem::Garbled { segment: name, offset: scan.length });
+                self.lines.extend(behind.into_iter().map(JournalItem::Record));
             }
-            End::Foreign { version } => {
+            SegmentEnd::Foreign { version } => {
                 return Err(ReadError::Foreign { segment: name, offset: scan.length, version });
             }
         }
@@ -83,8 +83,8 @@ impl<'a> Show<'a> {
     }
 }
 
-impl Iterator for Show<'_> {
-    type Item = Result<Shown, ReadError>;
+impl Iterator for JournalListing<'_> {
+    type Item = Result<JournalItem, ReadError>;
 
     fn next(&mut self) -> Option<Self::Item> {
         loop {

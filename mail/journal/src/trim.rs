@@ -15,7 +15,7 @@ use nfs_compat::Fs;
 
 use crate::name::{CheckpointName, SegmentName};
 use crate::reader::{Chain, ReadError, segment_names};
-use crate::scan::{Found, load};
+use crate::scan::{SegmentFile, load};
 use crate::segment::Mark;
 
 /// What to keep beyond the needs of the newest checkpoint.
@@ -60,7 +60,7 @@ pub fn plan(
     let (mut passed, mut is_old) = (Vec::new(), false);
     let mut header = last;
     while let Some(pin) = header.previous.filter(|pin| pin.name < header.name) {
-        let Found::Segment(previous) = load(fs, journal, account, pin.name)? else { break };
+        let SegmentFile::Segment(previous) = load(fs, journal, account, pin.name)? else { break };
         in_chain.push(pin.name);
         if !is_old && header.first_lsn <= spare.saturating_add(1) {
             is_old = fs.metadata(&journal.join(pin.name.to_string()))?.modified < retention.kept_since;

@@ -12,7 +12,7 @@ use crate::segment::Header;
 const HEAD_BYTES: usize = 2048;
 
 /// The account in the newest readable segment header, or `None` if there is no such header.
-pub fn whose(fs: &dyn Fs, directory: &Path) -> Result<Option<AccountId>, ReadError> {
+pub fn account_of(fs: &dyn Fs, directory: &Path) -> Result<Option<AccountId>, ReadError> {
     for name in segment_names(fs, directory)?.iter().rev() {
         let mut head = [0; HEAD_BYTES];
         let length = match fs.open(&directory.join(name.to_string())) {

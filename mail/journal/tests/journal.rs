@@ -7,8 +7,8 @@ use std::time::{Duration, SystemTime};
 
 use journal::trim::{self, Retention};
 use journal::{
-    CheckpointName, CheckpointPin, Entry, Header, Mark, ReadError, SEGMENT_BYTES_MAX, SegmentName, Show,
-    Shown, Tail, WriteError, Writer, content_hash, read_exact, read_tail,
+    CheckpointName, CheckpointPin, Entry, Header, JournalItem, JournalListing, Mark, ReadError,
+    SEGMENT_BYTES_MAX, SegmentName, Tail, WriteError, Writer, content_hash, read_exact, read_tail,
 };
 use model::{AccountId, Clock, Dot, Epoch, Op, Record, ReplicaId, SiteId};
 use nfs_compat::sim::Operation;
@@ -17,11 +17,11 @@ use proptest::prelude::*;
 
 const ACCOUNT: AccountId = AccountId::from_bytes([7; 16]);
 
-fn j() -> &'static Path {
+fn journal_dir() -> &'static Path {
     Path::new("/account/j")
 }
 
-fn c() -> &'static Path {
+fn checkpoint_dir() -> &'static Path {
     Path::new("/account/c")
 }
 
@@ -42,7 +42,7 @@ fn record(number: u64) -> Record {
 }
 
 fn create(fs: &SimFs, header: Header) -> Writer {
-    Writer::create(Arc::new(fs.clone()), j(), header).unwrap()
+    Writer::create(Arc::new(fs.clone()), journal_dir(), header).unwrap()
 }
 
 /// Appends `count` records, each containing its own LSN, and syncs.
@@ -59,7 +59,7 @@ fn after(mark: &Mark, name: SegmentName, checkpoint: Option<CheckpointPin>) -> H
 }
 
 fn tail(fs: &SimFs) -> Result<Tail, ReadError> {
-    read_tail(fs, j(), ACCOUNT, None)
+    read_tail(fs, journal_dir(), ACCOUNT, None)
 }
 
 fn numbers(entries: &[Entry]) -> Vec<u64> {
@@ -75,18 +75,18 @@ fn upto(last: u64) -> Vec<u64> {
 
 fn checkpoint(fs: &SimFs, epoch: Epoch, lsn: u64) -> CheckpointPin {
     let name = CheckpointName { epoch, lsn };
-    fs.create_dir_all(c()).unwrap();
-    nfs_compat::publish_new(fs, c(), &name.to_string(), b"state").unwrap();
+    fs.create_dir_all(checkpoint_dir()).unwrap();
+    nfs_compat::publish_new(fs, checkpoint_dir(), &name.to_string(), b"state").unwrap();
     CheckpointPin { name, length: 5, hash: content_hash(b"state") }
 }
 
 fn bytes_of(fs: &SimFs, name: SegmentName) -> Vec<u8> {
-    fs.read(&j().join(name.to_string()), u64::from(SEGMENT_BYTES_MAX)).unwrap()
+    fs.read(&journal_dir().join(name.to_string()), u64::from(SEGMENT_BYTES_MAX)).unwrap()
 }
 
 /// Replaces a segment's content.
 fn put(fs: &SimFs, name: SegmentName, bytes: &[u8]) {
-    nfs_compat::publish(fs, j(), &name.to_string(), bytes).unwrap();
+    nfs_compat::publish(fs, journal_dir(), &name.to_string(), bytes).unwrap();
 }
 
 /// Writes records 1 to 12 as three owners. The first owner writes two segments and the others one each. The
@@ -105,24 +105,25 @@ fn three_owners(fs: &SimFs) -> Mark {
 const OWNERS_SEGMENTS: [(u32, u16); 4] = [(1, 0), (1, 1), (2, 0), (5, 0)];
 
 #[test]
-fn what_three_owners_wrote_is_read_in_order() {
+fn records_of_three_owners_are_read_in_order() {
     let fs = SimFs::new(1);
     let mark = three_owners(&fs);
-    let replay = read_exact(&fs, j(), ACCOUNT, &mark).unwrap();
+    let replay = read_exact(&fs, journal_dir(), ACCOUNT, &mark).unwrap();
     assert_eq!(numbers(&replay.entries), upto(12));
     assert_eq!((replay.checkpoint, replay.mark), (None, mark));
     let tail = tail(&fs).unwrap();
     assert_eq!((numbers(&tail.entries), tail.mark), (upto(12), Some(mark)));
     assert_eq!((tail.torn, tail.orphans, tail.newest), (None, vec![], Some(name(5, 0))));
-    let shown: Vec<_> = Show::new(&fs, j(), ACCOUNT).unwrap().map(Result::unwrap).collect();
-    assert_eq!(shown, replay.entries.into_iter().map(Shown::Record).collect::<Vec<_>>());
+    let shown: Vec<_> =
+        JournalListing::new(&fs, journal_dir(), ACCOUNT).unwrap().map(Result::unwrap).collect();
+    assert_eq!(shown, replay.entries.into_iter().map(JournalItem::Record).collect::<Vec<_>>());
 }
 
 #[test]
-fn an_account_without_a_journal_has_none() {
+fn a_missing_journal_reads_as_empty() {
     let fs = SimFs::new(1);
     assert_eq!(tail(&fs).unwrap(), Tail::default());
-    assert_eq!(Show::new(&fs, j(), ACCOUNT).unwrap().count(), 0);
+    assert_eq!(JournalListing::new(&fs, journal_dir(), ACCOUNT).unwrap().count(), 0);
 }
 
 #[test]
@@ -139,13 +140,13 @@ fn the_next_name_is_greater_than_all_or_there_is_none() {
 #[test]
 fn a_segment_is_created_once() {
     let fs = Arc::new(SimFs::new(1));
-    let first = || Writer::create(fs.clone(), j(), Header::first(ACCOUNT, epoch(1), 1));
+    let first = || Writer::create(fs.clone(), journal_dir(), Header::first(ACCOUNT, epoch(1), 1));
     drop(first().unwrap());
     assert!(matches!(first(), Err(WriteError::Fs(error)) if error.is_exists()));
 }
 
 #[test]
-fn an_owner_without_changes_marks_its_header() {
+fn syncing_an_empty_segment_gives_a_mark_after_its_header() {
     let fs = SimFs::new(1);
     let mark = three_owners(&fs);
     let mut writer = create(&fs, after(&mark, name(6, 0), None));
@@ -153,28 +154,28 @@ fn an_owner_without_changes_marks_its_header() {
     let own = writer.sync().unwrap();
     assert_eq!((own.lsn, u64::from(own.length)), (12, writer.len()));
     assert_eq!(writer.sync().unwrap(), own);
-    assert_eq!(numbers(&read_exact(&fs, j(), ACCOUNT, &own).unwrap().entries), upto(12));
+    assert_eq!(numbers(&read_exact(&fs, journal_dir(), ACCOUNT, &own).unwrap().entries), upto(12));
 }
 
 #[test]
-fn late_bytes_of_a_deposed_owner_are_never_read() {
+fn late_writes_of_a_stale_owner_are_never_read() {
     // J4: N1 pauses after an unwitnessed sync, N2 takes over, and N1 resumes.
     let fs = SimFs::new(1);
     let mut deposed = create(&fs, Header::first(ACCOUNT, epoch(7), 1));
     let witnessed = write(&mut deposed, 3);
     write(&mut deposed, 1);
-    assert_eq!(numbers(&read_exact(&fs, j(), ACCOUNT, &witnessed).unwrap().entries), upto(3));
+    assert_eq!(numbers(&read_exact(&fs, journal_dir(), ACCOUNT, &witnessed).unwrap().entries), upto(3));
     let mut owner = create(&fs, after(&witnessed, name(8, 0), None));
     let mark = write(&mut owner, 2);
     write(&mut deposed, 5);
-    let replay = read_exact(&fs, j(), ACCOUNT, &mark).unwrap();
+    let replay = read_exact(&fs, journal_dir(), ACCOUNT, &mark).unwrap();
     assert_eq!(numbers(&replay.entries), upto(5));
     assert_eq!(replay.entries[3].segment, name(8, 0));
     assert_eq!(tail(&fs).unwrap().entries, replay.entries);
 }
 
 #[test]
-fn a_deposed_owners_own_segment_is_an_orphan() {
+fn a_stale_owners_segment_is_an_orphan() {
     let fs = SimFs::new(1);
     let mark = write(&mut create(&fs, Header::first(ACCOUNT, epoch(7), 1)), 3);
     write(&mut create(&fs, after(&mark, name(8, 0), None)), 4);
@@ -191,7 +192,7 @@ fn a_deposed_owners_own_segment_is_an_orphan() {
 fn an_older_view_is_stale_and_another_file_is_a_mismatch() {
     let fs = SimFs::new(1);
     let mark = three_owners(&fs);
-    let read = |mark: &Mark| read_exact(&fs, j(), ACCOUNT, mark).unwrap_err();
+    let read = |mark: &Mark| read_exact(&fs, journal_dir(), ACCOUNT, mark).unwrap_err();
     let want = mark.length;
     let longer = Mark { length: want + 1, ..mark };
     assert!(matches!(read(&longer), ReadError::Stale { have, .. } if have == want));
@@ -200,8 +201,8 @@ fn an_older_view_is_stale_and_another_file_is_a_mismatch() {
     assert!(matches!(read(&Mark { hash: 1, ..mark }), ReadError::Mismatch { .. }));
     assert!(matches!(read(&Mark { lsn: 99, ..mark }), ReadError::Mismatch { .. }));
     let other = AccountId::from_bytes([8; 16]);
-    assert!(matches!(read_exact(&fs, j(), other, &mark), Err(ReadError::Mismatch { .. })));
-    fs.unlink(&j().join(name(1, 1).to_string())).unwrap();
+    assert!(matches!(read_exact(&fs, journal_dir(), other, &mark), Err(ReadError::Mismatch { .. })));
+    fs.unlink(&journal_dir().join(name(1, 1).to_string())).unwrap();
     assert!(matches!(read(&mark), ReadError::Stale { segment, .. } if segment == name(1, 1)));
 }
 
@@ -213,34 +214,37 @@ fn a_tail_must_contain_the_mark_that_is_known() {
     let mark = write(&mut writer, 2);
     write(&mut create(&fs, after(&mark, name(2, 0), None)), 1);
     for known in [early, mark] {
-        assert_eq!(numbers(&read_tail(&fs, j(), ACCOUNT, Some(&known)).unwrap().entries), upto(5));
+        assert_eq!(numbers(&read_tail(&fs, journal_dir(), ACCOUNT, Some(&known)).unwrap().entries), upto(5));
     }
-    let unknown = |mark: Mark| read_tail(&fs, j(), ACCOUNT, Some(&mark)).unwrap_err();
+    let unknown = |mark: Mark| read_tail(&fs, journal_dir(), ACCOUNT, Some(&mark)).unwrap_err();
     assert!(matches!(unknown(Mark { length: mark.length + 1, ..mark }), ReadError::Stale { .. }));
     assert!(matches!(unknown(Mark { hash: 1, ..mark }), ReadError::Mismatch { .. }));
     assert!(matches!(unknown(Mark { epoch: epoch(3), ..mark }), ReadError::Stale { .. }));
     let empty = SimFs::new(1);
-    assert!(matches!(read_tail(&empty, j(), ACCOUNT, Some(&mark)), Err(ReadError::Stale { have: 0, .. })));
+    assert!(matches!(
+        read_tail(&empty, journal_dir(), ACCOUNT, Some(&mark)),
+        Err(ReadError::Stale { have: 0, .. })
+    ));
 }
 
 #[test]
-fn a_checkpoint_is_where_reading_begins() {
+fn replay_starts_at_the_checkpoint() {
     let fs = SimFs::new(1);
     let mark = three_owners(&fs);
     // The checkpoint is in the middle of the third owner's records, and two later segments pin it.
     let pin = checkpoint(&fs, epoch(5), 10);
     let mark = write(&mut create(&fs, after(&mark, name(5, 1), Some(pin))), 1);
     let mark = write(&mut create(&fs, after(&mark, name(6, 0), Some(pin))), 1);
-    let replay = read_exact(&fs, j(), ACCOUNT, &mark).unwrap();
+    let replay = read_exact(&fs, journal_dir(), ACCOUNT, &mark).unwrap();
     assert_eq!((numbers(&replay.entries), replay.checkpoint), (vec![11, 12, 13, 14], Some(pin)));
     assert_eq!(tail(&fs).unwrap().entries, replay.entries);
     // Segments before the checkpoint are not needed.
-    fs.unlink(&j().join(name(2, 0).to_string())).unwrap();
-    assert_eq!(read_exact(&fs, j(), ACCOUNT, &mark).unwrap(), replay);
+    fs.unlink(&journal_dir().join(name(2, 0).to_string())).unwrap();
+    assert_eq!(read_exact(&fs, journal_dir(), ACCOUNT, &mark).unwrap(), replay);
 }
 
 #[test]
-fn a_cut_at_any_byte_leaves_the_longest_valid_beginning() {
+fn truncation_at_any_byte_leaves_the_longest_valid_prefix() {
     let fs = SimFs::new(1);
     let mut writer = create(&fs, Header::first(ACCOUNT, epoch(1), 1));
     let mut ends = vec![writer.len()];
@@ -259,13 +263,13 @@ fn a_cut_at_any_byte_leaves_the_longest_valid_beginning() {
         assert_eq!(tail.mark.is_none(), tail.orphans.len() == 1);
         assert_eq!(tail.torn.is_some(), cut as u64 > ends[0] && !ends.contains(&(cut as u64)));
         if let Some(mark) = tail.mark {
-            assert_eq!(read_exact(&fs, j(), ACCOUNT, &mark).unwrap().entries, tail.entries);
+            assert_eq!(read_exact(&fs, journal_dir(), ACCOUNT, &mark).unwrap().entries, tail.entries);
         }
     }
 }
 
 #[test]
-fn of_records_under_one_sync_a_cut_leaves_all_or_none() {
+fn truncation_keeps_all_records_of_a_sync_or_none() {
     let fs = SimFs::new(1);
     let mut writer = create(&fs, Header::first(ACCOUNT, epoch(1), 1));
     let first = write(&mut writer, 1);
@@ -282,7 +286,7 @@ fn of_records_under_one_sync_a_cut_leaves_all_or_none() {
 }
 
 #[test]
-fn garbled_bytes_in_the_middle_are_told_from_a_torn_end() {
+fn corruption_is_distinguished_from_a_torn_end() {
     let fs = SimFs::new(1);
     let mut writer = create(&fs, Header::first(ACCOUNT, epoch(1), 1));
     let early = write(&mut writer, 3);
@@ -294,9 +298,10 @@ fn garbled_bytes_in_the_middle_are_told_from_a_torn_end() {
     let Err(ReadError::Garbled(garbled)) = tail(&fs) else { panic!("not garbled") };
     assert_eq!((numbers(&garbled.before), numbers(&garbled.after)), (vec![1, 2], vec![4, 5]));
     assert_eq!(garbled.segment, name(1, 0));
-    let shown: Vec<_> = Show::new(&fs, j(), ACCOUNT).unwrap().map(Result::unwrap).collect();
+    let shown: Vec<_> =
+        JournalListing::new(&fs, journal_dir(), ACCOUNT).unwrap().map(Result::unwrap).collect();
     assert_eq!(shown.len(), 5);
-    assert_eq!(shown[2], Shown::Garbled { segment: name(1, 0), offset: garbled.offset });
+    assert_eq!(shown[2], JournalItem::Garbled { segment: name(1, 0), offset: garbled.offset });
 
     // Corrupt the first record of the last batch. Nothing proves that it was ever synced.
     let mut changed = whole;
@@ -318,7 +323,7 @@ fn a_damaged_predecessor_is_garbled_and_both_sides_are_returned() {
     put(&fs, name(2, 0), &changed);
     let Err(ReadError::Garbled(garbled)) = tail(&fs) else { panic!("not garbled") };
     assert_eq!((numbers(&garbled.before), numbers(&garbled.after)), (upto(7), vec![9, 10, 11, 12]));
-    fs.unlink(&j().join(name(2, 0).to_string())).unwrap();
+    fs.unlink(&journal_dir().join(name(2, 0).to_string())).unwrap();
     let Err(ReadError::Garbled(garbled)) = tail(&fs) else { panic!("not garbled") };
     assert_eq!((garbled.segment, numbers(&garbled.after)), (name(2, 0), vec![9, 10, 11, 12]));
 }
@@ -359,11 +364,14 @@ fn a_segment_of_a_newer_program_is_not_skipped() {
     newer[11..15].copy_from_slice(&crc.to_le_bytes());
     put(&fs, name(5, 0), &newer);
     assert!(matches!(tail(&fs), Err(ReadError::Foreign { version: 2, .. })));
-    assert!(matches!(read_exact(&fs, j(), ACCOUNT, &mark), Err(ReadError::Foreign { version: 2, .. })));
+    assert!(matches!(
+        read_exact(&fs, journal_dir(), ACCOUNT, &mark),
+        Err(ReadError::Foreign { version: 2, .. })
+    ));
 }
 
 #[test]
-fn a_full_segment_refuses_and_goes_on_in_the_next() {
+fn a_full_segment_rejects_records_and_the_next_continues_it() {
     let fs = SimFs::new(1);
     let mut writer = create(&fs, Header::first(ACCOUNT, epoch(1), 1));
     let mut large = record(1);
@@ -380,11 +388,11 @@ fn a_full_segment_refuses_and_goes_on_in_the_next() {
     let next = writer.successor(name(1, 1));
     assert_eq!((next.first_lsn, next.previous), (5, Some(mark.pin())));
     let mark = create(&fs, next).sync().unwrap();
-    assert_eq!(read_exact(&fs, j(), ACCOUNT, &mark).unwrap().entries.len(), 4);
+    assert_eq!(read_exact(&fs, journal_dir(), ACCOUNT, &mark).unwrap().entries.len(), 4);
 }
 
 #[test]
-fn after_a_failed_write_or_sync_the_next_segment_goes_on_from_the_last_mark() {
+fn after_a_failed_write_or_sync_the_next_segment_continues_from_the_last_mark() {
     // L-FS2.
     for operation in [Operation::Write, Operation::Sync] {
         let fs = SimFs::new(1);
@@ -401,14 +409,14 @@ fn after_a_failed_write_or_sync_the_next_segment_goes_on_from_the_last_mark() {
         let mark = write(&mut next, 2);
         for seed in 0..20 {
             assert_eq!(numbers(&tail(&fs).unwrap().entries), upto(5));
-            assert_eq!(numbers(&read_exact(&fs, j(), ACCOUNT, &mark).unwrap().entries), upto(5));
+            assert_eq!(numbers(&read_exact(&fs, journal_dir(), ACCOUNT, &mark).unwrap().entries), upto(5));
             fs.crash(seed);
         }
     }
 }
 
 #[test]
-fn a_segment_whose_first_sync_failed_is_followed_from_where_it_began() {
+fn the_successor_of_a_never_synced_segment_starts_at_the_same_lsn() {
     let fs = SimFs::new(1);
     fs.fail(Operation::Sync, 1, ErrorKind::Failed);
     let mut writer = create(&fs, Header::first(ACCOUNT, epoch(1), 1));
@@ -421,15 +429,15 @@ fn a_segment_whose_first_sync_failed_is_followed_from_where_it_began() {
 }
 
 /// Runs three owners in turn. Returns the last synced mark, and whether all of them finished.
-fn life(fs: &SimFs) -> (Option<Mark>, bool) {
+fn run_owners(fs: &SimFs) -> (Option<Mark>, bool) {
     let mut synced = None;
     let mut live = || -> Result<(), Box<dyn std::error::Error>> {
         for counter in 1..=3 {
-            let tail = read_tail(fs, j(), ACCOUNT, synced.as_ref())?;
+            let tail = read_tail(fs, journal_dir(), ACCOUNT, synced.as_ref())?;
             let first = Header::first(ACCOUNT, epoch(counter), 1);
             let next = tail.next_name(epoch(counter)).ok_or("names are used up")?;
             let header = tail.mark.map_or(first, |mark| after(&mark, next, None));
-            let mut writer = Writer::create(Arc::new(fs.clone()), j(), header)?;
+            let mut writer = Writer::create(Arc::new(fs.clone()), journal_dir(), header)?;
             for _ in 0..2 {
                 writer.append(&record(writer.lsn() + 1))?;
                 writer.append(&record(writer.lsn() + 1))?;
@@ -443,30 +451,33 @@ fn life(fs: &SimFs) -> (Option<Mark>, bool) {
 }
 
 #[test]
-fn what_was_synced_survives_death_at_every_call() {
+fn synced_records_survive_a_crash_at_every_call() {
     for step in 0.. {
         let mut finished = false;
         for seed in 0..12 {
             let fs = SimFs::new(seed);
             fs.stop_after(step);
-            let (synced, came_to_its_end) = life(&fs);
+            let (synced, came_to_its_end) = run_owners(&fs);
             finished = came_to_its_end;
             if seed % 3 == 0 {
                 fs.restart();
             } else {
                 fs.crash(seed);
             }
-            let found = read_tail(&fs, j(), ACCOUNT, synced.as_ref()).unwrap();
+            let found = read_tail(&fs, journal_dir(), ACCOUNT, synced.as_ref()).unwrap();
             let last = found.mark.map_or(0, |mark| mark.lsn);
             assert_eq!(numbers(&found.entries), upto(last));
             assert!(last >= synced.map_or(0, |mark| mark.lsn), "step {step} seed {seed}");
             if let Some(mark) = synced {
-                let replay = read_exact(&fs, j(), ACCOUNT, &mark).unwrap();
+                let replay = read_exact(&fs, journal_dir(), ACCOUNT, &mark).unwrap();
                 assert_eq!(numbers(&replay.entries), upto(mark.lsn));
             }
             // The tail that was read is now durable, and survives another crash.
             fs.crash(seed + 1);
-            assert_eq!(read_tail(&fs, j(), ACCOUNT, found.mark.as_ref()).unwrap().entries, found.entries);
+            assert_eq!(
+                read_tail(&fs, journal_dir(), ACCOUNT, found.mark.as_ref()).unwrap().entries,
+                found.entries
+            );
         }
         if finished {
             break;
@@ -480,7 +491,7 @@ fn retention(passed_lsn: u64, orphans_before: SystemTime) -> Retention {
 }
 
 #[test]
-fn trimming_removes_what_the_checkpoint_and_every_site_have_passed() {
+fn trimming_removes_files_that_no_checkpoint_or_peer_needs() {
     let fs = SimFs::new(1);
     let mark = three_owners(&fs);
     write(&mut create(&fs, after(&mark, name(6, 0), None)), 3);
@@ -489,7 +500,15 @@ fn trimming_removes_what_the_checkpoint_and_every_site_have_passed() {
     let unpinned = checkpoint(&fs, epoch(7), 13);
     let mark = write(&mut create(&fs, after(&mark, name(7, 0), Some(pin))), 1);
     let plan = |passed_lsn, orphans_before| {
-        trim::plan(&fs, j(), c(), ACCOUNT, &mark, &retention(passed_lsn, orphans_before)).unwrap()
+        trim::plan(
+            &fs,
+            journal_dir(),
+            checkpoint_dir(),
+            ACCOUNT,
+            &mark,
+            &retention(passed_lsn, orphans_before),
+        )
+        .unwrap()
     };
     let (now, later) = (fs.now(), fs.now() + Duration::from_secs(1));
     // The second owner's first record is 7, which a peer at 6 still needs.
@@ -498,17 +517,19 @@ fn trimming_removes_what_the_checkpoint_and_every_site_have_passed() {
     assert!(plan(0, later).segments == [name(6, 0)]);
     // Retention for peers expires, but the records after the fallback checkpoint are kept.
     let kept = |kept_since| Retention { spare_lsn: 6, kept_since, ..retention(0, now) };
-    let old = |kept_since| trim::plan(&fs, j(), c(), ACCOUNT, &mark, &kept(kept_since)).unwrap().segments;
+    let old = |kept_since| {
+        trim::plan(&fs, journal_dir(), checkpoint_dir(), ACCOUNT, &mark, &kept(kept_since)).unwrap().segments
+    };
     assert_eq!((old(now), old(later)), (Vec::new(), plan(6, now).segments));
     let everything = plan(u64::MAX, later);
     assert_eq!((everything.segments.len(), &everything.checkpoints), (5, &vec![spare.name]));
-    trim::remove(&fs, j(), c(), &everything).unwrap();
-    trim::remove(&fs, j(), c(), &everything).unwrap();
+    trim::remove(&fs, journal_dir(), checkpoint_dir(), &everything).unwrap();
+    trim::remove(&fs, journal_dir(), checkpoint_dir(), &everything).unwrap();
     fs.crash(1);
-    assert_eq!(numbers(&read_exact(&fs, j(), ACCOUNT, &mark).unwrap().entries), [13]);
+    assert_eq!(numbers(&read_exact(&fs, journal_dir(), ACCOUNT, &mark).unwrap().entries), [13]);
     assert_eq!(numbers(&tail(&fs).unwrap().entries), [13]);
-    assert_eq!(trim::checkpoint_names(&fs, c()).unwrap(), [pin.name, unpinned.name]);
-    assert_eq!(Show::new(&fs, j(), ACCOUNT).unwrap().count(), 1);
+    assert_eq!(trim::checkpoint_names(&fs, checkpoint_dir()).unwrap(), [pin.name, unpinned.name]);
+    assert_eq!(JournalListing::new(&fs, journal_dir(), ACCOUNT).unwrap().count(), 1);
 }
 
 #[test]
@@ -516,7 +537,10 @@ fn nothing_is_trimmed_before_the_first_checkpoint() {
     let fs = SimFs::new(1);
     let mark = three_owners(&fs);
     let all = retention(u64::MAX, fs.now() + Duration::from_secs(1));
-    assert_eq!(trim::plan(&fs, j(), c(), ACCOUNT, &mark, &all).unwrap(), trim::Plan::default());
+    assert_eq!(
+        trim::plan(&fs, journal_dir(), checkpoint_dir(), ACCOUNT, &mark, &all).unwrap(),
+        trim::Plan::default()
+    );
 }
 
 proptest! {
@@ -529,7 +553,7 @@ proptest! {
         let at = at.index(bytes.len());
         bytes[at] ^= flip;
         put(&fs, name(counter, number), &bytes);
-        prop_assert!(read_exact(&fs, j(), ACCOUNT, &mark).is_err());
+        prop_assert!(read_exact(&fs, journal_dir(), ACCOUNT, &mark).is_err());
         match tail(&fs) {
             // Only the last batch can look torn, because no later record says that it was synced.
             Ok(tail) => {
@@ -551,19 +575,19 @@ proptest! {
         whole.truncate(keep);
         whole.extend(bytes);
         put(&fs, name(5, 0), &whole);
-        prop_assert!(read_exact(&fs, j(), ACCOUNT, &mark).is_err());
+        prop_assert!(read_exact(&fs, journal_dir(), ACCOUNT, &mark).is_err());
         let tail = tail(&fs).unwrap();
         prop_assert!(tail.mark.unwrap().lsn == 8);
-        drop(Show::new(&fs, j(), ACCOUNT).unwrap().collect::<Vec<_>>());
+        drop(JournalListing::new(&fs, journal_dir(), ACCOUNT).unwrap().collect::<Vec<_>>());
     }
 }
 
 /// L-FS2: the page cache keeps the bytes of a failed sync, and no later sync writes them.
 #[test]
-fn what_a_failed_sync_left_in_memory_is_durable_once_it_was_read_back() {
+fn bytes_of_a_failed_sync_are_durable_after_being_read_back() {
     for seed in testkit::seeds(50) {
         let fs = SimFs::new(seed);
-        fs.create_dir_all(j()).unwrap();
+        fs.create_dir_all(journal_dir()).unwrap();
         let mut writer = create(&fs, Header::first(ACCOUNT, epoch(1), 1));
         writer.append(&record(1)).unwrap();
         fs.fail(Operation::Sync, 1, ErrorKind::Failed);

@@ -25,7 +25,7 @@ const BROKEN_HOST: &[u8] = b"SYNTAX_ERROR";
 impl Address {
     /// Parses text that is exactly one complete address, optionally with a display name and comments.
     pub fn single(text: &[u8]) -> Option<Self> {
-        let mut list = List { cursor: Cursor::new(text), entries: Vec::new(), count_max: 1 };
+        let mut list = AddressListParser { cursor: Cursor::new(text), entries: Vec::new(), count_max: 1 };
         list.cursor.skip_cfws();
         list.mailbox();
         list.cursor.skip_cfws();
@@ -35,11 +35,11 @@ impl Address {
     /// Returns the local part and the domain, or `None` for a group marker or a malformed address.
     pub fn parts(&self) -> Option<(&[u8], &[u8])> {
         let (mailbox, host) = (self.mailbox.as_deref()?, self.host.as_deref()?);
-        (!self.is_garbled() && host != MISSING_HOST).then_some((mailbox, host))
+        (!self.is_malformed() && host != MISSING_HOST).then_some((mailbox, host))
     }
 
     /// Returns whether the entry has a syntax error. A missing domain is not one.
-    pub fn is_garbled(&self) -> bool {
+    pub fn is_malformed(&self) -> bool {
         self.mailbox.as_deref() == Some(MISSING_MAILBOX) || self.host.as_deref() == Some(BROKEN_HOST)
     }
 }
@@ -47,18 +47,18 @@ impl Address {
 /// Parses an unfolded field value. Keeps at most `count_max` entries, including group markers, plus the end
 /// marker of a truncated group.
 pub fn addresses(value: &[u8], count_max: usize) -> Vec<Address> {
-    let mut list = List { cursor: Cursor::new(value), entries: Vec::new(), count_max };
+    let mut list = AddressListParser { cursor: Cursor::new(value), entries: Vec::new(), count_max };
     list.read();
     list.entries
 }
 
-struct List<'a> {
+struct AddressListParser<'a> {
     cursor: Cursor<'a>,
     entries: Vec<Address>,
     count_max: usize,
 }
 
-impl List<'_> {
+impl AddressListParser<'_> {
     fn read(&mut self) {
         loop {
             self.cursor.skip_cfws();

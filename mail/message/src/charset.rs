@@ -74,7 +74,7 @@ impl Charset {
     }
 
     pub(crate) fn decode(self, bytes: &[u8]) -> String {
-        let mut text = Text::new(self);
+        let mut text = CharsetDecoder::new(self);
         text.push(bytes, true);
         text.piece
     }
@@ -134,7 +134,7 @@ pub fn undeclared(bytes: &[u8]) -> String {
 }
 
 /// An incremental charset decoder. It strips a byte order mark.
-pub struct Text {
+pub struct CharsetDecoder {
     kind: Kind,
     /// Created on the first input after `kind` becomes `Web`.
     decoder: Option<encoding_rs::Decoder>,
@@ -143,7 +143,7 @@ pub struct Text {
     piece: String,
 }
 
-impl Text {
+impl CharsetDecoder {
     pub fn new(charset: Charset) -> Self {
         Self { kind: charset.0, decoder: None, pending: Vec::new(), piece: String::new() }
     }
@@ -253,12 +253,12 @@ mod tests {
     ];
 
     #[test]
-    fn every_charset_is_decoded_wherever_its_pieces_end() {
+    fn every_charset_decodes_with_any_chunk_size() {
         for (name, bytes, expected) in SAMPLES {
             assert!(knows_charset(name.as_bytes()), "{name}");
             assert_eq!(to_text(name.as_bytes(), bytes), *expected, "{name}");
             for size in 1..bytes.len() {
-                let mut text = Text::new(charset(name.as_bytes()));
+                let mut text = CharsetDecoder::new(charset(name.as_bytes()));
                 let mut all = String::new();
                 bytes.chunks(size).for_each(|piece| all.push_str(text.push(piece, false)));
                 assert_eq!(all + text.push(b"", true), *expected, "{name} in pieces of {size}");

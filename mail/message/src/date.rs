@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn the_day_is_the_one_written() {
+    fn the_day_ignores_the_zone() {
         let late = parse(b"Sun, 31 Dec 2023 23:30:00 -0800").unwrap();
         assert_eq!(late.day(), days_from_civil(2023, 12, 31));
         let early = parse(b"Mon, 1 Jan 2024 00:30:00 +1200").unwrap();
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_is_no_date() {
+    fn invalid_dates_are_rejected() {
         for value in [
             "",
             "yesterday",

@@ -4,7 +4,7 @@
 //! `=` that starts no escape is kept, and unknown charsets are decoded as lossy UTF-8.
 
 use crate::Span;
-pub use crate::charset::{Charset, Text, charset, knows_charset, to_text, undeclared};
+pub use crate::charset::{Charset, CharsetDecoder, charset, knows_charset, to_text, undeclared};
 use crate::source::{PIECE_BYTES_MIN, Source};
 
 /// Target size of an output chunk.
@@ -15,13 +15,13 @@ const _: () = assert!(ESCAPE_BYTES_MAX < PIECE_BYTES_MIN);
 
 /// A Content-Transfer-Encoding (RFC 2045 §6).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Transfer {
+pub enum TransferEncoding {
     Identity,
     QuotedPrintable,
     Base64,
 }
 
-impl Transfer {
+impl TransferEncoding {
     /// Looks up an encoding by name. A missing or unknown name means `Identity`.
     pub fn named(name: Option<&[u8]>) -> Self {
         match name.map(<[u8]>::to_ascii_lowercase).as_deref() {
@@ -44,7 +44,7 @@ impl Transfer {
         mut body: Span,
         take: &mut dyn FnMut(&[u8]) -> bool,
     ) {
-        let (mut pieces, mut group) = (Pieces::new(take), (0, 0));
+        let (mut pieces, mut group) = (ChunkSink::new(take), (0, 0));
         while let mut input @ [_, ..] = source.piece_of(body) {
             if self == Self::QuotedPrintable && (input.len() as u64) < body.len {
                 // An escape near the end may be incomplete, so leave it for the next chunk.
@@ -66,12 +66,12 @@ impl Transfer {
 }
 
 /// Buffers decoded octets and passes them to a callback in chunks.
-struct Pieces<'t> {
+struct ChunkSink<'t> {
     piece: Vec<u8>,
     take: &'t mut dyn FnMut(&[u8]) -> bool,
 }
 
-impl<'t> Pieces<'t> {
+impl<'t> ChunkSink<'t> {
     fn new(take: &'t mut dyn FnMut(&[u8]) -> bool) -> Self {
         Self { piece: Vec::new(), take }
     }
@@ -103,7 +103,7 @@ fn base64_value(byte: u8) -> Option<u32> {
 
 /// Decodes base64. `group` carries the leftover bits and their count between calls. Returns `false` if the
 /// callback wants no more output.
-fn base64(body: &[u8], group: &mut (u32, u32), pieces: &mut Pieces<'_>) -> bool {
+fn base64(body: &[u8], group: &mut (u32, u32), pieces: &mut ChunkSink<'_>) -> bool {
     let (mut bits, mut count) = *group;
     for &byte in body {
         if byte == b'=' {
@@ -134,7 +134,7 @@ fn hex(high: Option<&u8>, low: Option<&u8>) -> Option<u8> {
 }
 
 /// Decodes quoted-printable. Returns `false` if the callback wants no more output.
-fn quoted_printable(body: &[u8], pieces: &mut Pieces<'_>) -> bool {
+fn quoted_printable(body: &[u8], pieces: &mut ChunkSink<'_>) -> bool {
     let mut rest = body;
     while !rest.is_empty() {
         let plain = rest.get(..PIECE_BYTES).unwrap_or(rest);
@@ -198,7 +198,7 @@ pub fn percent(text: &[u8]) -> Vec<u8> {
 mod tests {
     use super::*;
 
-    fn decoded(transfer: Transfer, body: &[u8]) -> Vec<u8> {
+    fn decoded(transfer: TransferEncoding, body: &[u8]) -> Vec<u8> {
         let mut out = Vec::new();
         transfer.decode(body, &mut |piece| {
             out.extend_from_slice(piece);
@@ -208,19 +208,19 @@ mod tests {
     }
 
     #[test]
-    fn base64_is_read_across_lines_and_dirt() {
-        assert_eq!(decoded(Transfer::Base64, b"SGVs\r\nbG8s!IHdvcmxk\r\n"), b"Hello, world");
-        assert_eq!(decoded(Transfer::Base64, b"SGk=SGk="), b"HiHi");
-        assert_eq!(decoded(Transfer::Base64, b"SGk"), b"Hi");
+    fn base64_skips_line_breaks_and_invalid_octets() {
+        assert_eq!(decoded(TransferEncoding::Base64, b"SGVs\r\nbG8s!IHdvcmxk\r\n"), b"Hello, world");
+        assert_eq!(decoded(TransferEncoding::Base64, b"SGk=SGk="), b"HiHi");
+        assert_eq!(decoded(TransferEncoding::Base64, b"SGk"), b"Hi");
     }
 
     #[test]
-    fn quoted_printable_is_read_with_its_mistakes() {
+    fn quoted_printable_tolerates_invalid_escapes() {
         assert_eq!(
-            decoded(Transfer::QuotedPrintable, b"a=3Db=\r\nc= \t\r\nd=zz=e9=C3=A9="),
+            decoded(TransferEncoding::QuotedPrintable, b"a=3Db=\r\nc= \t\r\nd=zz=e9=C3=A9="),
             b"a=bcd=zz\xe9\xc3\xa9"
         );
         let long = vec![b'x'; 100_000];
-        assert_eq!(decoded(Transfer::QuotedPrintable, &long), long);
+        assert_eq!(decoded(TransferEncoding::QuotedPrintable, &long), long);
     }
 }

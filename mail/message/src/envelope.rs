@@ -26,15 +26,15 @@ pub struct Envelope {
 impl Envelope {
     /// Builds a partial envelope from only the named fields, which is cheaper when scanning many messages.
     /// `names` are in lower case.
-    pub fn of_fields(header: &[u8], names: &[&[u8]], limits: &Limits) -> Self {
+    pub fn from_fields(header: &[u8], names: &[&[u8]], limits: &Limits) -> Self {
         let mut envelope = Self::default();
         let wanted = fields(header).filter(|field| names.iter().any(|name| field.is(name)));
-        wanted.for_each(|field| envelope.note(&field, limits));
+        wanted.for_each(|field| envelope.add_field(&field, limits));
         envelope
     }
 
     /// Records a header field if it belongs in the envelope.
-    pub(crate) fn note(&mut self, field: &Field<'_>, limits: &Limits) {
+    pub(crate) fn add_field(&mut self, field: &Field<'_>, limits: &Limits) {
         let mut name = [0; NAME_BYTES_MAX];
         let Some(name) = name.get_mut(..field.name.len()) else { return };
         name.copy_from_slice(field.name);
@@ -42,23 +42,23 @@ impl Envelope {
         // Repeated address fields are concatenated, so that a duplicate cannot hide the sender that was
         // verified. For other repeated fields, the first wins.
         match &*name {
-            b"date" => note_text(&mut self.date, field, limits),
-            b"subject" => note_text(&mut self.subject, field, limits),
-            b"in-reply-to" => note_text(&mut self.in_reply_to, field, limits),
-            b"message-id" => note_text(&mut self.message_id, field, limits),
-            b"from" => note_list(&mut self.from, field, limits),
-            b"sender" => note_list(&mut self.sender, field, limits),
-            b"reply-to" => note_list(&mut self.reply_to, field, limits),
-            b"to" => note_list(&mut self.to, field, limits),
-            b"cc" => note_list(&mut self.cc, field, limits),
-            b"bcc" => note_list(&mut self.bcc, field, limits),
+            b"date" => keep_first(&mut self.date, field, limits),
+            b"subject" => keep_first(&mut self.subject, field, limits),
+            b"in-reply-to" => keep_first(&mut self.in_reply_to, field, limits),
+            b"message-id" => keep_first(&mut self.message_id, field, limits),
+            b"from" => add_addresses(&mut self.from, field, limits),
+            b"sender" => add_addresses(&mut self.sender, field, limits),
+            b"reply-to" => add_addresses(&mut self.reply_to, field, limits),
+            b"to" => add_addresses(&mut self.to, field, limits),
+            b"cc" => add_addresses(&mut self.cc, field, limits),
+            b"bcc" => add_addresses(&mut self.bcc, field, limits),
             _ => {}
         }
     }
 
     /// "If the Sender or Reply-To lines are absent or empty, the server sets the corresponding member of the envelope
     /// to be the same value as the from member" (RFC 3501 §7.4.2).
-    pub(crate) fn complete(&mut self) {
+    pub(crate) fn apply_defaults(&mut self) {
         if self.sender.is_empty() {
             self.sender.clone_from(&self.from);
         }
@@ -68,13 +68,13 @@ impl Envelope {
     }
 }
 
-fn note_text(text: &mut Option<Vec<u8>>, field: &Field<'_>, limits: &Limits) {
+fn keep_first(text: &mut Option<Vec<u8>>, field: &Field<'_>, limits: &Limits) {
     if text.is_none() {
         *text = Some(field.unfolded(limits.value_bytes_max));
     }
 }
 
-fn note_list(list: &mut Vec<Address>, field: &Field<'_>, limits: &Limits) {
+fn add_addresses(list: &mut Vec<Address>, field: &Field<'_>, limits: &Limits) {
     let room = limits.addresses_max.saturating_sub(list.len());
     if room > 0 {
         let more = addresses(&field.unfolded(limits.value_bytes_max), room);
@@ -87,10 +87,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_part_of_the_fields_says_what_the_whole_envelope_says() {
+    fn a_partial_envelope_agrees_with_the_full_one() {
         let wire = b"Date: Mon, 1 Jan 2024 00:00:00 +0000\r\nfrom: a@x\r\nSubject: one\r\n two\r\nFrom: b@x\r\n\r\nhi\r\n";
         let whole = crate::parse(wire, &Limits::default()).envelope;
-        let part = Envelope::of_fields(wire, &[b"subject", b"from"], &Limits::default());
+        let part = Envelope::from_fields(wire, &[b"subject", b"from"], &Limits::default());
         assert_eq!((&part.subject, &part.from), (&whole.subject, &whole.from));
         assert_eq!((whole.from.len(), part.date), (2, None));
     }

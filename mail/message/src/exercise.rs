@@ -2,8 +2,8 @@
 
 use crate::source::{PIECE_BYTES_MIN, Source};
 use crate::{
-    Content, Kind, Limits, Message, Part, Span, Subject, header, ids, parse, parse_source, received, search,
-    section, wire,
+    Content, Limits, Message, MimePart, SectionKind, Span, Subject, header, ids, parse, parse_source,
+    received, search, section, wire,
 };
 
 /// Treats `data` as a stored message and checks parsing, section lookup, header access and search.
@@ -65,7 +65,7 @@ fn check_message(message: &Message, wire: &[u8], limits: &Limits, depth: usize, 
     check_part(&message.root, wire, limits, depth, parts);
 }
 
-fn check_part(part: &Part, wire: &[u8], limits: &Limits, depth: usize, parts: &mut usize) {
+fn check_part(part: &MimePart, wire: &[u8], limits: &Limits, depth: usize, parts: &mut usize) {
     *parts += 1;
     assert!(depth <= limits.depth_max);
     assert_eq!(part.header.end(), part.body.offset);
@@ -92,10 +92,10 @@ fn check_part(part: &Part, wire: &[u8], limits: &Limits, depth: usize, parts: &m
 }
 
 fn check_sections(message: &Message, wire: &[u8]) {
-    let whole = section::span(&message.root, &[], Kind::Whole);
+    let whole = section::span(&message.root, &[], SectionKind::Whole);
     assert_eq!(whole.map(|span| span.of(wire)), Some(wire));
     for path in [&[1][..], &[2], &[1, 1], &[1, 2], &[2, 1, 1], &[0], &[1, 0]] {
-        for kind in [Kind::Whole, Kind::Header, Kind::Text, Kind::Mime] {
+        for kind in [SectionKind::Whole, SectionKind::Header, SectionKind::Text, SectionKind::Mime] {
             let span = section::span(&message.root, path, kind);
             assert!(span.is_none_or(|span| span.end() <= wire.len() as u64));
         }

@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_that_is_only_a_name_is_not_that_field() {
+    fn a_line_without_a_colon_has_no_field_name() {
         let header = b"Subject\r\nSubject\r\n : folded\r\nSubject: x\r\n\r\n";
         let named: Vec<_> = fields(header).filter(|field| field.is(b"subject")).collect();
         assert_eq!(named.len(), 1);
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn fields_of_a_name_are_those_that_have_it() {
+    fn fields_named_equals_filtering_all_fields() {
         let header = b"Subject-X: 0\r\nsubject : 1\r\nSubject\r\nSUBJECT: 2\r\n Subject: 3\r\nX: y\r\n\r\nSubject: 4\r\n";
         for name in [&b"subject"[..], b"x", b"", b"subject-x", b"none"] {
             let all: Vec<_> = fields(header).filter(|field| field.is(name)).collect();
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lone_cr_joins_nothing() {
+    fn a_bare_cr_becomes_a_space() {
         assert_eq!(unfold(b" a@b.org\rc@d\r\r\n e\r\n", 100), b"a@b.org c@d  e");
         assert_eq!(unfold(b"\ra\r", 100), b"a");
     }

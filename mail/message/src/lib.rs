@@ -1,6 +1,6 @@
 //! Parses RFC 5322 and MIME messages into byte offsets.
 //!
-//! A message is parsed once into a tree of `Part`s that record their positions. Any section, header field or
+//! A message is parsed once into a tree of `MimePart`s that record their positions. Any section, header field or
 //! text that a client requests later is then an exact range of the original octets.
 //!
 //! This crate implements no protocol and does no I/O. Parsing never fails, because real mail is often
@@ -38,7 +38,7 @@ pub use envelope::Envelope;
 pub use ids::ids;
 pub use mime::{ContentType, Disposition, Mime, Param, decoded_param};
 pub use parse::{parse, parse_source};
-pub use section::Kind;
+pub use section::SectionKind;
 pub use subject::Subject;
 
 use serde::{Deserialize, Serialize};
@@ -100,12 +100,12 @@ impl Span {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Message {
     pub envelope: Envelope,
-    pub root: Part,
+    pub root: MimePart,
 }
 
 /// One node of the MIME tree.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Part {
+pub struct MimePart {
     pub mime: Mime,
     /// The header, including its final blank line.
     pub header: Span,
@@ -116,7 +116,7 @@ pub struct Part {
     pub content: Content,
 }
 
-impl Part {
+impl MimePart {
     /// Returns the span that covers the header and the body.
     pub fn span(&self) -> Span {
         Span { offset: self.header.offset, len: self.header.len + self.body.len }
@@ -128,6 +128,6 @@ impl Part {
 pub enum Content {
     Leaf,
     /// Never empty. A multipart without delimiters has its whole body as one text part with no header.
-    Multipart(Vec<Part>),
+    Multipart(Vec<MimePart>),
     Message(Box<Message>),
 }

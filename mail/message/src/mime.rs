@@ -108,7 +108,7 @@ pub struct Mime {
 
 /// Collects the MIME fields of one header. If a field is repeated, the first wins.
 #[derive(Default)]
-pub(crate) struct Collector {
+pub(crate) struct MimeBuilder {
     /// `Some(None)` if the field is present but invalid. The type is then `text/plain`.
     content_type: Option<Option<ContentType>>,
     encoding: Option<Vec<u8>>,
@@ -120,8 +120,8 @@ pub(crate) struct Collector {
     location: Option<Vec<u8>>,
 }
 
-impl Collector {
-    pub(crate) fn note(&mut self, field: &Field<'_>, limits: &Limits) {
+impl MimeBuilder {
+    pub(crate) fn add_field(&mut self, field: &Field<'_>, limits: &Limits) {
         let Some((prefix, name)) = field.name.split_at_checked(8) else { return };
         if !prefix.eq_ignore_ascii_case(b"content-") {
             return;
@@ -256,11 +256,11 @@ fn continuation(name: &[u8]) -> Option<(Vec<u8>, u16, bool)> {
 }
 
 /// The sections of one parameter, by number. Each has its text and whether it is percent-encoded.
-type Pieces = BTreeMap<u16, (Vec<u8>, bool)>;
+type ParamSections = BTreeMap<u16, (Vec<u8>, bool)>;
 
 fn join_continuations(raw: Vec<Param>) -> Vec<Param> {
     let mut params = Vec::new();
-    let mut pieces: BTreeMap<Vec<u8>, Pieces> = BTreeMap::new();
+    let mut pieces: BTreeMap<Vec<u8>, ParamSections> = BTreeMap::new();
     for (name, value) in raw {
         match continuation(&name) {
             Some((base, number, encoded)) => {

@@ -7,9 +7,9 @@
 use memchr::memchr_iter;
 
 use crate::header;
-use crate::mime::{Collector, ContentType};
+use crate::mime::{ContentType, MimeBuilder};
 use crate::source::{PIECE_BYTES_MIN, Source};
-use crate::{Content, Envelope, Limits, Message, Mime, Part, Span};
+use crate::{Content, Envelope, Limits, Message, Mime, MimePart, Span};
 
 /// Parses a message in wire form. Never fails, even for malformed mail.
 pub fn parse(mut wire: &[u8], limits: &Limits) -> Message {
@@ -21,8 +21,8 @@ pub fn parse_source(source: &mut dyn Source, limits: &Limits) -> Message {
     let mut parser = Parser {
         source,
         limits,
-        here: Mark::default(),
-        line_end: Mark::default(),
+        here: LinePosition::default(),
+        line_end: LinePosition::default(),
         stack: Vec::new(),
         watched: 0,
         parts: 0,
@@ -40,50 +40,50 @@ pub fn parse_source(source: &mut dyn Source, limits: &Limits) -> Message {
 
 /// An offset in the message and the number of line endings before it.
 #[derive(Clone, Copy, Default)]
-struct Mark {
+struct LinePosition {
     at: usize,
     lines: u64,
 }
 
-impl Mark {
+impl LinePosition {
     fn later(self, other: Self) -> Self {
         if other.at > self.at { other } else { self }
     }
 }
 
 /// A part whose end has not been seen.
-struct Open {
+struct OpenPart {
     mime: Mime,
     /// Set for the root of a message.
     envelope: Option<Envelope>,
     header_start: usize,
-    body_start: Mark,
-    inside: Inside,
+    body_start: LinePosition,
+    inside: OpenContent,
 }
 
-enum Inside {
+enum OpenContent {
     Leaf,
     /// `delimiter` is `None` after the closing delimiter, or if the part declares no boundary.
     Multipart {
         delimiter: Option<Vec<u8>>,
         digest: bool,
-        children: Vec<Part>,
+        children: Vec<MimePart>,
     },
     /// Holds the embedded message once it is complete.
     Message(Option<Box<Message>>),
 }
 
-impl Inside {
-    fn is_watched(&self) -> bool {
+impl OpenContent {
+    fn expects_delimiter(&self) -> bool {
         matches!(self, Self::Multipart { delimiter: Some(_), .. })
     }
 }
 
-impl Open {
+impl OpenPart {
     /// Ends the part at `end`, or where its header ends if that is later.
-    fn close(self, end: Mark) -> ((Option<Envelope>, Part), Mark) {
+    fn close(self, end: LinePosition) -> ((Option<Envelope>, MimePart), LinePosition) {
         let end = end.later(self.body_start);
-        let mut part = Part {
+        let mut part = MimePart {
             mime: self.mime,
             header: span(self.header_start, self.body_start.at),
             body: span(self.body_start.at, end.at),
@@ -91,12 +91,12 @@ impl Open {
             content: Content::Leaf,
         };
         part.content = match self.inside {
-            Inside::Multipart { children, .. } if children.is_empty() => {
+            OpenContent::Multipart { children, .. } if children.is_empty() => {
                 Content::Multipart(vec![only_part(&part)])
             }
-            Inside::Multipart { children, .. } => Content::Multipart(children),
-            Inside::Message(Some(message)) => Content::Message(message),
-            Inside::Message(None) | Inside::Leaf => Content::Leaf,
+            OpenContent::Multipart { children, .. } => Content::Multipart(children),
+            OpenContent::Message(Some(message)) => Content::Message(message),
+            OpenContent::Message(None) | OpenContent::Leaf => Content::Leaf,
         };
         ((self.envelope, part), end)
     }
@@ -104,14 +104,14 @@ impl Open {
 
 /// Turns the body of a multipart without delimiters into a text part. IMAP requires at least one part, and
 /// clients would otherwise not show the text.
-fn only_part(multipart: &Part) -> Part {
-    let mut mime = Collector::default().finish(ContentType::text_plain());
+fn only_part(multipart: &MimePart) -> MimePart {
+    let mut mime = MimeBuilder::default().finish(ContentType::text_plain());
     mime.encoding.clone_from(&multipart.mime.encoding);
     if let Some(charset) = multipart.mime.content_type.param("charset") {
         mime.content_type.params = vec![(b"charset".to_vec(), charset.to_vec())];
     }
-    let Part { body, lines, .. } = *multipart;
-    Part { mime, header: Span { len: 0, ..body }, body, lines, content: Content::Leaf }
+    let MimePart { body, lines, .. } = *multipart;
+    MimePart { mime, header: Span { len: 0, ..body }, body, lines, content: Content::Leaf }
 }
 
 fn span(start: usize, end: usize) -> Span {
@@ -121,10 +121,10 @@ fn span(start: usize, end: usize) -> Span {
 struct Parser<'a> {
     source: &'a mut dyn Source,
     limits: &'a Limits,
-    here: Mark,
+    here: LinePosition,
     /// The start of the line ending before `here`. If a delimiter follows, that line ending is part of it.
-    line_end: Mark,
-    stack: Vec<Open>,
+    line_end: LinePosition,
+    stack: Vec<OpenPart>,
     /// Number of multiparts on the stack that still expect a delimiter.
     watched: usize,
     /// Number of parts so far. A multipart's first child is counted in advance, because it always has one.
@@ -139,7 +139,7 @@ struct Delimiter {
 }
 
 /// The classification of a line.
-enum Line {
+enum MimeLineKind {
     Delimiter(Delimiter),
     Blank,
     Text,
@@ -147,16 +147,16 @@ enum Line {
 
 impl Parser<'_> {
     /// Classifies the line at `here`. Returns `None` at the end of the message.
-    fn peek(&mut self) -> Option<Line> {
+    fn peek(&mut self) -> Option<MimeLineKind> {
         let piece = self.source.piece(self.here.at as u64);
         Some(match piece {
             [] => return None,
-            [b'\n', ..] | [b'\r', b'\n', ..] => Line::Blank,
+            [b'\n', ..] | [b'\r', b'\n', ..] => MimeLineKind::Blank,
             [b'-', b'-', ..] if self.watched > 0 => {
                 let line = header::line(piece.get(..PIECE_BYTES_MIN).unwrap_or(piece));
-                delimiter(&self.stack, line).map_or(Line::Text, Line::Delimiter)
+                delimiter(&self.stack, line).map_or(MimeLineKind::Text, MimeLineKind::Delimiter)
             }
-            _ => Line::Text,
+            _ => MimeLineKind::Text,
         })
     }
 
@@ -168,7 +168,7 @@ impl Parser<'_> {
             self.here.at += line.len();
             if *last == b'\n' {
                 let has_cr = line.ends_with(b"\r\n") || line.len() == 1 && after_cr;
-                self.line_end = Mark { at: self.here.at - 1 - usize::from(has_cr), ..self.here };
+                self.line_end = LinePosition { at: self.here.at - 1 - usize::from(has_cr), ..self.here };
                 self.here.lines += 1;
                 return;
             }
@@ -183,7 +183,7 @@ impl Parser<'_> {
         {
             let end = self.line_end;
             self.skip(|_| {});
-            if let Line::Delimiter(delimiter) = line {
+            if let MimeLineKind::Delimiter(delimiter) = line {
                 self.close_above(delimiter.level, end);
                 self.pass_delimiter(&delimiter);
             }
@@ -196,7 +196,7 @@ impl Parser<'_> {
 
     /// Ends the delimiter's multipart or opens its next child. All parts nested in it must already be closed.
     fn pass_delimiter(&mut self, delimiter: &Delimiter) {
-        let Some(Open { inside: Inside::Multipart { delimiter: name, digest, children }, .. }) =
+        let Some(OpenPart { inside: OpenContent::Multipart { delimiter: name, digest, children }, .. }) =
             self.stack.last_mut()
         else {
             return;
@@ -212,20 +212,20 @@ impl Parser<'_> {
     }
 
     /// Closes the parts above `level`, innermost first. A part never ends before its children.
-    fn close_above(&mut self, level: usize, mut end: Mark) {
+    fn close_above(&mut self, level: usize, mut end: LinePosition) {
         while self.stack.len() > level + 1 {
             let Some(open) = self.stack.pop() else { return };
-            if open.inside.is_watched() {
+            if open.inside.expects_delimiter() {
                 self.watched = self.watched.saturating_sub(1);
             }
             let ((envelope, part), closed_at) = open.close(end);
             end = closed_at;
             match self.stack.last_mut().map(|parent| &mut parent.inside) {
-                Some(Inside::Multipart { children, .. }) => children.push(part),
-                Some(Inside::Message(message)) => {
+                Some(OpenContent::Multipart { children, .. }) => children.push(part),
+                Some(OpenContent::Message(message)) => {
                     *message = Some(Box::new(Message { envelope: envelope.unwrap_or_default(), root: part }));
                 }
-                Some(Inside::Leaf) | None => {
+                Some(OpenContent::Leaf) | None => {
                     unreachable!("a leaf has no children, and the root is not closed here")
                 }
             }
@@ -238,22 +238,22 @@ impl Parser<'_> {
             self.parts += 1;
             let is_message = match self.stack.last() {
                 None => true,
-                Some(parent) => matches!(parent.inside, Inside::Message(_)),
+                Some(parent) => matches!(parent.inside, OpenContent::Message(_)),
             };
             // An embedded message starts at its parent's body. That is before `here` if a delimiter truncated
             // the parent's header.
             let start = match self.stack.last() {
-                Some(Open { inside: Inside::Message(_), body_start, .. }) => *body_start,
+                Some(OpenPart { inside: OpenContent::Message(_), body_start, .. }) => *body_start,
                 Some(_) | None => self.here,
             };
             let (fields, body_start) = self.read_header(start);
             let mut envelope = is_message.then(Envelope::default);
             let mut mime = self.interpret(&fields, default, envelope.as_mut());
-            let inside = self.inside_of(&mut mime);
-            let embeds = matches!(inside, Inside::Message(_));
-            self.parts += usize::from(matches!(inside, Inside::Multipart { .. }));
-            self.watched += usize::from(inside.is_watched());
-            self.stack.push(Open { mime, envelope, header_start: start.at, body_start, inside });
+            let inside = self.classify(&mut mime);
+            let embeds = matches!(inside, OpenContent::Message(_));
+            self.parts += usize::from(matches!(inside, OpenContent::Multipart { .. }));
+            self.watched += usize::from(inside.expects_delimiter());
+            self.stack.push(OpenPart { mime, envelope, header_start: start.at, body_start, inside });
             if !embeds {
                 return;
             }
@@ -262,19 +262,19 @@ impl Parser<'_> {
     }
 
     /// Consumes the header. Returns its raw fields and the start of the body.
-    fn read_header(&mut self, start: Mark) -> (Vec<u8>, Mark) {
+    fn read_header(&mut self, start: LinePosition) -> (Vec<u8>, LinePosition) {
         // Keep one octet beyond the limit, to detect that the last field is truncated.
         let bytes_max = self.limits.header_bytes_max.saturating_add(1);
         let mut fields = Vec::new();
         while let Some(line) = self.peek() {
             match line {
                 // A delimiter truncates the header. The preceding line ending belongs to the delimiter.
-                Line::Delimiter(_) => return (fields, start.later(self.line_end)),
-                Line::Blank => {
+                MimeLineKind::Delimiter(_) => return (fields, start.later(self.line_end)),
+                MimeLineKind::Blank => {
                     self.skip(|_| {});
                     break;
                 }
-                Line::Text => self.skip(|piece| {
+                MimeLineKind::Text => self.skip(|piece| {
                     fields.extend_from_slice(piece.get(..bytes_max - fields.len()).unwrap_or(piece));
                 }),
             }
@@ -283,51 +283,51 @@ impl Parser<'_> {
     }
 
     fn interpret(&self, fields: &[u8], default: ContentType, mut envelope: Option<&mut Envelope>) -> Mime {
-        let mut mime = Collector::default();
+        let mut mime = MimeBuilder::default();
         let mut left = self.limits.header_bytes_max;
         for field in header::fields(fields) {
             let Some(after) = left.checked_sub(field.raw.len()) else { break };
             left = after;
-            mime.note(&field, self.limits);
+            mime.add_field(&field, self.limits);
             if let Some(envelope) = envelope.as_deref_mut() {
-                envelope.note(&field, self.limits);
+                envelope.add_field(&field, self.limits);
             }
         }
         if let Some(envelope) = envelope {
-            envelope.complete();
+            envelope.apply_defaults();
         }
         mime.finish(default)
     }
 
     /// Decides whether the part is a leaf or a container, subject to the limits.
-    fn inside_of(&self, mime: &mut Mime) -> Inside {
+    fn classify(&self, mime: &mut Mime) -> OpenContent {
         let content_type = &mime.content_type;
         let compound = content_type.is_kind("multipart") || content_type.is("message", "rfc822");
         if !compound {
-            return Inside::Leaf;
+            return OpenContent::Leaf;
         }
         if self.stack.len() + 1 >= self.limits.depth_max || self.parts >= self.limits.parts_max {
             // Report the part as opaque data, because IMAP cannot describe a multipart without children.
             mime.content_type = ContentType::opaque();
-            return Inside::Leaf;
+            return OpenContent::Leaf;
         }
         if content_type.is_kind("multipart") {
             let name =
                 content_type.param("boundary").map(<[u8]>::trim_ascii_end).filter(|name| !name.is_empty());
             let delimiter = name.map(<[u8]>::to_vec);
             let digest = content_type.is("multipart", "digest");
-            return Inside::Multipart { delimiter, digest, children: Vec::new() };
+            return OpenContent::Multipart { delimiter, digest, children: Vec::new() };
         }
-        Inside::Message(None)
+        OpenContent::Message(None)
     }
 }
 
 /// Finds the open multipart with the longest boundary that matches the start of `line`.
-fn delimiter(stack: &[Open], line: &[u8]) -> Option<Delimiter> {
+fn delimiter(stack: &[OpenPart], line: &[u8]) -> Option<Delimiter> {
     let text = line.strip_prefix(b"--")?;
     let mut best: Option<(usize, &[u8])> = None;
     for (level, open) in stack.iter().enumerate().rev() {
-        let Inside::Multipart { delimiter: Some(name), .. } = &open.inside else { continue };
+        let OpenContent::Multipart { delimiter: Some(name), .. } = &open.inside else { continue };
         if text.starts_with(name) && best.is_none_or(|(_, best)| best.len() < name.len()) {
             best = Some((level, name));
         }
@@ -347,11 +347,11 @@ mod tests {
         parse(wire.as_bytes(), &Limits::default())
     }
 
-    fn body(wire: &str, part: &Part) -> String {
+    fn body(wire: &str, part: &MimePart) -> String {
         String::from_utf8_lossy(part.body.of(wire.as_bytes())).into_owned()
     }
 
-    fn children(part: &Part) -> &[Part] {
+    fn children(part: &MimePart) -> &[MimePart] {
         match &part.content {
             Content::Multipart(children) => children,
             Content::Leaf | Content::Message(_) => panic!("not a multipart: {part:?}"),
@@ -458,7 +458,7 @@ mod tests {
     }
 
     #[test]
-    fn parts_are_counted() {
+    fn the_number_of_parts_is_limited() {
         let mut wire = "Content-Type: multipart/mixed; boundary=b\r\n\r\n".to_owned();
         wire.push_str(&"--b\r\n\r\nx\r\n".repeat(20_000));
         let message = parsed(&wire);
@@ -498,7 +498,7 @@ mod tests {
     }
 
     #[test]
-    fn the_tree_survives_its_cache() {
+    fn the_tree_round_trips_through_bincode() {
         let message = parsed(
             "Content-Type: multipart/digest; boundary=b\r\n\r\n--b\r\n\r\nFrom: a: b@c;\r\n\r\nx\r\n--b--",
         );

@@ -55,7 +55,7 @@ mod tests {
     }
 
     #[test]
-    fn without_id_there_is_none() {
+    fn a_missing_queue_id_gives_none() {
         assert_eq!(queue_id(b"Subject: id x\r\n\r\nReceived: by a id b\r\n"), None);
         assert_eq!(queue_id(b"Received: by a with LMTP; id x\r\n\r\n"), None);
         assert_eq!(queue_id(b"Received: id"), None);

@@ -10,10 +10,10 @@
 use memchr::memmem::Finder;
 
 use crate::collation::fold;
-use crate::decode::{self, Text, Transfer};
+use crate::decode::{self, CharsetDecoder, TransferEncoding};
 use crate::header::{self, Field};
 use crate::source::Source;
-use crate::{Content, Limits, Part, addresses, words};
+use crate::{Content, Limits, MimePart, addresses, words};
 
 /// Fields whose addresses are also searched in their parsed envelope form (RFC 3501 §6.4.4).
 const ADDRESS_FIELDS: [&[u8]; 4] = [b"from", b"to", b"cc", b"bcc"];
@@ -80,19 +80,19 @@ impl Needle {
     }
 
     /// Searches every field in this part's header, including the field names.
-    fn is_in_header(&self, part: &Part, source: &mut dyn Source) -> bool {
+    fn is_in_header(&self, part: &MimePart, source: &mut dyn Source) -> bool {
         let header = source.copy(part.header, Limits::default().header_bytes_max);
         header::fields(&header).any(|field| self.is_in_value(field.raw))
     }
 
     /// Implements IMAP's `TEXT`: searches the header and body of the message at `root`.
-    pub fn is_in_message(&self, root: &Part, source: &mut dyn Source) -> bool {
+    pub fn is_in_message(&self, root: &MimePart, source: &mut dyn Source) -> bool {
         self.is_empty() || self.is_in_header(root, source) || self.is_in_body(root, source)
     }
 
     /// Implements IMAP's `BODY`: searches everything after the header, including the headers of nested parts.
     /// The parser's depth limit bounds the recursion.
-    pub fn is_in_body(&self, part: &Part, source: &mut dyn Source) -> bool {
+    pub fn is_in_body(&self, part: &MimePart, source: &mut dyn Source) -> bool {
         match &part.content {
             _ if self.is_empty() => true,
             Content::Multipart(children) => children.iter().any(|child| self.is_in_message(child, source)),
@@ -104,11 +104,11 @@ impl Needle {
         }
     }
 
-    fn is_in_text(&self, part: &Part, source: &mut dyn Source) -> bool {
+    fn is_in_text(&self, part: &MimePart, source: &mut dyn Source) -> bool {
         let charset = part.mime.content_type.param("charset").unwrap_or(b"us-ascii");
-        let mut text = Text::new(decode::charset(charset));
+        let mut text = CharsetDecoder::new(decode::charset(charset));
         let mut window = Window::new(&self.finder, false);
-        let transfer = Transfer::named(part.mime.encoding.as_deref());
+        let transfer = TransferEncoding::named(part.mime.encoding.as_deref());
         transfer.decode_span(source, part.body, &mut |piece| !window.push(text.push(piece, false)));
         window.found || window.push(text.push(b"", true))
     }

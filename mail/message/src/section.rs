@@ -1,13 +1,13 @@
 //! Resolves the section specifiers of `BODY[...]` (RFC 3501 §6.4.5).
 //!
-//! Every section except HEADER.FIELDS is a range of wire octets. For HEADER.FIELDS, read the `Kind::Header`
+//! Every section except HEADER.FIELDS is a range of wire octets. For HEADER.FIELDS, read the `SectionKind::Header`
 //! section and filter it with [`header_fields`].
 
-use crate::{Content, Part, Span, header};
+use crate::{Content, MimePart, Span, header};
 
 /// Which portion of a message or part a section selects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Kind {
+pub enum SectionKind {
     /// `[]` or `[1.2]`: the whole message, or a part's body.
     Whole,
     /// `[HEADER]`, and the header that HEADER.FIELDS picks from.
@@ -19,22 +19,22 @@ pub enum Kind {
 }
 
 /// Returns the span of a section, or `None` if the part does not exist or has no such section.
-pub fn span(root: &Part, path: &[u32], kind: Kind) -> Option<Span> {
+pub fn span(root: &MimePart, path: &[u32], kind: SectionKind) -> Option<Span> {
     let Some(part) = part(root, path)? else {
         return match kind {
-            Kind::Whole => Some(root.span()),
-            Kind::Header => Some(root.header),
-            Kind::Text => Some(root.body),
-            Kind::Mime => None,
+            SectionKind::Whole => Some(root.span()),
+            SectionKind::Header => Some(root.header),
+            SectionKind::Text => Some(root.body),
+            SectionKind::Mime => None,
         };
     };
     match kind {
-        Kind::Whole => Some(part.body),
-        Kind::Mime => Some(part.header),
+        SectionKind::Whole => Some(part.body),
+        SectionKind::Mime => Some(part.header),
         // "[HEADER and TEXT] refer to the [RFC-2822] header [or text] of the message or of an encapsulated
         // [MIME-IMT] MESSAGE/RFC822 message."
-        Kind::Header | Kind::Text => match &part.content {
-            Content::Message(inner) if kind == Kind::Header => Some(inner.root.header),
+        SectionKind::Header | SectionKind::Text => match &part.content {
+            Content::Message(inner) if kind == SectionKind::Header => Some(inner.root.header),
             Content::Message(inner) => Some(inner.root.body),
             Content::Leaf | Content::Multipart(_) => None,
         },
@@ -43,7 +43,7 @@ pub fn span(root: &Part, path: &[u32], kind: Kind) -> Option<Span> {
 
 /// Looks up a part by number. Returns `None` if it does not exist, and `Some(None)` for the empty path, which
 /// means the message itself.
-pub fn part<'a>(root: &'a Part, path: &[u32]) -> Option<Option<&'a Part>> {
+pub fn part<'a>(root: &'a MimePart, path: &[u32]) -> Option<Option<&'a MimePart>> {
     let mut numbers = path.iter();
     let Some(&first) = numbers.next() else { return Some(None) };
     let mut part = part_of_message(root, first)?;
@@ -58,14 +58,14 @@ pub fn part<'a>(root: &'a Part, path: &[u32]) -> Option<Option<&'a Part>> {
 }
 
 /// "Non-multipart messages [...] only have a part 1", which is their body.
-fn part_of_message(root: &Part, number: u32) -> Option<&Part> {
+fn part_of_message(root: &MimePart, number: u32) -> Option<&MimePart> {
     match &root.content {
         Content::Multipart(children) => child(children, number),
         Content::Leaf | Content::Message(_) => (number == 1).then_some(root),
     }
 }
 
-fn child(children: &[Part], number: u32) -> Option<&Part> {
+fn child(children: &[MimePart], number: u32) -> Option<&MimePart> {
     children.get(usize::try_from(number).ok()?.checked_sub(1)?)
 }
 
@@ -128,7 +128,7 @@ mod tests {
         )
     }
 
-    fn section(wire: &str, path: &[u32], kind: Kind) -> Option<String> {
+    fn section(wire: &str, path: &[u32], kind: SectionKind) -> Option<String> {
         let message = parse(wire.as_bytes(), &Limits::default());
         let span = span(&message.root, path, kind)?;
         Some(String::from_utf8_lossy(span.of(wire.as_bytes())).into_owned())
@@ -139,12 +139,12 @@ mod tests {
         let wire = example();
         for path in ["1", "2", "3.1", "3.2", "4.1", "4.2.1", "4.2.2.1", "4.2.2.2"] {
             let numbers: Vec<u32> = path.split('.').map(|number| number.parse().unwrap()).collect();
-            assert_eq!(section(&wire, &numbers, Kind::Whole).as_deref(), Some(path));
+            assert_eq!(section(&wire, &numbers, SectionKind::Whole).as_deref(), Some(path));
         }
-        assert!(section(&wire, &[3, 3], Kind::Whole).is_none());
-        assert!(section(&wire, &[1, 1], Kind::Whole).is_none());
-        assert!(section(&wire, &[0], Kind::Whole).is_none());
-        assert!(section(&wire, &[5], Kind::Whole).is_none());
+        assert!(section(&wire, &[3, 3], SectionKind::Whole).is_none());
+        assert!(section(&wire, &[1, 1], SectionKind::Whole).is_none());
+        assert!(section(&wire, &[0], SectionKind::Whole).is_none());
+        assert!(section(&wire, &[5], SectionKind::Whole).is_none());
     }
 
     #[test]
@@ -153,36 +153,36 @@ mod tests {
         let starts = |path: &[u32], kind, start: &str| {
             section(&wire, path, kind).is_some_and(|text| text.starts_with(start))
         };
-        assert!(starts(&[], Kind::Header, "Subject: top\r\n"));
-        assert!(starts(&[], Kind::Text, "--m\r\n"));
-        assert!(starts(&[3], Kind::Header, "Subject: three\r\n"));
-        assert!(starts(&[3], Kind::Text, "--m3\r\n"));
-        assert!(starts(&[3], Kind::Mime, "Content-Type: message/rfc822\r\n"));
-        assert!(starts(&[4, 2], Kind::Header, "Subject: four two\r\n"));
-        assert!(starts(&[4, 2, 2, 1], Kind::Mime, "Content-Type: text/plain\r\n"));
-        assert_eq!(section(&wire, &[], Kind::Whole).as_deref(), Some(wire.as_str()));
-        for kind in [Kind::Header, Kind::Text] {
+        assert!(starts(&[], SectionKind::Header, "Subject: top\r\n"));
+        assert!(starts(&[], SectionKind::Text, "--m\r\n"));
+        assert!(starts(&[3], SectionKind::Header, "Subject: three\r\n"));
+        assert!(starts(&[3], SectionKind::Text, "--m3\r\n"));
+        assert!(starts(&[3], SectionKind::Mime, "Content-Type: message/rfc822\r\n"));
+        assert!(starts(&[4, 2], SectionKind::Header, "Subject: four two\r\n"));
+        assert!(starts(&[4, 2, 2, 1], SectionKind::Mime, "Content-Type: text/plain\r\n"));
+        assert_eq!(section(&wire, &[], SectionKind::Whole).as_deref(), Some(wire.as_str()));
+        for kind in [SectionKind::Header, SectionKind::Text] {
             assert_eq!(section(&wire, &[1], kind), None);
             assert_eq!(section(&wire, &[4], kind), None);
         }
-        assert_eq!(section(&wire, &[], Kind::Mime), None);
+        assert_eq!(section(&wire, &[], SectionKind::Mime), None);
     }
 
     #[test]
     fn a_message_without_parts_has_part_one() {
         let wire = "Subject: x\r\n\r\nbody";
-        assert_eq!(section(wire, &[1], Kind::Whole).as_deref(), Some("body"));
-        assert_eq!(section(wire, &[1], Kind::Mime).as_deref(), Some("Subject: x\r\n\r\n"));
-        assert_eq!(section(wire, &[1, 1], Kind::Whole), None);
-        assert_eq!(section(wire, &[2], Kind::Whole), None);
+        assert_eq!(section(wire, &[1], SectionKind::Whole).as_deref(), Some("body"));
+        assert_eq!(section(wire, &[1], SectionKind::Mime).as_deref(), Some("Subject: x\r\n\r\n"));
+        assert_eq!(section(wire, &[1, 1], SectionKind::Whole), None);
+        assert_eq!(section(wire, &[2], SectionKind::Whole), None);
     }
 
     #[test]
-    fn a_message_that_is_a_message_is_part_one() {
+    fn a_top_level_embedded_message_is_part_one() {
         let wire = "Content-Type: message/rfc822\r\n\r\nSubject: in\r\n\r\nbody";
-        assert_eq!(section(wire, &[1], Kind::Whole).as_deref(), Some("Subject: in\r\n\r\nbody"));
-        assert_eq!(section(wire, &[1], Kind::Header).as_deref(), Some("Subject: in\r\n\r\n"));
-        assert_eq!(section(wire, &[1, 1], Kind::Whole).as_deref(), Some("body"));
+        assert_eq!(section(wire, &[1], SectionKind::Whole).as_deref(), Some("Subject: in\r\n\r\nbody"));
+        assert_eq!(section(wire, &[1], SectionKind::Header).as_deref(), Some("Subject: in\r\n\r\n"));
+        assert_eq!(section(wire, &[1, 1], SectionKind::Whole).as_deref(), Some("body"));
     }
 
     #[test]

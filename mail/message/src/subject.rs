@@ -23,7 +23,7 @@ impl Subject {
         let value = value.get(..SUBJECT_BYTES_MAX).unwrap_or(value);
         let folded = collation::folded(&words::decode(value));
         let text = folded.split_whitespace().collect::<Vec<_>>().join(" ");
-        let mut stripping = Stripping { rest: &text, is_reply: false };
+        let mut stripping = SubjectStripper { rest: &text, is_reply: false };
         stripping.run();
         Self { base: stripping.rest.to_owned(), is_reply: stripping.is_reply }
     }
@@ -31,12 +31,12 @@ impl Subject {
 
 /// The algorithm of RFC 5256 §2.1, on folded text with single spaces. Each step shortens `rest` or ends the
 /// loop.
-struct Stripping<'a> {
+struct SubjectStripper<'a> {
     rest: &'a str,
     is_reply: bool,
 }
 
-impl Stripping<'_> {
+impl SubjectStripper<'_> {
     fn run(&mut self) {
         loop {
             self.trailers();
@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn marks_of_replies_and_forwards_do_not_make_another_subject() {
+    fn reply_and_forward_markers_are_stripped() {
         for value in [
             "Lunch on  Friday",
             "Re: Lunch on Friday",
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn what_only_looks_like_a_mark_stays() {
+    fn text_that_resembles_a_marker_is_kept() {
         assert_eq!(base("Regarding: x"), "regarding: x");
         assert_eq!(base("[urgent]"), "[urgent]");
         assert_eq!(base("Re: [urgent]"), "[urgent]");
@@ -125,14 +125,14 @@ mod tests {
     }
 
     #[test]
-    fn a_reply_is_known_by_its_mark() {
+    fn a_marker_identifies_a_reply() {
         let is_reply = |value: &str| Subject::of(value.as_bytes()).is_reply;
         assert!(is_reply("Re: x") && is_reply("x (fwd)") && is_reply("[Fwd: x]"));
         assert!(!is_reply("x") && !is_reply("[list] x") && !is_reply("rex: y"));
     }
 
     #[test]
-    fn endless_marks_are_no_trouble() {
+    fn very_long_runs_of_markers_are_handled() {
         assert_eq!(base(&"Re: ".repeat(100_000)), "");
         assert_eq!(base(&"[a]".repeat(1_000)), "[a]");
         assert_eq!(base(&"[a]".repeat(100_000)), "[");

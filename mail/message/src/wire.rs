@@ -7,7 +7,7 @@ use memchr::{memchr, memchr_iter};
 
 /// The size of `stored` in wire form (Maildir's `W=`, IMAP's RFC822.SIZE).
 pub fn wire_size(stored: &[u8]) -> u64 {
-    let mut counter = Counter::default();
+    let mut counter = WireSizeCounter::default();
     counter.push(stored);
     counter.size()
 }
@@ -19,13 +19,13 @@ pub fn is_wire(stored: &[u8]) -> bool {
 
 /// Computes a message's wire size from its stored chunks.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Counter {
+pub struct WireSizeCounter {
     stored: u64,
     bare: u64,
     after_cr: bool,
 }
 
-impl Counter {
+impl WireSizeCounter {
     pub fn push(&mut self, chunk: &[u8]) {
         for at in memchr_iter(b'\n', chunk) {
             let after_cr = match at.checked_sub(1) {
@@ -93,7 +93,7 @@ pub fn convert(stored: &[u8]) -> Vec<u8> {
 
 /// Extracts a range of wire octets from stored chunks, which must be pushed from the start of the file.
 #[derive(Clone, Debug)]
-pub struct Cut {
+pub struct WireSlicer {
     converter: Converter,
     /// Wire octets left to skip before the range.
     skip: u64,
@@ -102,7 +102,7 @@ pub struct Cut {
     scratch: Vec<u8>,
 }
 
-impl Cut {
+impl WireSlicer {
     pub fn new(offset: u64, len: u64) -> Self {
         Self { converter: Converter::default(), skip: offset, left: len, scratch: Vec::new() }
     }
@@ -151,8 +151,8 @@ mod tests {
                 naive.push(byte);
             }
             let (one, two) = stored.split_at(at.min(stored.len()));
-            let (mut wire, mut converter, mut counter) = (Vec::new(), Converter::default(), Counter::default());
-            let (mut cut, mut piece) = (Cut::new(offset, len), Vec::new());
+            let (mut wire, mut converter, mut counter) = (Vec::new(), Converter::default(), WireSizeCounter::default());
+            let (mut cut, mut piece) = (WireSlicer::new(offset, len), Vec::new());
             for chunk in [one, two] {
                 converter.push(chunk, &mut wire);
                 counter.push(chunk);

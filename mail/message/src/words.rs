@@ -3,7 +3,7 @@
 //! White space between two encoded words is dropped (RFC 2047 §6.2). A word in an unknown charset is left as
 //! it is. The RFC's limit of 75 octets is not enforced, because mailers exceed it.
 
-use crate::decode::{self, Charset, Transfer};
+use crate::decode::{self, Charset, TransferEncoding};
 
 /// Decodes a whole field value, unfolded or not.
 pub fn decode(value: &[u8]) -> String {
@@ -42,20 +42,20 @@ fn take_plain(plain: &[u8], take: &mut dyn FnMut(&str)) {
     take(&decode::undeclared(&unfolded));
 }
 
-struct Found<'a> {
+struct WordMatch<'a> {
     at: usize,
-    word: Word<'a>,
+    word: EncodedWord<'a>,
     after: &'a [u8],
 }
 
 #[derive(Clone, Copy)]
-struct Word<'a> {
+struct EncodedWord<'a> {
     charset: Charset,
     base64: bool,
     text: &'a [u8],
 }
 
-impl<'a> Word<'a> {
+impl<'a> EncodedWord<'a> {
     /// Reads `=?charset?Q?text?=` at the start of `bytes`.
     fn parse(bytes: &'a [u8]) -> Option<(Self, &'a [u8])> {
         let rest = bytes.strip_prefix(b"=?")?;
@@ -77,10 +77,10 @@ impl<'a> Word<'a> {
             true
         };
         if self.base64 {
-            return Transfer::Base64.decode(self.text, &mut take);
+            return TransferEncoding::Base64.decode(self.text, &mut take);
         }
         let spaced: Vec<u8> = self.text.iter().map(|&byte| if byte == b'_' { b' ' } else { byte }).collect();
-        Transfer::QuotedPrintable.decode(&spaced, &mut take);
+        TransferEncoding::QuotedPrintable.decode(&spaced, &mut take);
     }
 
     /// Decodes this word together with adjacent words in the same charset, because some mailers split a
@@ -89,7 +89,7 @@ impl<'a> Word<'a> {
         let mut octets = Vec::new();
         self.octets(&mut octets);
         let mut rest = after;
-        while let Some((next, after)) = Word::parse(rest.trim_ascii_start()) {
+        while let Some((next, after)) = EncodedWord::parse(rest.trim_ascii_start()) {
             if next.charset != self.charset {
                 break;
             }
@@ -113,11 +113,11 @@ fn until_question_mark(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
 }
 
 /// Finds the first encoded word. Each `=?` is tried once, and an attempt stops at the end of the line.
-fn find_word(bytes: &[u8]) -> Option<Found<'_>> {
+fn find_word(bytes: &[u8]) -> Option<WordMatch<'_>> {
     for at in memchr::memchr_iter(b'=', bytes) {
         let Some(tail) = bytes.get(at..) else { continue };
-        if let Some((word, after)) = Word::parse(tail) {
-            return Some(Found { at, word, after });
+        if let Some((word, after)) = EncodedWord::parse(tail) {
+            return Some(WordMatch { at, word, after });
         }
     }
     None
@@ -149,12 +149,12 @@ mod tests {
     }
 
     #[test]
-    fn a_character_cut_between_words_is_whole() {
+    fn a_character_split_across_words_is_decoded() {
         assert_eq!(text("=?utf-8?Q?=E2=82?= =?utf-8?Q?=AC?="), "€");
     }
 
     #[test]
-    fn adjacent_words_in_charsets_with_states_are_one_text() {
+    fn adjacent_words_in_stateful_charsets_are_joined() {
         for (value, expected) in [
             ("=?iso-2022-jp?Q?=1B$B$3=1B(B?= =?ISO-2022-JP?Q?=1B$B$s=1B(B?=", "こん"),
             ("=?iso-2022-jp?Q?=1B$B$3$?= =?iso-2022-jp?Q?s=1B(B?=", "こん"),
@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_word_stays() {
+    fn invalid_encoded_words_are_left_unchanged() {
         for value in ["=?x", "=?utf-8?Q?a", "=?nonsense-8?Q?a?=", "=?utf-8?X?a?=", "a =? b ?= c", "=?=?=?=?"]
         {
             assert_eq!(text(value), value);

@@ -1,7 +1,7 @@
 //! Property tests for the parser: random bytes, almost valid mail, and generated MIME trees that it must
 //! reconstruct.
 
-use message::{Content, Kind, Limits, Part, exercise, parse, section};
+use message::{Content, Limits, MimePart, SectionKind, exercise, parse, section};
 use proptest::prelude::*;
 
 /// Generates a random sequence of MIME syntax fragments.
@@ -94,7 +94,7 @@ fn render_message(
     }
 }
 
-fn leaves(part: &Part) -> usize {
+fn leaves(part: &MimePart) -> usize {
     match &part.content {
         Content::Leaf => 1,
         Content::Multipart(children) => children.iter().map(leaves).sum(),
@@ -106,23 +106,23 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(400))]
 
     #[test]
-    fn any_octets_are_some_message(data in proptest::collection::vec(any::<u8>(), 0..400)) {
+    fn invariants_hold_for_random_octets(data in proptest::collection::vec(any::<u8>(), 0..400)) {
         exercise::message(&data);
     }
 
     #[test]
-    fn almost_mail_is_some_message(data in almost_mail()) {
+    fn invariants_hold_for_almost_valid_mail(data in almost_mail()) {
         exercise::message(&data);
     }
 
     #[test]
-    fn well_formed_trees_are_found_again(tree in tree()) {
+    fn well_formed_trees_round_trip(tree in tree()) {
         let mut expected = Vec::new();
         let wire = render_message(&tree, &[], &mut 0, &mut expected);
         let message = parse(wire.as_bytes(), &Limits::default());
         prop_assert_eq!(leaves(&message.root), expected.len());
         for (path, text) in expected {
-            let span = section::span(&message.root, &path, Kind::Whole);
+            let span = section::span(&message.root, &path, SectionKind::Whole);
             let found = span.map(|span| String::from_utf8_lossy(span.of(wire.as_bytes())).into_owned());
             prop_assert_eq!(found, Some(text), "part {:?} of\n{}", path, wire);
         }

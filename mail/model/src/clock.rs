@@ -138,7 +138,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn stamps_rise_when_the_wall_clock_stands_or_steps_back() {
+    fn stamps_increase_when_the_wall_clock_stalls_or_steps_back() {
         let mut clock = Clock::new(SiteId::new(1).unwrap());
         let mut last = Stamp::ZERO;
         for now in [STAMP_EPOCH_UNIX_MS + 5, STAMP_EPOCH_UNIX_MS + 5, 0, STAMP_EPOCH_UNIX_MS + 4] {
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn there_is_a_next_stamp_whatever_the_clock_says() {
+    fn stamps_increase_at_extreme_wall_clock_values() {
         let mut clock = Clock::new(SiteId::new(1).unwrap());
         let mut last = Stamp::ZERO;
         for now in [u64::MAX, STAMP_EPOCH_UNIX_MS + (1 << 41), u64::MAX, 0] {

@@ -306,7 +306,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn uidvalidity_rises_and_names_its_site() {
+    fn uidvalidity_increases_and_encodes_its_site() {
         let site = SiteId::new(3).unwrap();
         let mut last = None;
         for now in [0, 1_764_000_001, 1_764_000_001, 5] {
@@ -318,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_remembers_the_dot_that_created_it() {
+    fn an_entry_id_contains_its_creation_dot() {
         let dot = crate::Dot::new(crate::ReplicaId::new(SiteId::new(15).unwrap(), 77), 1 << 39).unwrap();
         assert_eq!(EntryId::new(dot, 42).creation(), dot);
         let hex = EntryId::new(dot, 42).to_string();

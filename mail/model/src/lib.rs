@@ -27,6 +27,6 @@ pub use epoch::Epoch;
 pub use flag::{Flag, Keyword, SystemFlag, SystemFlags};
 pub use ids::{AccountId, ContentId, DeliveryKey, EntryId, MailboxId, MessageId, SiteId, Uid, UidValidity};
 pub use name::{MailboxName, NameError, SpecialUse};
-pub use op::{Kept, Op, Position, Record};
+pub use op::{BodyLocation, Op, Position, Record};
 pub use state::AccountState;
 pub use version::{Dot, ReplicaId, VersionVector};

@@ -17,7 +17,7 @@ pub const STRIPE: u32 = BLOCK * SITES_MAX as u32;
 
 /// Which site assigns the UIDs of a mailbox, from this site's point of view.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Numbering {
+pub enum UidAuthority {
     /// This site is the home. It assigns consecutive UIDs up to this limit, and then uses its own blocks.
     Ours(u32),
     /// Another site is the home and assigns the UIDs.
@@ -28,10 +28,10 @@ pub enum Numbering {
     Heir(u32),
 }
 
-impl Numbering {
+impl UidAuthority {
     /// Whether this site should assign UIDs now. If the home is unreachable, it does so only when a client is
     /// waiting for them (R-U3).
-    pub fn is_now(self, waited_for: bool) -> bool {
+    pub fn should_assign(self, waited_for: bool) -> bool {
         match self {
             Self::Ours(_) | Self::Heir(_) => true,
             Self::Instead(_) => waited_for,
@@ -65,8 +65,8 @@ pub fn next_own(after: u32, site: SiteId) -> Option<u32> {
 ///
 /// The result is in one of the site's own blocks, more than a stripe further on. The random value `drawn`
 /// picks one of 12,288 positions, so that losing the same records twice is unlikely to give the same UID.
-pub fn leap(next: u32, site: SiteId, drawn: u64) -> Option<u32> {
-    /// Small enough that two consecutive skips stay within [`reach_elsewhere`].
+pub fn skip_ahead(next: u32, site: SiteId, drawn: u64) -> Option<u32> {
+    /// Small enough that two consecutive skips stay within [`peer_uid_bound`].
     const STRIPES: u32 = 6;
     let drawn = drawn as u32;
     let stripe = (next.div_ceil(STRIPE) + 1 + drawn % STRIPES).checked_mul(STRIPE)?;
@@ -85,7 +85,7 @@ pub fn horizon_above(greatest: u32) -> u32 {
 
 /// Estimates the highest UID that peer sites can have assigned in a mailbox whose highest UID known here is
 /// `greatest`. A site that has assigned more than 65,536 UIDs from its own blocks exceeds the estimate.
-pub fn reach_elsewhere(greatest: u32) -> u32 {
+pub fn peer_uid_bound(greatest: u32) -> u32 {
     horizon_above(greatest).saturating_add(STRIPE * u32::from(SITES_MAX))
 }
 
@@ -114,19 +114,19 @@ mod tests {
     }
 
     #[test]
-    fn a_leap_ends_in_a_block_of_the_site_and_more_than_a_stripe_further() {
+    fn skipping_ahead_lands_in_an_own_block_over_a_stripe_further() {
         for (drawn, slot) in (0..40_000).zip((0..SITES_MAX).cycle()) {
             let (next, site) = (1 + drawn * 977, SiteId::new(slot).unwrap());
-            let end = leap(next, site, drawn.into()).unwrap();
-            let twice = leap(next_own(horizon_above(next), site).unwrap(), site, drawn.into()).unwrap();
-            assert!(leap(twice + 1, site, drawn.into()).unwrap() <= reach_elsewhere(next));
+            let end = skip_ahead(next, site, drawn.into()).unwrap();
+            let twice = skip_ahead(next_own(horizon_above(next), site).unwrap(), site, drawn.into()).unwrap();
+            assert!(skip_ahead(twice + 1, site, drawn.into()).unwrap() <= peer_uid_bound(next));
             assert!(end > next + STRIPE && next_own(end, site) == Some(end + 1), "{next} to {end}");
         }
-        assert_eq!(leap(u32::MAX - STRIPE, SiteId::new(0).unwrap(), 0), None);
+        assert_eq!(skip_ahead(u32::MAX - STRIPE, SiteId::new(0).unwrap(), 0), None);
     }
 
     #[test]
-    fn a_home_has_room_below_the_horizon() {
+    fn the_horizon_leaves_a_free_stripe_above_the_greatest_uid() {
         assert_eq!(horizon_above(0), 2 * STRIPE);
         assert_eq!(horizon_above(STRIPE), 2 * STRIPE);
         assert_eq!(horizon_above(STRIPE + 1), 3 * STRIPE);

@@ -17,11 +17,11 @@ use crate::{
 };
 
 /// A UID together with its UIDVALIDITY.
-pub type NumberedUid = (UidValidity, Uid);
+pub type QualifiedUid = (UidValidity, Uid);
 
 /// The immutable attributes of a message.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Header {
+pub struct EntryHeader {
     pub message: MessageId,
     pub content: ContentId,
     /// The stored size in octets.
@@ -34,14 +34,14 @@ pub struct Header {
     pub save_date: i64,
     /// The store's name for the message body. For Maildir it is the base file name, including the sizes. The
     /// name is local to a site: an operation contains the issuer's, and other sites record their own in
-    /// [`Kept`].
+    /// [`BodyLocation`].
     pub base: Arc<str>,
     pub delivery: Option<DeliveryKey>,
     /// The POP3 UIDL that the previous server reported for the message.
     pub uidl: Option<Arc<str>>,
 }
 
-impl Header {
+impl EntryHeader {
     /// Whether two messages whose delivery keys have the same short form are attempts of one delivery.
     pub(crate) fn is_same_delivery(&self, other: &Self) -> bool {
         self.content == other.content
@@ -54,9 +54,9 @@ impl Header {
 pub struct Append {
     pub entry: EntryId,
     pub mailbox: MailboxId,
-    pub header: Header,
+    pub header: EntryHeader,
     pub flags: Vec<Flag>,
-    pub uid: Option<NumberedUid>,
+    pub uid: Option<QualifiedUid>,
 }
 
 /// The number of operation kinds in this release. A newer release may have more.
@@ -75,7 +75,7 @@ pub enum Op {
         entry: EntryId,
         observed: Vec<Dot>,
         to: MailboxId,
-        uid: Option<NumberedUid>,
+        uid: Option<QualifiedUid>,
     },
     Expunge {
         entries: Vec<(EntryId, Vec<Dot>)>,
@@ -87,7 +87,7 @@ pub enum Op {
     },
     /// Assigns UIDs to tags. A tag is identified by the dot that placed the entry.
     AssignUid {
-        uids: Vec<(EntryId, Dot, NumberedUid)>,
+        uids: Vec<(EntryId, Dot, QualifiedUid)>,
     },
     UidLate {
         mailbox: MailboxId,
@@ -100,15 +100,15 @@ pub enum Op {
         horizon: u32,
         lineage: (u64, SiteId),
     },
-    MailboxCreate(Claim),
-    MailboxRename(Claim),
-    MailboxUndelete(Claim),
+    MailboxCreate(MailboxClaim),
+    MailboxRename(MailboxClaim),
+    MailboxUndelete(MailboxClaim),
     /// `context` is the issuer's version vector: the operations that the deletion observed.
     MailboxDelete {
         mailbox: MailboxId,
         observed: Vec<Dot>,
         context: VersionVector,
-        gone: Path,
+        gone: MailboxPath,
     },
     Subscribe {
         name: String,
@@ -148,7 +148,7 @@ pub enum Op {
         lineage: (u64, SiteId),
     },
     /// The issuing site has received the pending bodies of these messages, or has lost them. Its local
-    /// [`Kept`] says which. Other sites only learn that the issuer may lack some bodies.
+    /// [`BodyLocation`] says which. Other sites only learn that the issuer may lack some bodies.
     Filled {
         entries: Vec<EntryId>,
     },
@@ -161,7 +161,7 @@ impl Op {
     }
 
     /// The mailbox name that the operation claims, if any.
-    pub fn claim(&self) -> Option<&Claim> {
+    pub fn claim(&self) -> Option<&MailboxClaim> {
         let (Self::MailboxCreate(claim) | Self::MailboxRename(claim) | Self::MailboxUndelete(claim)) = self
         else {
             return None;
@@ -172,7 +172,7 @@ impl Op {
 
 /// One hierarchy level below a parent; `parent` is `None` at the top.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct Path {
+pub struct MailboxPath {
     pub parent: Option<MailboxId>,
     /// The level's name as the client spelled it.
     pub level: String,
@@ -180,11 +180,11 @@ pub struct Path {
 
 /// A mailbox's claim to a name, made by a create, rename or undelete.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Claim {
+pub struct MailboxClaim {
     pub mailbox: MailboxId,
-    pub path: Path,
+    pub path: MailboxPath,
     /// The path that a rename vacated. Its generation counter increases (R-ID1).
-    pub left: Option<Path>,
+    pub left: Option<MailboxPath>,
     /// The live tags of the mailbox that this claim replaces.
     pub observed: Vec<Dot>,
     /// Deletions of the mailbox that the issuer had seen (V2).
@@ -203,19 +203,19 @@ pub struct Record {
     pub modseq: ModSeq,
     pub op: Op,
     /// The local body of a message that another site added. This field is not replicated.
-    pub kept: Option<Kept>,
+    pub kept: Option<BodyLocation>,
 }
 
 /// Where this site stores the body of a message that another site added.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Kept {
+pub struct BodyLocation {
     /// The local store's name for the body. For several messages, one name per line.
     pub base: Arc<str>,
     /// True if the body is present. Until it is, the message is not shown (V3).
     pub whole: bool,
 }
 
-impl Kept {
+impl BodyLocation {
     /// For [`Op::Filled`]: the bodies have been stored under these names, in the order of the entries. A name
     /// never contains a newline.
     pub fn of_filled(bases: &[&str]) -> Self {
@@ -223,11 +223,11 @@ impl Kept {
     }
 
     /// For [`Op::Filled`]: the bodies with these names are missing.
-    pub fn of_lost(bases: &[&str]) -> Self {
+    pub fn of_missing(bases: &[&str]) -> Self {
         Self { whole: false, ..Self::of_filled(bases) }
     }
 
-    pub(crate) fn filled(&self) -> impl Iterator<Item = &str> {
+    pub(crate) fn bases(&self) -> impl Iterator<Item = &str> {
         self.base.split('\n')
     }
 }
@@ -250,7 +250,7 @@ pub fn digest(dot: Dot, stamp: Stamp, encoded_op: &[u8]) -> u64 {
 }
 
 /// The number of mailboxes removed from each path. It gives a re-created mailbox a new id (R-ID1).
-pub type Generations = BTreeMap<Path, u32>;
+pub type Generations = BTreeMap<MailboxPath, u32>;
 
 /// An epoch and a position, as accepted by `roost journal show --from`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

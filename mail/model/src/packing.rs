@@ -5,7 +5,7 @@
 //! XOR of the two.
 //!
 //! Invariants:
-//! - [`Unpacking`] does no validation. It must only read data that a [`Packing`] of the same release wrote,
+//! - [`PackedReader`] does no validation. It must only read data that a [`PackedWriter`] of the same release wrote,
 //!   and in the same order.
 
 use std::sync::Arc;
@@ -15,9 +15,9 @@ use memchr::memmem;
 use crate::EntryId;
 
 /// Appends packed values to a buffer.
-pub struct Packing<'a>(pub &'a mut Vec<u8>);
+pub struct PackedWriter<'a>(pub &'a mut Vec<u8>);
 
-impl Packing<'_> {
+impl PackedWriter<'_> {
     pub fn number(&mut self, mut number: u64) {
         while number >= 0x80 {
             self.0.push(number as u8 | 0x80);
@@ -32,16 +32,16 @@ impl Packing<'_> {
     }
 
     /// Writes octets with a length prefix.
-    pub fn counted(&mut self, octets: &[u8]) {
+    pub fn prefixed(&mut self, octets: &[u8]) {
         self.number(octets.len() as u64);
         self.array(octets);
     }
 }
 
 /// Reads packed values. The field is the remaining input.
-pub struct Unpacking<'a>(pub &'a [u8]);
+pub struct PackedReader<'a>(pub &'a [u8]);
 
-impl<'a> Unpacking<'a> {
+impl<'a> PackedReader<'a> {
     #[inline]
     pub fn number(&mut self) -> u64 {
         let (mut number, mut shift) = (0, 0);
@@ -63,14 +63,14 @@ impl<'a> Unpacking<'a> {
     }
 
     #[inline]
-    pub fn counted(&mut self) -> &'a [u8] {
+    pub fn prefixed(&mut self) -> &'a [u8] {
         let length = self.number() as usize;
         self.take(length)
     }
 
-    /// Reads a string that was written with `Packing::counted`.
+    /// Reads a string that was written with `PackedWriter::prefixed`.
     pub fn text(&mut self) -> Arc<str> {
-        String::from_utf8_lossy(self.counted()).into()
+        String::from_utf8_lossy(self.prefixed()).into()
     }
 
     #[inline]
@@ -84,25 +84,25 @@ impl<'a> Unpacking<'a> {
 /// Values that a message's file name usually contains. They are stored anyway, so the packed name can omit
 /// them.
 #[derive(Clone, Copy)]
-pub struct Repeated {
+pub struct FileNameFields {
     pub entry: EntryId,
     pub size: u64,
     pub wire_size: u64,
 }
 
-/// Placeholder octets for the fields of `Repeated`. They never occur in UTF-8.
+/// Placeholder octets for the fields of `FileNameFields`. They never occur in UTF-8.
 const ENTRY: u8 = 0xfd;
 const SIZE: u8 = 0xfe;
 const WIRE_SIZE: u8 = 0xff;
 
-impl Repeated {
+impl FileNameFields {
     /// Sets `short` to `name`, with each of the three values replaced by its placeholder octet.
     pub fn abridge(self, name: &str, short: &mut Vec<u8>) {
         short.clear();
         short.extend_from_slice(name.as_bytes());
         for mark in [ENTRY, WIRE_SIZE, SIZE] {
             let mut room = [0; 32];
-            let long = self.spell(mark, &mut room);
+            let long = self.format_field(mark, &mut room);
             // Search from the end, where the sizes are. Their digits can also occur elsewhere by chance.
             if let Some(at) = memmem::rfind(short, long) {
                 short.splice(at..at + long.len(), [mark]);
@@ -117,7 +117,7 @@ impl Repeated {
             match part {
                 [plain @ .., mark @ ENTRY..=WIRE_SIZE] => {
                     name.extend_from_slice(plain);
-                    name.extend_from_slice(self.spell(*mark, &mut [0; 32]));
+                    name.extend_from_slice(self.format_field(*mark, &mut [0; 32]));
                 }
                 plain => name.extend_from_slice(plain),
             }
@@ -126,7 +126,7 @@ impl Repeated {
     }
 
     /// Formats the value for a placeholder as `Display` would, but several times faster.
-    fn spell(self, mark: u8, room: &mut [u8; 32]) -> &[u8] {
+    fn format_field(self, mark: u8, room: &mut [u8; 32]) -> &[u8] {
         if mark == ENTRY {
             for (pair, octet) in room.chunks_exact_mut(2).zip(self.entry.as_bytes()) {
                 pair.copy_from_slice(
@@ -152,8 +152,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_is_kept_without_the_id_and_the_sizes_in_it() {
-        let repeated = Repeated { entry: EntryId::from_bytes([0x5a; 16]), size: 179, wire_size: 188 };
+    fn an_abridged_name_omits_the_id_and_the_sizes() {
+        let repeated = FileNameFields { entry: EntryId::from_bytes([0x5a; 16]), size: 179, wire_size: 188 };
         let mut short = Vec::new();
         repeated.abridge(&format!("1795.R{}.roost,S=179,W=188", repeated.entry), &mut short);
         assert_eq!(short, b"1795.R\xfd.roost,S=\xfe,W=\xff");
@@ -161,12 +161,12 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_name_is_expanded_as_it_was(
+        fn any_name_round_trips(
             (entry, size, wire_size) in (any::<[u8; 16]>(), prop_oneof![0..20u64, any::<u64>()], 0..20u64),
             parts in prop::collection::vec("[0-9]{0,3}|.{0,3}", 4),
             cut in any::<prop::sample::Index>(),
         ) {
-            let (repeated, mut short) = (Repeated { entry: EntryId::from_bytes(entry), size, wire_size }, Vec::new());
+            let (repeated, mut short) = (FileNameFields { entry: EntryId::from_bytes(entry), size, wire_size }, Vec::new());
             let name = format!("{}{}{}{size}{}{wire_size}{}", parts[0], repeated.entry, parts[1], parts[2], parts[3]);
             for name in [name, parts.concat()] {
                 repeated.abridge(&name, &mut short);

@@ -12,21 +12,21 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::packing::Unpacking;
-use crate::spill::{Extent, Page, Pageable, Rows, Slot, Spill, Sweep};
+use crate::packing::PackedReader;
+use crate::spill::{EvictionSweep, Extent, Page, PageRows, PageSlot, Pageable, Spill};
 
 const PAGE_BYTES_MAX: usize = 8 << 10;
 
 #[derive(Clone, Debug, Default)]
-pub struct Paged<const N: usize> {
+pub struct PagedMap<const N: usize> {
     /// The pages with their row counts, keyed by the last key in each page.
-    pages: BTreeMap<[u8; N], (Slot<Sheet<N>>, usize)>,
+    pages: BTreeMap<[u8; N], (PageSlot<MapPage<N>>, usize)>,
     len: usize,
 }
 
 /// The locations of a map's pages in a spill.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Spilled {
+pub struct SpilledMap {
     /// The last key of each page, concatenated.
     keys: Vec<u8>,
     pages: Vec<(u16, Extent)>,
@@ -34,7 +34,7 @@ pub struct Spilled {
 
 /// A key with its value.
 pub struct Row<const N: usize> {
-    sheet: Arc<Sheet<N>>,
+    sheet: Arc<MapPage<N>>,
     at: usize,
 }
 
@@ -49,7 +49,7 @@ impl<const N: usize> Row<N> {
 }
 
 #[derive(Clone, Default)]
-struct Sheet<const N: usize> {
+struct MapPage<const N: usize> {
     /// Ascending.
     keys: Vec<[u8; N]>,
     /// For each key, the end offset of its value in `values`.
@@ -57,7 +57,7 @@ struct Sheet<const N: usize> {
     values: Vec<u8>,
 }
 
-impl<const N: usize> Sheet<N> {
+impl<const N: usize> MapPage<N> {
     fn start(&self, at: usize) -> usize {
         at.checked_sub(1).map_or(0, |before| self.ends[before] as usize)
     }
@@ -92,7 +92,7 @@ impl<const N: usize> Sheet<N> {
     }
 
     /// Copies a range of rows into a new page without spare capacity.
-    fn part(&self, from: usize, to: usize) -> Self {
+    fn copy_range(&self, from: usize, to: usize) -> Self {
         let start = self.start(from);
         Self {
             keys: self.keys[from..to].to_vec(),
@@ -102,7 +102,7 @@ impl<const N: usize> Sheet<N> {
     }
 }
 
-impl<const N: usize> Page for Sheet<N> {
+impl<const N: usize> Page for MapPage<N> {
     fn write(&self) -> Vec<u8> {
         let mut octets = Vec::with_capacity(self.octets());
         octets.extend_from_slice(self.keys.as_flattened());
@@ -112,18 +112,18 @@ impl<const N: usize> Page for Sheet<N> {
     }
 
     fn read(octets: &[u8], count: usize) -> Self {
-        let mut from = Unpacking(octets);
+        let mut from = PackedReader(octets);
         let keys = (0..count).map(|_| from.array()).collect();
         let ends = (0..count).map(|_| u32::from_le_bytes(from.array())).collect();
         Self { keys, ends, values: from.0.to_vec() }
     }
 }
 
-fn rows<const N: usize>(last: &[u8; N], count: usize) -> Rows<'_> {
-    Rows { last, count }
+fn rows<const N: usize>(last: &[u8; N], count: usize) -> PageRows<'_> {
+    PageRows { last, count }
 }
 
-impl<const N: usize> Paged<N> {
+impl<const N: usize> PagedMap<N> {
     pub fn len(&self) -> usize {
         self.len
     }
@@ -141,7 +141,7 @@ impl<const N: usize> Paged<N> {
     /// Iterates in ascending order, starting at `key`. Pages read from the spill are not cached.
     pub fn from(&self, key: [u8; N]) -> impl Iterator<Item = Row<N>> {
         self.pages.range(key..).flat_map(move |(last, (slot, count))| {
-            let sheet = slot.pass(rows(last, *count));
+            let sheet = slot.get_uncached(rows(last, *count));
             (sheet.keys.partition_point(|has| *has < key)..*count)
                 .map(move |at| Row { sheet: Arc::clone(&sheet), at })
         })
@@ -154,7 +154,7 @@ impl<const N: usize> Paged<N> {
     /// Returns the greatest key that is less than or equal to `key`.
     pub fn up_to(&self, key: [u8; N]) -> Option<[u8; N]> {
         let within = self.pages.range(key..).next().and_then(|(last, (slot, count))| {
-            let keys = &slot.pass(rows(last, *count)).keys;
+            let keys = &slot.get_uncached(rows(last, *count)).keys;
             keys[..keys.partition_point(|has| *has <= key)].last().copied()
         });
         within.or_else(|| self.pages.range(..key).next_back().map(|(last, _)| *last))
@@ -183,56 +183,56 @@ impl<const N: usize> Paged<N> {
         }
     }
 
-    fn take(&mut self, last: [u8; N]) -> Option<Sheet<N>> {
+    fn take(&mut self, last: [u8; N]) -> Option<MapPage<N>> {
         let (slot, count) = self.pages.remove(&last)?;
         self.len -= count;
         Some(slot.take(rows(&last, count)))
     }
 
     /// Stores a page, splitting it at row `cut` if it is too large.
-    fn put(&mut self, sheet: Sheet<N>, cut: usize) {
+    fn put(&mut self, sheet: MapPage<N>, cut: usize) {
         let count = sheet.keys.len();
         if count > 1 && sheet.octets() > PAGE_BYTES_MAX {
             let cut = cut.clamp(1, count - 1);
-            self.put(sheet.part(0, cut), cut / 2);
-            self.put(sheet.part(cut, count), (count - cut) / 2);
+            self.put(sheet.copy_range(0, cut), cut / 2);
+            self.put(sheet.copy_range(cut, count), (count - cut) / 2);
         } else if let Some(last) = sheet.keys.last().copied() {
             self.len += count;
-            self.pages.insert(last, (Slot::of(sheet), count));
+            self.pages.insert(last, (PageSlot::of(sheet), count));
         }
     }
 
     /// Writes every page that the spill does not have yet. Returns `None` if the spill is out of space.
-    pub fn copy_to(&self, spill: &Arc<dyn Spill>) -> Option<Spilled> {
-        let copy = |(last, (slot, count)): (_, &(Slot<_>, usize))| {
+    pub fn copy_to(&self, spill: &Arc<dyn Spill>) -> Option<SpilledMap> {
+        let copy = |(last, (slot, count)): (_, &(PageSlot<_>, usize))| {
             Some((u16::try_from(*count).ok()?, slot.copy_to(spill, rows(last, *count))?))
         };
         let pages = self.pages.iter().map(copy).collect::<Option<_>>()?;
-        Some(Spilled { keys: self.pages.keys().flatten().copied().collect(), pages })
+        Some(SpilledMap { keys: self.pages.keys().flatten().copied().collect(), pages })
     }
 
     /// Opens a map that `copy_to` wrote, without loading any page.
-    pub fn at(spill: &Arc<dyn Spill>, Spilled { keys, pages }: &Spilled) -> Self {
+    pub fn from_spill(spill: &Arc<dyn Spill>, SpilledMap { keys, pages }: &SpilledMap) -> Self {
         let page = |(last, (count, at)): (&[u8; N], &(u16, Extent))| {
-            (*last, (Slot::at(spill, *at), usize::from(*count)))
+            (*last, (PageSlot::from_spill(spill, *at), usize::from(*count)))
         };
         let pages: BTreeMap<_, _> = keys.as_chunks().0.iter().zip(pages).map(page).collect();
         Self { len: pages.values().map(|(_, count)| count).sum(), pages }
     }
 }
 
-impl<const N: usize> Pageable for Paged<N> {
-    fn sweep(&self, sweep: &mut Sweep) {
+impl<const N: usize> Pageable for PagedMap<N> {
+    fn sweep(&self, sweep: &mut EvictionSweep) {
         self.pages.values().for_each(|(slot, _)| slot.sweep(sweep));
     }
 
-    fn pages_of(&self, Rows { last, count }: Rows<'_>) -> Vec<Vec<u8>> {
+    fn pages_of(&self, PageRows { last, count }: PageRows<'_>) -> Vec<Vec<u8>> {
         let Some(last) = <[u8; N]>::try_from(last).ok().filter(|last| self.get(last).is_some()) else {
             return Vec::new();
         };
-        let before = |key: &[u8; N]| self.up_to(less(*key)?);
+        let before = |key: &[u8; N]| self.up_to(predecessor(*key)?);
         let first = std::iter::successors(Some(last), before).take(count).last().unwrap_or(last);
-        let mut sheet = Sheet::default();
+        let mut sheet = MapPage::default();
         self.from(first)
             .take(count)
             .enumerate()
@@ -242,7 +242,7 @@ impl<const N: usize> Pageable for Paged<N> {
 }
 
 /// Returns the key immediately before `key`, or `None` for the least key.
-pub(crate) fn less<const N: usize>(mut key: [u8; N]) -> Option<[u8; N]> {
+pub(crate) fn predecessor<const N: usize>(mut key: [u8; N]) -> Option<[u8; N]> {
     let at = key.iter().rposition(|octet| *octet > 0)?;
     key[at] -= 1;
     key[at + 1..].fill(u8::MAX);
@@ -259,26 +259,26 @@ mod tests {
 
     /// A spill that checks each page it reads against the page rebuilt from the map as it was when spilled.
     #[derive(Default)]
-    struct Checked {
-        pages: Mutex<Vec<(Vec<u8>, Paged<2>)>>,
-        copied: Mutex<Paged<2>>,
+    struct VerifyingSpill {
+        pages: Mutex<Vec<(Vec<u8>, PagedMap<2>)>>,
+        copied: Mutex<PagedMap<2>>,
     }
 
-    impl Spill for Checked {
+    impl Spill for VerifyingSpill {
         fn write(&self, octets: &[u8]) -> Option<Extent> {
             let mut pages = self.pages.lock().unwrap();
             pages.push((octets.to_vec(), self.copied.lock().unwrap().clone()));
             Some(Extent { offset: pages.len() as u64 - 1, ..Extent::default() })
         }
 
-        fn read(&self, at: Extent, rows: Rows<'_>) -> Vec<u8> {
+        fn read(&self, at: Extent, rows: PageRows<'_>) -> Vec<u8> {
             let (octets, copied) = self.pages.lock().unwrap()[at.offset as usize].clone();
             assert_eq!(copied.pages_of(rows), std::slice::from_ref(&octets));
             octets
         }
     }
 
-    fn all(paged: &Paged<2>) -> BTreeMap<[u8; 2], Vec<u8>> {
+    fn all(paged: &PagedMap<2>) -> BTreeMap<[u8; 2], Vec<u8>> {
         let rows: Vec<_> = paged.iter().map(|row| (row.key(), row.value().to_vec())).collect();
         assert!(rows.is_sorted() && rows.len() == paged.len());
         rows.into_iter().collect()
@@ -286,7 +286,7 @@ mod tests {
 
     #[test]
     fn keys_that_come_in_order_fill_their_pages() {
-        let mut paged = Paged::default();
+        let mut paged = PagedMap::default();
         (0..10_000u16).for_each(|key| paged.insert(key.to_be_bytes(), &[7; 122]));
         assert_eq!(paged.pages.len(), 10_000usize.div_ceil(PAGE_BYTES_MAX / 128));
     }
@@ -294,10 +294,10 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(40))]
         #[test]
-        fn it_holds_what_a_plain_map_would_wherever_its_pages_are(
+        fn a_paged_map_matches_a_plain_map_across_eviction(
             steps in prop::collection::vec((0..5u8, 0..600u16, 1..150u16, prop_oneof![9 => 0..300usize, 1 => Just(9000)]), 1..30),
         ) {
-            let (mut paged, mut plain, checked) = (Paged::default(), BTreeMap::new(), Arc::new(Checked::default()));
+            let (mut paged, mut plain, checked) = (PagedMap::default(), BTreeMap::new(), Arc::new(VerifyingSpill::default()));
             let spill = Arc::clone(&checked) as Arc<dyn Spill>;
             for (what, first, count, length) in steps {
                 let (before, was) = (paged.clone(), plain.clone());
@@ -311,13 +311,13 @@ mod tests {
                     }
                 }
                 if what > 2 {
-                    let mut copied = Paged::default();
+                    let mut copied = PagedMap::default();
                     plain.iter().for_each(|(key, value)| copied.insert(*key, value));
                     *checked.copied.lock().unwrap() = copied;
                     let spilled = paged.copy_to(&spill).unwrap();
                     match what {
-                        3 => (0..2).for_each(|_| paged.sweep(&mut Sweep::default())),
-                        _ => paged = Paged::at(&spill, &spilled),
+                        3 => (0..2).for_each(|_| paged.sweep(&mut EvictionSweep::default())),
+                        _ => paged = PagedMap::from_spill(&spill, &spilled),
                     }
                 }
                 prop_assert_eq!((all(&paged), all(&before)), (plain.clone(), was));

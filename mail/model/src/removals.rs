@@ -21,7 +21,7 @@ mod tests {
     use super::{is_burst, is_mass_removal};
 
     #[test]
-    fn more_than_a_hundred_and_a_twentieth_are_asked_about() {
+    fn over_a_hundred_and_over_five_percent_is_a_mass_removal() {
         for (removals, messages, asked) in [
             (100, 100, false),
             (101, 100, true),
@@ -34,7 +34,7 @@ mod tests {
     }
 
     #[test]
-    fn more_than_a_hundred_and_a_tenth_within_minutes_are_told() {
+    fn over_a_hundred_and_over_ten_percent_is_a_burst() {
         for (removals, messages, told) in
             [(100, 100, false), (101, 101, true), (101, 1010, false), (5001, 50_000, true)]
         {

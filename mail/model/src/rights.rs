@@ -13,7 +13,7 @@ use crate::{Flag, SystemFlag};
 
 mod identifier;
 
-pub use identifier::{BadIdentifier, Identifier, Whom};
+pub use identifier::{AclSubject, BadIdentifier, Identifier};
 
 /// An access right (RFC 4314 §2.1).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -112,7 +112,7 @@ pub struct Rights(u16);
 
 /// How to change the rights of an identifier.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Change {
+pub enum RightsUpdate {
     /// Replacing them with the empty set removes the identifier from the ACL.
     Replace,
     Add,
@@ -191,7 +191,7 @@ impl fmt::Display for Rights {
 
 /// A user whose access is being checked.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Who {
+pub struct AclPrincipal {
     /// Canonical user name.
     pub user: String,
     /// The user's groups as named in the user database, without `$`.
@@ -202,10 +202,10 @@ pub struct Who {
 /// Roost has no anonymous access.
 const EVERYBODY: [&str; 2] = ["anyone", "authenticated"];
 
-impl Who {
+impl AclPrincipal {
     /// Whether an ACL identifier, without its `-`, matches this user. Groups are written `$name`, as in
     /// Dovecot.
-    fn is_meant(&self, identifier: &str) -> bool {
+    fn is_matched_by(&self, identifier: &str) -> bool {
         EVERYBODY.contains(&identifier)
             || !identifier.starts_with('$') && identifier == self.user
             || identifier.strip_prefix('$').is_some_and(|group| self.groups.iter().any(|of| of == group))
@@ -218,12 +218,12 @@ pub struct AccessList(Vec<(String, Rights)>);
 
 impl AccessList {
     /// Returns the effective rights of a user to whom the account does not belong.
-    pub fn rights_of(&self, who: &Who) -> Rights {
+    pub fn rights_of(&self, who: &AclPrincipal) -> Rights {
         let (mut granted, mut taken) = (Rights::NONE, Rights::NONE);
         for (identifier, rights) in &self.0 {
             match identifier.strip_prefix('-') {
-                Some(identifier) if who.is_meant(identifier) => taken = taken | *rights,
-                None if who.is_meant(identifier) => granted = granted | *rights,
+                Some(identifier) if who.is_matched_by(identifier) => taken = taken | *rights,
+                None if who.is_matched_by(identifier) => granted = granted | *rights,
                 Some(_) | None => {}
             }
         }
@@ -261,12 +261,12 @@ mod tests {
         entries.iter().map(|(identifier, rights)| (*identifier, (*rights).to_owned())).collect()
     }
 
-    fn who(user: &str, groups: &[&str]) -> Who {
-        Who { user: user.into(), groups: groups.iter().map(|group| (*group).to_owned()).collect() }
+    fn who(user: &str, groups: &[&str]) -> AclPrincipal {
+        AclPrincipal { user: user.into(), groups: groups.iter().map(|group| (*group).to_owned()).collect() }
     }
 
     #[test]
-    fn rights_read_as_they_are_written() {
+    fn rights_parse_and_print_as_letters() {
         assert_eq!(Rights::ALL.to_string(), "lrswipkxtea");
         assert_eq!(Rights::parse("lrswipkxtea"), Ok(Rights::ALL));
         assert_eq!(Rights::parse("arl").unwrap().to_string(), "lra");
@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn a_user_may_do_what_he_his_groups_and_everybody_may() {
+    fn user_group_and_anyone_rights_are_combined() {
         let list = list(&[("anyone", "l"), ("$staff", "rs"), ("bob", "w"), ("eve", "a"), ("staff", "x")]);
         assert_eq!(list.rights_of(&who("bob", &["staff"])).to_string(), "lrsw");
         assert_eq!(list.rights_of(&who("carol", &["guests"])).to_string(), "l");
@@ -288,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_taken_away_nobody_else_gives_back() {
+    fn negative_rights_override_all_grants() {
         let list = list(&[("$staff", "lrswa"), ("-bob", "wa"), ("-$guests", "r")]);
         assert_eq!(list.rights_of(&who("bob", &["staff"])).to_string(), "lrs");
         assert_eq!(list.rights_of(&who("bob", &["staff", "guests"])).to_string(), "ls");
@@ -296,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn letters_of_a_later_release_grant_nothing_and_hide_nothing() {
+    fn unknown_letters_are_ignored() {
         let list = list(&[("bob", "lrZ9"), ("carol", "Z")]);
         assert_eq!(list.rights_of(&who("bob", &[])).to_string(), "lr");
         assert_eq!(list.get("carol"), None);

@@ -1,7 +1,7 @@
 //! Pages that can be evicted from memory to a backing store (a spill) and loaded again on demand.
 //!
 //! Invariants:
-//! - A page is immutable, and a change creates a new [`Slot`]. All holders of a slot therefore read the same
+//! - A page is immutable, and a change creates a new [`PageSlot`]. All holders of a slot therefore read the same
 //!   data, whether or not it is in memory.
 //! - A page is evicted only when a [`Spill`] has a copy of it.
 //! - Reads return no errors. A spill rebuilds a page that it cannot read, and unwinds if that fails too.
@@ -21,7 +21,7 @@ pub struct Extent {
 
 /// The range of a sorted collection that a page covers. It is enough to rebuild the page.
 #[derive(Clone, Copy, Debug)]
-pub struct Rows<'a> {
+pub struct PageRows<'a> {
     /// The key of the last row.
     pub last: &'a [u8],
     pub count: usize,
@@ -33,7 +33,7 @@ pub trait Spill: Send + Sync {
     fn write(&self, octets: &[u8]) -> Option<Extent>;
 
     /// Returns exactly the octets that were written at `at`.
-    fn read(&self, at: Extent, rows: Rows<'_>) -> Vec<u8>;
+    fn read(&self, at: Extent, rows: PageRows<'_>) -> Vec<u8>;
 }
 
 /// The contents of a slot. Equal rows must serialize to equal octets, whatever their history.
@@ -47,55 +47,59 @@ pub trait Page {
 /// A collection that is stored in pages.
 pub trait Pageable {
     /// Applies `sweep` to each slot.
-    fn sweep(&self, sweep: &mut Sweep);
+    fn sweep(&self, sweep: &mut EvictionSweep);
 
     /// Rebuilds a page: returns the octets of each candidate page that this collection can form from `rows`.
-    fn pages_of(&self, rows: Rows<'_>) -> Vec<Vec<u8>>;
+    fn pages_of(&self, rows: PageRows<'_>) -> Vec<Vec<u8>>;
 }
 
 /// One eviction pass. It evicts the pages that were not used since the previous pass, and counts those that
 /// stay in memory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Sweep {
+pub struct EvictionSweep {
     pub used: usize,
     /// Unused pages that could not be evicted because no spill has a copy.
     pub without_copy: usize,
 }
 
 /// A handle to one page. Clones share the page.
-pub struct Slot<P>(Arc<Mutex<Held<P>>>);
+pub struct PageSlot<P>(Arc<Mutex<PageSlotState<P>>>);
 
 /// At least one of `page` and `copy` is set.
-struct Held<P> {
+struct PageSlotState<P> {
     page: Option<Arc<P>>,
     copy: Option<(Arc<dyn Spill>, Extent)>,
     is_used: bool,
 }
 
-impl<P: Page> Slot<P> {
+impl<P: Page> PageSlot<P> {
     pub fn of(page: P) -> Self {
-        Self(Arc::new(Mutex::new(Held { page: Some(Arc::new(page)), copy: None, is_used: true })))
+        Self(Arc::new(Mutex::new(PageSlotState { page: Some(Arc::new(page)), copy: None, is_used: true })))
     }
 
     /// Creates a slot for a page that exists only in the spill.
-    pub fn at(spill: &Arc<dyn Spill>, at: Extent) -> Self {
-        Self(Arc::new(Mutex::new(Held { page: None, copy: Some((Arc::clone(spill), at)), is_used: false })))
+    pub fn from_spill(spill: &Arc<dyn Spill>, at: Extent) -> Self {
+        Self(Arc::new(Mutex::new(PageSlotState {
+            page: None,
+            copy: Some((Arc::clone(spill), at)),
+            is_used: false,
+        })))
     }
 
     /// Returns the page and keeps it in memory.
-    pub fn get(&self, rows: Rows<'_>) -> Arc<P> {
+    pub fn get(&self, rows: PageRows<'_>) -> Arc<P> {
         let mut held = self.lock();
         held.is_used = true;
         if let Some(page) = &held.page {
             return Arc::clone(page);
         }
         drop(held);
-        let page = self.pass(rows);
+        let page = self.get_uncached(rows);
         Arc::clone(self.lock().page.get_or_insert(page))
     }
 
     /// Returns the page without caching it or marking it as used. Intended for full scans.
-    pub fn pass(&self, rows: Rows<'_>) -> Arc<P> {
+    pub fn get_uncached(&self, rows: PageRows<'_>) -> Arc<P> {
         let held = self.lock();
         match (&held.page, held.copy.clone()) {
             (Some(page), _) => Arc::clone(page),
@@ -110,7 +114,7 @@ impl<P: Page> Slot<P> {
 
     /// Takes the page in order to modify it. It stays in memory for other holders of the slot, because sweeps
     /// no longer visit that slot.
-    pub fn take(self, rows: Rows<'_>) -> P
+    pub fn take(self, rows: PageRows<'_>) -> P
     where
         P: Clone,
     {
@@ -120,16 +124,16 @@ impl<P: Page> Slot<P> {
     }
 
     /// Writes the page to `spill` unless it is already there. Returns `None` if the spill is out of space.
-    pub fn copy_to(&self, spill: &Arc<dyn Spill>, rows: Rows<'_>) -> Option<Extent> {
+    pub fn copy_to(&self, spill: &Arc<dyn Spill>, rows: PageRows<'_>) -> Option<Extent> {
         if let Some((_, at)) = self.lock().copy.as_ref().filter(|(has, _)| Arc::ptr_eq(has, spill)) {
             return Some(*at);
         }
-        let at = spill.write(&self.pass(rows).write())?;
+        let at = spill.write(&self.get_uncached(rows).write())?;
         self.lock().copy = Some((Arc::clone(spill), at));
         Some(at)
     }
 
-    pub fn sweep(&self, sweep: &mut Sweep) {
+    pub fn sweep(&self, sweep: &mut EvictionSweep) {
         let mut held = self.lock();
         if std::mem::take(&mut held.is_used) {
             sweep.used += 1;
@@ -145,18 +149,18 @@ impl<P: Page> Slot<P> {
     }
 
     /// Poisoning is ignored, because a thread that unwound while holding the lock has changed nothing.
-    fn lock(&self) -> MutexGuard<'_, Held<P>> {
+    fn lock(&self) -> MutexGuard<'_, PageSlotState<P>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl<P> Clone for Slot<P> {
+impl<P> Clone for PageSlot<P> {
     fn clone(&self) -> Self {
         Self(Arc::clone(&self.0))
     }
 }
 
-impl<P> fmt::Debug for Slot<P> {
+impl<P> fmt::Debug for PageSlot<P> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("a page")
     }

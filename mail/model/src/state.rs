@@ -5,7 +5,7 @@
 //! it, identified by the operation's dot. A move or expunge removes only the tags that its issuer observed.
 //! The latest tag that no mailbox deletion hides determines where the entry is.
 //!
-//! `Facts` is the part that checkpoints store. `Index` is derived from it and rebuilt on load.
+//! `AccountFacts` is the part that checkpoints store. `EntryIndex` is derived from it and rebuilt on load.
 //!
 //! Invariants:
 //! - Given causal delivery (R-JR3), the state is a function of the *set* of operations applied. Equal sets
@@ -42,63 +42,63 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-pub use conflict::{Conflict, ConflictFinder, Written};
-pub use entries::{Layer, Spilled, Touched};
-pub use entry::{Entry, Place};
-pub use explain::{Explained, ExplainedTag};
+pub use conflict::{Conflict, ConflictFinder, SettingConflict};
+pub use entries::{DirtyEntries, SpilledAccountState, StateLayer};
+pub use entry::{Entry, EntryPlacement};
+pub use explain::{EntryExplanation, ExplainedTag};
 pub use mailbox::{ClaimKind, Horizon, Mailbox, NameClaim, STRIPE_0_END};
-pub use merge::{Removals, Unmerged};
-pub use parts::Parts;
+pub use merge::{InferredRemovals, StateMergeError};
+pub use parts::PartialState;
 pub use registers::{Home, ShownScript};
 
-use crate::op::{Generations, NumberedUid, Path};
+use crate::op::{Generations, MailboxPath, QualifiedUid};
 use crate::{
     AccountId, Clock, ContentId, DeliveryKey, Dot, EntryId, Flag, Keyword, MailboxId, ReplicaId, SiteId,
     Stamp, SystemFlags, VersionVector,
 };
-use deliveries::Deliveries;
+use deliveries::RecentDeliveries;
 use entries::Entries;
-use entry::{Keywords, Tag};
-use index::Index;
-use registers::{Lww, Scripts};
+use entry::{EntryTag, KeywordInterner};
+use index::EntryIndex;
+use registers::{Lww, ScriptRegisters};
 
 /// The result of applying an account's operations.
 #[derive(Clone, Debug)]
 pub struct AccountState {
-    facts: Facts,
-    index: Index,
+    facts: AccountFacts,
+    index: EntryIndex,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-struct Facts {
+struct AccountFacts {
     account: AccountId,
     seen: VersionVector,
     clock: Clock,
     /// The greatest stamp of any record. The one-hour window of `deliveries` is measured back from it.
     newest: Stamp,
-    keywords: Keywords,
+    keywords: KeywordInterner,
     entries: Entries,
     /// Removed tags, kept until their removal is stable (R-GC1).
-    removed: BTreeMap<Dot, Removed>,
+    removed: BTreeMap<Dot, RemovedTag>,
     /// The total number of removals that each replica has ever requested (R-L3G).
     removed_total: BTreeMap<ReplicaId, u64>,
     mailboxes: BTreeMap<MailboxId, Mailbox>,
     /// The mailboxes that were deleted or renamed away from each path. Their count is the path's generation
     /// (R-ID1).
-    left: BTreeMap<Path, BTreeSet<MailboxId>>,
+    left: BTreeMap<MailboxPath, BTreeSet<MailboxId>>,
     /// For each tag reported as late, the least UID that the reporting site could still expose (R-U5).
     late: BTreeMap<(EntryId, Dot), u32>,
     home: Option<Home>,
     subscriptions: BTreeMap<String, Lww<bool>>,
     metadata: BTreeMap<String, Lww<Option<Vec<u8>>>>,
-    scripts: Scripts,
-    deliveries: Deliveries,
+    scripts: ScriptRegisters,
+    deliveries: RecentDeliveries,
 }
 
 /// A tag that was removed from its entry. `by` is the removing operation, or the tag's own dot if that is
 /// unknown.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-struct Removed {
+struct RemovedTag {
     entry: EntryId,
     mailbox: MailboxId,
     by: Dot,
@@ -131,12 +131,12 @@ pub struct Effects {
 impl AccountState {
     /// Creates an empty state whose clock issues stamps for `site`.
     pub fn new(account: AccountId, site: SiteId) -> Self {
-        let facts = Facts {
+        let facts = AccountFacts {
             account,
             seen: VersionVector::default(),
             clock: Clock::new(site),
             newest: Stamp::ZERO,
-            keywords: Keywords::default(),
+            keywords: KeywordInterner::default(),
             entries: Entries::default(),
             removed: BTreeMap::new(),
             removed_total: BTreeMap::new(),
@@ -146,10 +146,10 @@ impl AccountState {
             home: None,
             subscriptions: BTreeMap::new(),
             metadata: BTreeMap::new(),
-            scripts: Scripts::default(),
-            deliveries: Deliveries::default(),
+            scripts: ScriptRegisters::default(),
+            deliveries: RecentDeliveries::default(),
         };
-        Self { facts, index: Index::default() }
+        Self { facts, index: EntryIndex::default() }
     }
 
     pub fn account(&self) -> AccountId {
@@ -212,7 +212,7 @@ impl AccountState {
     }
 
     /// The live tags of an entry. Empty if the entry is unknown.
-    fn tags(&self, entry: EntryId) -> Cow<'_, [Tag]> {
+    fn tags(&self, entry: EntryId) -> Cow<'_, [EntryTag]> {
         self.facts.entries.tags(entry).unwrap_or_default()
     }
 
@@ -225,16 +225,16 @@ impl AccountState {
     /// Like `is_removed`, but also requires that the removing operation is known. A merged state can also
     /// lack an entry because forked histories used the same dot for different operations.
     pub fn is_removed_on_request(&self, entry: EntryId) -> bool {
-        let is_asked = |(tag, removed): (&Dot, &Removed)| removed.entry == entry && removed.by != *tag;
+        let is_asked = |(tag, removed): (&Dot, &RemovedTag)| removed.entry == entry && removed.by != *tag;
         self.is_removed(entry) && self.facts.removed.iter().any(is_asked)
     }
 
     /// Where the entry is: its live tag with the greatest (stamp, dot) that no deletion hides (V1, V2).
-    pub fn place_of(&self, entry: EntryId) -> Option<Place> {
+    pub fn place_of(&self, entry: EntryId) -> Option<EntryPlacement> {
         self.place(entry, &self.tags(entry))
     }
 
-    fn place(&self, id: EntryId, tags: &[Tag]) -> Option<Place> {
+    fn place(&self, id: EntryId, tags: &[EntryTag]) -> Option<EntryPlacement> {
         let tag = tags
             .iter()
             .filter(|tag| !self.is_hidden(tag.mailbox, tag.dot))
@@ -244,7 +244,7 @@ impl AccountState {
         // (R-U5).
         let least = self.facts.late.get(&(id, tag.dot)).copied().unwrap_or(0);
         let uid = tag.uid.filter(|(validity, uid)| Some(*validity) == current && uid.get() >= least);
-        Some(Place { mailbox: tag.mailbox, tag: tag.dot, stamp: tag.stamp, uid })
+        Some(EntryPlacement { mailbox: tag.mailbox, tag: tag.dot, stamp: tag.stamp, uid })
     }
 
     fn is_hidden(&self, mailbox: MailboxId, tag: Dot) -> bool {
@@ -252,13 +252,13 @@ impl AccountState {
     }
 
     /// If this entry is a hidden duplicate delivery, returns the entry that is shown instead (V7).
-    pub fn twin_shown(&self, entry: EntryId) -> Option<EntryId> {
-        if !self.index.has_any_twins() {
+    pub fn shown_duplicate(&self, entry: EntryId) -> Option<EntryId> {
+        if !self.index.has_any_duplicates() {
             return None;
         }
         let this = self.facts.entries.get(entry)?;
         let key = this.header().delivery?;
-        if !self.index.has_twins(key) {
+        if !self.index.has_duplicates(key) {
             return None;
         }
         let mailbox = self.place(entry, this.tags())?.mailbox;
@@ -277,11 +277,13 @@ impl AccountState {
 
     /// Returns the other entries of the same delivery, in any mailbox. Removed entries are included until
     /// their removal is stable.
-    pub fn twins(&self, entry: EntryId) -> Vec<EntryId> {
-        let this = self.index.has_any_twins().then(|| self.facts.entries.get(entry));
+    pub fn duplicates_of(&self, entry: EntryId) -> Vec<EntryId> {
+        let this = self.index.has_any_duplicates().then(|| self.facts.entries.get(entry));
         let Some(this) = this.flatten() else { return Vec::new() };
         let header = this.header();
-        let Some(key) = header.delivery.filter(|key| self.index.has_twins(*key)) else { return Vec::new() };
+        let Some(key) = header.delivery.filter(|key| self.index.has_duplicates(*key)) else {
+            return Vec::new();
+        };
         let is_same = |id: &EntryId| {
             let other = self.facts.entries.get(*id);
             *id != entry && other.is_some_and(|other| other.header().is_same_delivery(header))
@@ -290,7 +292,7 @@ impl AccountState {
     }
 
     /// Whether the entry is still placed by the operation that created it.
-    pub fn is_where_it_was_delivered(&self, id: EntryId) -> bool {
+    pub fn is_unmoved(&self, id: EntryId) -> bool {
         let entry = self.facts.entries.get(id);
         entry.is_some_and(|entry| {
             self.place(id, entry.tags()).is_some_and(|place| place.tag == entry.creation().1)
@@ -298,15 +300,15 @@ impl AccountState {
     }
 
     /// The entries that share their delivery key with another entry.
-    pub fn twinned(&self) -> impl Iterator<Item = EntryId> {
-        self.index.with_twins()
+    pub fn duplicate_candidates(&self) -> impl Iterator<Item = EntryId> {
+        self.index.with_duplicates()
     }
 
     /// The entries shown in a mailbox (V1, V2, V7), ordered by id rather than by UID.
-    pub fn entries_in(&self, mailbox: MailboxId) -> impl Iterator<Item = (EntryId, Place)> {
+    pub fn entries_in(&self, mailbox: MailboxId) -> impl Iterator<Item = (EntryId, EntryPlacement)> {
         self.index.tagged(mailbox).filter_map(move |id| {
             let place = self.place_of(id).filter(|place| place.mailbox == mailbox)?;
-            self.twin_shown(id).is_none().then_some((id, place))
+            self.shown_duplicate(id).is_none().then_some((id, place))
         })
     }
 
@@ -314,7 +316,7 @@ impl AccountState {
     pub fn hidden_in(
         &self,
         mailbox: MailboxId,
-    ) -> impl Iterator<Item = (EntryId, Cow<'_, Entry>, Option<NumberedUid>)> {
+    ) -> impl Iterator<Item = (EntryId, Cow<'_, Entry>, Option<QualifiedUid>)> {
         self.index.tagged(mailbox).filter_map(move |id| {
             let entry = self.place_of(id).is_none().then(|| self.facts.entries.get(id))??;
             let here = entry.tags().iter().filter(|tag| tag.mailbox == mailbox);
@@ -355,7 +357,7 @@ impl AccountState {
     }
 
     /// The UIDs of all live tags of the entry, including hidden and shadowed tags.
-    pub fn numbers_of(&self, entry: EntryId) -> impl Iterator<Item = (MailboxId, NumberedUid)> {
+    pub fn uids_of(&self, entry: EntryId) -> impl Iterator<Item = (MailboxId, QualifiedUid)> {
         let tags = self.tags(entry);
         (0..tags.len()).filter_map(move |at| Some((tags[at].mailbox, tags[at].uid?)))
     }
@@ -393,7 +395,7 @@ impl AccountState {
     /// Drops an entry without a trace, to simulate a bug.
     fn lose(&mut self, entry: EntryId) {
         self.facts.entries.remove(entry);
-        self.index = Index::of(&self.facts.entries);
+        self.index = EntryIndex::of(&self.facts.entries);
     }
 }
 
@@ -413,7 +415,7 @@ impl AccountState {
     }
 
     /// How many mailboxes were removed or renamed away from this path (R-ID1). INBOX stays at 0 (R-ID2).
-    pub fn next_generation(&self, path: &Path) -> u32 {
+    pub fn next_generation(&self, path: &MailboxPath) -> u32 {
         if path.parent.is_none() && path.level == "INBOX" {
             return 0;
         }
@@ -427,7 +429,7 @@ impl AccountState {
 
     /// The id that a CREATE of this path would assign now. Any site that has applied the same operations
     /// derives the same id (R-ID1).
-    pub fn mailbox_id_for(&self, path: &Path) -> MailboxId {
+    pub fn mailbox_id_for(&self, path: &MailboxPath) -> MailboxId {
         let generation = self.next_generation(path);
         MailboxId::derive(self.facts.account, path.parent, &path.level, generation)
     }
@@ -470,6 +472,6 @@ impl Serialize for AccountState {
 
 impl<'de> Deserialize<'de> for AccountState {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        Layer::deserialize(deserializer).map(Self::from)
+        StateLayer::deserialize(deserializer).map(Self::from)
     }
 }

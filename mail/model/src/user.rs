@@ -18,7 +18,7 @@ pub struct UserName(Arc<str>);
 
 /// Why a string is not a valid user name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum NameRefused {
+pub enum UserNameError {
     #[error("a user name is 1 to {USER_BYTES_MAX} bytes")]
     Length,
     #[error("a user name has no spaces, control characters or slashes")]
@@ -32,26 +32,26 @@ pub enum NameRefused {
 }
 
 impl UserName {
-    pub fn parse(text: &str, default_realm: Option<&str>) -> Result<Self, NameRefused> {
+    pub fn parse(text: &str, default_realm: Option<&str>) -> Result<Self, UserNameError> {
         let mut name = text.to_ascii_lowercase();
         if let Some(realm) = default_realm.filter(|realm| !realm.is_empty() && !name.contains('@')) {
             if name.is_empty() {
-                return Err(NameRefused::Length);
+                return Err(UserNameError::Length);
             }
             name = format!("{name}@{}", realm.to_ascii_lowercase());
         }
         if name.is_empty() || name.len() > USER_BYTES_MAX {
-            return Err(NameRefused::Length);
+            return Err(UserNameError::Length);
         }
         if name.chars().any(|c| c.is_control() || c.is_whitespace() || matches!(c, '/' | '\\')) {
-            return Err(NameRefused::Character);
+            return Err(UserNameError::Character);
         }
         if name.contains("..") {
-            return Err(NameRefused::Dots);
+            return Err(UserNameError::Dots);
         }
         let parts: Vec<&str> = name.split('@').collect();
         if parts.len() > 2 || parts.iter().any(|part| part.is_empty() || part.starts_with('.')) {
-            return Err(NameRefused::Part);
+            return Err(UserNameError::Part);
         }
         Ok(Self(name.into()))
     }
@@ -80,7 +80,7 @@ impl fmt::Display for UserName {
 ///
 /// Characters that SASLprep prohibits are kept. They are harmless in a password, and `UserName::parse`
 /// rejects control characters and whitespace in a name.
-pub fn prepared(text: &str) -> Cow<'_, str> {
+pub fn saslprep(text: &str) -> Cow<'_, str> {
     if text.is_ascii() {
         return Cow::Borrowed(text);
     }
@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_that_could_climb_or_confuse_is_refused() {
+    fn unsafe_or_malformed_names_are_rejected() {
         for text in [
             "", "@", "a@", "@b", "a@b@c", "a/b", "../a", "a..b", ".", ".roost", "a@.b", "a b", "a\0", "a\n",
             "a\\b", "a\u{a0}b", "a\u{85}",

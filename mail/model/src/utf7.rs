@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn each_way_of_being_wrong_has_its_name() {
+    fn each_kind_of_invalid_input_has_its_own_error() {
         for (wire, error) in [
             (&b"&Jjo"[..], Utf7Error::Unterminated),
             (b"&Jjo!-", Utf7Error::Alphabet),
@@ -175,7 +175,7 @@ mod tests {
         }
 
         #[test]
-        fn what_decodes_is_written_in_its_only_form(wire in "[&A-Za-z,+ -]{0,12}") {
+        fn decoding_accepts_only_the_canonical_form(wire in "[&A-Za-z,+ -]{0,12}") {
             if let Ok(text) = decode_utf7(wire.as_bytes()) {
                 prop_assert_eq!(encode_utf7(&text), wire);
             }

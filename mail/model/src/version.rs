@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn who_has_one_of_two_histories_lacks_the_other_until_he_has_joined_it() {
+    fn forked_vectors_do_not_cover_each_other_until_joined() {
         let rid = ReplicaId::new(SiteId::new(2).unwrap(), 1);
         let after = |digests: [u64; 2]| {
             let mut seen = VersionVector::default();

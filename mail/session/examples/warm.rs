@@ -22,26 +22,28 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use account::door::{Append, NewMessage, Request};
 use account::field_cache::FieldCache;
 use account::owner::Owner;
-use account::past::Past;
+use account::past::RollbackState;
 use account::reader::{ReadError, Reader};
-use account::setup::{Alone, Limits, Now, Setup};
-use account::tenure::{Tenure, Volume, WatchedVolume, Witness, WitnessError, Witnessed};
+use account::setup::{Limits, NoPeerSites, Now, Setup};
+use account::tenure::{Fencing, Volume, WatchedVolume, Witness, WitnessError, Witnessed};
 use bytes::Bytes;
 use model::{AccountId, Epoch, MailboxName, SiteId};
 use nfs_compat::{DiskFs, Fs, Space};
 use session::imap::{Imap, Options};
-use session::{Answer, Connection, Input, LoggedIn, Output, Question, Read, ReadFailed, Session, Timeouts};
-use store::dovecot::Kind;
+use session::{
+    BackendReply, BackendRequest, Connection, Input, LoggedIn, Output, Read, ReadFailed, Session, Timeouts,
+};
+use store::dovecot::StoreKind;
 use store::paths::Home;
 use store::spool::Spool;
 
 type Failure = Box<dyn std::error::Error>;
 
 /// Messages per append request.
-const TOGETHER: usize = 1000;
+const APPEND_BATCH: usize = 1000;
 /// Number of consecutive messages that form one thread.
-const THREAD: usize = 6;
-const FIRST_SENT_DAY_S: usize = 86_400;
+const THREAD_LEN: usize = 6;
+const DAY_S: usize = 86_400;
 
 fn main() -> Result<(), Failure> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
@@ -82,9 +84,9 @@ fn unix_time() -> Duration {
 }
 
 /// Stub witness and volume monitor: there is no other owner, and the volume is always healthy.
-struct Nobody;
+struct StubEnvironment;
 
-impl Witness for Nobody {
+impl Witness for StubEnvironment {
     fn read(&self, _: AccountId) -> Result<Option<Witnessed>, WitnessError> {
         Ok(None)
     }
@@ -96,7 +98,7 @@ impl Witness for Nobody {
     fn note(&self, _: AccountId, _: Epoch, _: Witnessed) {}
 }
 
-impl WatchedVolume for Nobody {
+impl WatchedVolume for StubEnvironment {
     fn stalls(&self) -> u64 {
         0
     }
@@ -124,17 +126,17 @@ impl Account {
             account: AccountId::derive("warm", "ada", 0),
             user: "ada".to_owned(),
             site: SiteId::new(0).ok_or("no site")?,
-            sites: Arc::new(Alone),
-            past: Arc::new(Past::known()),
+            sites: Arc::new(NoPeerSites),
+            past: Arc::new(RollbackState::confirmed()),
             messages: Arc::default(),
             node: 1,
-            format: store::format::of_account(&fs, &home, Kind::Mdbox, epoch)?,
+            format: store::format::of_account(&fs, &home, StoreKind::Mdbox, epoch)?,
             home,
-            tenure: Tenure {
+            tenure: Fencing {
                 epoch,
                 volume: Volume::Private,
-                watched: Arc::new(Nobody),
-                witness: Arc::new(Nobody),
+                watched: Arc::new(StubEnvironment),
+                witness: Arc::new(StubEnvironment),
             },
             limits: Limits::default(),
             configured: Vec::new(),
@@ -148,16 +150,16 @@ impl Account {
         Ok(Self { reader: owner.reader(), owner, spool })
     }
 
-    fn ask(&mut self, request: Request) -> Result<Answer, Failure> {
+    fn request(&mut self, request: Request) -> Result<BackendReply, Failure> {
         let now = Now { unix_us: u64::try_from(unix_time().as_micros())? };
         let answer = self.owner.commit(now, vec![request]).pop().ok_or("no answer")?;
-        Ok(Answer::Account(answer))
+        Ok(BackendReply::Account(answer))
     }
 
     fn fill(&mut self, count: usize) -> Result<(), Failure> {
-        for first in (0..count).step_by(TOGETHER) {
+        for first in (0..count).step_by(APPEND_BATCH) {
             let mut messages = Vec::new();
-            for number in first..count.min(first + TOGETHER) {
+            for number in first..count.min(first + APPEND_BATCH) {
                 let mut incoming = self.spool.begin();
                 incoming.write(message(number).as_bytes())?;
                 let body = Arc::new(incoming.complete()?);
@@ -165,47 +167,44 @@ impl Account {
             }
             let append =
                 Append { mailbox: MailboxName::new("INBOX")?, create: true, messages, delivery: None };
-            if let Answer::Account(Err(refused)) = self.ask(Request::Append(append))? {
+            if let BackendReply::Account(Err(refused)) = self.request(Request::Append(append))? {
                 return Err(refused.into());
             }
         }
-        self.ask(Request::Settle).map(drop)
+        self.request(Request::Settle).map(drop)
     }
 
     /// Serves a backend request as a node would, but on the calling thread.
-    #[expect(
-        clippy::wildcard_enum_match_arm,
-        reason = "measured commands make no other requests"
-    )]
-    fn answer(&mut self, question: Question) -> Result<Answer, Failure> {
+    #[expect(clippy::wildcard_enum_match_arm, reason = "measured commands make no other requests")]
+    fn answer(&mut self, question: BackendRequest) -> Result<BackendReply, Failure> {
         let (reader, now) = (&self.reader, Now { unix_us: u64::try_from(unix_time().as_micros())? });
         Ok(match question {
-            Question::Login { .. } => {
+            BackendRequest::Login { .. } => {
                 let (user, snapshot) = ("ada".to_owned(), self.owner.snapshot());
-                Answer::LoggedIn(LoggedIn { user, snapshot, final_data: None })
+                BackendReply::LoggedIn(LoggedIn { user, snapshot, final_data: None })
             }
-            Question::Account(request) => self.ask(request)?,
-            Question::Read(Read::Describe { mailbox, messages, fields }) => {
-                Answer::Described(each(reader.describe(now, mailbox, &messages, fields)))
+            BackendRequest::Account(request) => self.request(request)?,
+            BackendRequest::Read(Read::Describe { mailbox, messages, fields }) => {
+                BackendReply::Described(convert_errors(reader.fetch_fields(now, mailbox, &messages, fields)))
             }
-            Question::Read(Read::Search { mailbox, messages, query }) => {
-                Answer::Found(each(reader.search(now, mailbox, &messages, &query)))
+            BackendRequest::Read(Read::Search { mailbox, messages, query }) => {
+                BackendReply::Found(convert_errors(reader.search(now, mailbox, &messages, &query)))
             }
-            Question::Read(Read::Place { mailbox, messages, arrangement }) => {
-                Answer::Placed(each(reader.places(now, mailbox, &messages, &arrangement)))
+            BackendRequest::Read(Read::Place { mailbox, messages, arrangement }) => BackendReply::Placed(
+                convert_errors(reader.sort_values(now, mailbox, &messages, &arrangement)),
+            ),
+            BackendRequest::Read(Read::Arrange { places, arrangement }) => {
+                BackendReply::Arranged(Ok(arrangement.sort(places)))
             }
-            Question::Read(Read::Arrange { places, arrangement }) => {
-                Answer::Arranged(Ok(arrangement.arrange(places)))
-            }
-            Question::Read(Read::Whole { mailbox, messages }) => {
-                Answer::Octets(Ok(Bytes::from(reader.whole(mailbox, &messages))))
+            BackendRequest::Read(Read::Whole { mailbox, messages }) => {
+                BackendReply::Octets(Ok(Bytes::from(reader.read_concatenated(mailbox, &messages))))
             }
             other => return Err(format!("unsupported backend request: {other:?}").into()),
         })
     }
 }
 
-fn each<T>(read: Vec<Result<T, ReadError>>) -> Vec<Result<T, ReadFailed>> {
+fn convert_errors<T>(read: Vec<Result<T, ReadError>>) -> Vec<Result<T, ReadFailed>> {
     read.into_iter().map(|read| read.map_err(|error| ReadFailed::Failed(error.to_string()))).collect()
 }
 
@@ -234,7 +233,7 @@ impl Client {
             literal_bytes_max: 64 << 10,
             login_failures_max: 10,
             site: None,
-            names: codec::imap::Names::default(),
+            names: codec::imap::MailboxNaming::default(),
             sharing: None,
             reads_only: false,
         };
@@ -276,11 +275,11 @@ impl Client {
 /// Generates a synthetic mailing-list message.
 fn message(number: usize) -> String {
     let words = ["budget", "garden", "release", "minutes", "harbour", "winter", "proposal", "orchard"];
-    let first = number - number % THREAD;
+    let first = number - number % THREAD_LEN;
     let word = |at: usize| words.get(at % words.len()).copied().unwrap_or_default();
-    let (one, other) = (word(first / THREAD), word(first / THREAD / words.len()));
+    let (one, other) = (word(first / THREAD_LEN), word(first / THREAD_LEN / words.len()));
     let sent = number * 80;
-    let (day, second) = (sent / FIRST_SENT_DAY_S, sent % FIRST_SENT_DAY_S);
+    let (day, second) = (sent / DAY_S, sent % DAY_S);
     let month = ["Jan", "Feb", "Mar", "Apr", "May", "Jun"].get(day / 28 % 6).copied().unwrap_or_default();
     let date = format!(
         "{} {month} {} {:02}:{:02}:{:02} +0000",

@@ -17,7 +17,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 pub const VERSION: u8 = 1;
 /// A session with a larger export is closed instead of moved. A mailbox of a million messages takes a few
 /// kilobytes, unless its UIDs are heavily fragmented.
-pub const BLOB_BYTES_MAX: usize = 4 << 20;
+pub const EXPORT_BYTES_MAX: usize = 4 << 20;
 /// Maximum length of a user name, tag, mailbox name or message file name.
 pub(crate) const TEXT_BYTES_MAX: usize = 4096;
 /// Maximum unprocessed client input in an export. This exceeds what a session ever buffers.
@@ -25,7 +25,7 @@ pub(crate) const UNREAD_BYTES_MAX: usize = 512 * 1024;
 
 /// A serialized session.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Blob(Bytes);
+pub struct SessionExport(Bytes);
 
 /// The protocol of an exported session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,7 +37,7 @@ pub enum Protocol {
 
 /// Why an exported session cannot be resumed on this node. The client must reconnect.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum BlobRefused {
+pub enum ResumeError {
     #[error(
         "the session export has version {0}, but this node reads {VERSION}: run the same version \
          of roost on all nodes"
@@ -50,18 +50,18 @@ pub enum BlobRefused {
     Changed(&'static str),
 }
 
-impl std::fmt::Debug for Blob {
+impl std::fmt::Debug for SessionExport {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "SessionExport({} bytes)", self.0.len())
     }
 }
 
-impl Blob {
+impl SessionExport {
     /// Wraps bytes received from another node, after checking their length, version and protocol.
-    pub fn read(bytes: Bytes) -> Result<Self, BlobRefused> {
+    pub fn read(bytes: Bytes) -> Result<Self, ResumeError> {
         let blob = Self(bytes);
-        if blob.0.len() > BLOB_BYTES_MAX {
-            return Err(BlobRefused::Garbled("too long"));
+        if blob.0.len() > EXPORT_BYTES_MAX {
+            return Err(ResumeError::Garbled("too long"));
         }
         blob.open()?;
         Ok(blob)
@@ -71,27 +71,27 @@ impl Blob {
         &self.0
     }
 
-    pub fn protocol(&self) -> Result<Protocol, BlobRefused> {
+    pub fn protocol(&self) -> Result<Protocol, ResumeError> {
         self.open().map(|(protocol, _)| protocol)
     }
 
     /// Returns a reader for the data after the header. Fails if the protocol is not `wanted`.
-    pub(crate) fn reader(&self, wanted: Protocol) -> Result<Reader<'_>, BlobRefused> {
+    pub(crate) fn reader(&self, wanted: Protocol) -> Result<Reader<'_>, ResumeError> {
         let (protocol, reader) = self.open()?;
-        if protocol == wanted { Ok(reader) } else { Err(BlobRefused::Garbled("wrong protocol")) }
+        if protocol == wanted { Ok(reader) } else { Err(ResumeError::Garbled("wrong protocol")) }
     }
 
-    fn open(&self) -> Result<(Protocol, Reader<'_>), BlobRefused> {
+    fn open(&self) -> Result<(Protocol, Reader<'_>), ResumeError> {
         let mut reader = Reader(&self.0);
         match reader.byte()? {
             VERSION => {}
-            other => return Err(BlobRefused::Version(other)),
+            other => return Err(ResumeError::Version(other)),
         }
         let protocol = match reader.byte()? {
             1 => Protocol::Imap,
             2 => Protocol::Pop3,
             3 => Protocol::ManageSieve,
-            _ => return Err(BlobRefused::Garbled("an unknown protocol")),
+            _ => return Err(ResumeError::Garbled("an unknown protocol")),
         };
         Ok((protocol, reader))
     }
@@ -113,8 +113,8 @@ impl Writer {
     }
 
     /// Returns `None` if the export exceeds the size limit.
-    pub(crate) fn finish(self) -> Option<Blob> {
-        (self.0.len() <= BLOB_BYTES_MAX).then(|| Blob(self.0.freeze()))
+    pub(crate) fn finish(self) -> Option<SessionExport> {
+        (self.0.len() <= EXPORT_BYTES_MAX).then(|| SessionExport(self.0.freeze()))
     }
 
     pub(crate) fn byte(&mut self, byte: u8) {
@@ -155,22 +155,22 @@ impl Writer {
 /// Decodes a session export, treating it as untrusted input.
 pub(crate) struct Reader<'a>(&'a [u8]);
 
-const SHORT: BlobRefused = BlobRefused::Garbled("truncated");
+const TRUNCATED: ResumeError = ResumeError::Garbled("truncated");
 
 impl<'a> Reader<'a> {
-    fn take(&mut self, count: usize) -> Result<&'a [u8], BlobRefused> {
-        let (taken, rest) = self.0.split_at_checked(count).ok_or(SHORT)?;
+    fn take(&mut self, count: usize) -> Result<&'a [u8], ResumeError> {
+        let (taken, rest) = self.0.split_at_checked(count).ok_or(TRUNCATED)?;
         self.0 = rest;
         Ok(taken)
     }
 
-    pub(crate) fn byte(&mut self) -> Result<u8, BlobRefused> {
-        let (byte, rest) = self.0.split_first().ok_or(SHORT)?;
+    pub(crate) fn byte(&mut self) -> Result<u8, ResumeError> {
+        let (byte, rest) = self.0.split_first().ok_or(TRUNCATED)?;
         self.0 = rest;
         Ok(*byte)
     }
 
-    pub(crate) fn number(&mut self) -> Result<u64, BlobRefused> {
+    pub(crate) fn number(&mut self) -> Result<u64, ResumeError> {
         let mut number = 0u64;
         for shift in (0..64).step_by(7) {
             let byte = self.byte()?;
@@ -183,46 +183,46 @@ impl<'a> Reader<'a> {
                 return Ok(number);
             }
         }
-        Err(BlobRefused::Garbled("malformed number"))
+        Err(ResumeError::Garbled("malformed number"))
     }
 
-    pub(crate) fn number_32(&mut self) -> Result<u32, BlobRefused> {
-        u32::try_from(self.number()?).map_err(|_| BlobRefused::Garbled("number too large"))
+    pub(crate) fn number_32(&mut self) -> Result<u32, ResumeError> {
+        u32::try_from(self.number()?).map_err(|_| ResumeError::Garbled("number too large"))
     }
 
-    pub(crate) fn signed(&mut self) -> Result<i64, BlobRefused> {
+    pub(crate) fn signed(&mut self) -> Result<i64, ResumeError> {
         self.array().map(i64::from_le_bytes)
     }
 
-    pub(crate) fn array<const N: usize>(&mut self) -> Result<[u8; N], BlobRefused> {
-        self.take(N)?.try_into().map_err(|_| SHORT)
+    pub(crate) fn array<const N: usize>(&mut self) -> Result<[u8; N], ResumeError> {
+        self.take(N)?.try_into().map_err(|_| TRUNCATED)
     }
 
-    pub(crate) fn bytes(&mut self, most: usize) -> Result<&'a [u8], BlobRefused> {
+    pub(crate) fn bytes(&mut self, most: usize) -> Result<&'a [u8], ResumeError> {
         let count = usize::try_from(self.number()?).unwrap_or(usize::MAX);
-        if count > most { Err(BlobRefused::Garbled("field too long")) } else { self.take(count) }
+        if count > most { Err(ResumeError::Garbled("field too long")) } else { self.take(count) }
     }
 
-    pub(crate) fn text(&mut self) -> Result<&'a str, BlobRefused> {
+    pub(crate) fn text(&mut self) -> Result<&'a str, ResumeError> {
         std::str::from_utf8(self.bytes(TEXT_BYTES_MAX)?)
-            .map_err(|_| BlobRefused::Garbled("text is not UTF-8"))
+            .map_err(|_| ResumeError::Garbled("text is not UTF-8"))
     }
 
     /// Reads a list. Each entry takes at least one byte, so the count cannot exceed the remaining bytes.
     pub(crate) fn list<T>(
         &mut self,
-        mut entry: impl FnMut(&mut Self) -> Result<T, BlobRefused>,
-    ) -> Result<Vec<T>, BlobRefused> {
+        mut entry: impl FnMut(&mut Self) -> Result<T, ResumeError>,
+    ) -> Result<Vec<T>, ResumeError> {
         let count = self.number()?;
         if count > self.0.len() as u64 {
-            return Err(SHORT);
+            return Err(TRUNCATED);
         }
         (0..count).map(|_| entry(self)).collect()
     }
 
     /// Fails if any input remains.
-    pub(crate) fn finish(self) -> Result<(), BlobRefused> {
-        if self.0.is_empty() { Ok(()) } else { Err(BlobRefused::Garbled("trailing data")) }
+    pub(crate) fn finish(self) -> Result<(), ResumeError> {
+        if self.0.is_empty() { Ok(()) } else { Err(ResumeError::Garbled("trailing data")) }
     }
 }
 
@@ -234,7 +234,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn numbers_come_back_as_they_went(numbers in proptest::collection::vec(any::<u64>(), 0..20)) {
+        fn numbers_round_trip(numbers in proptest::collection::vec(any::<u64>(), 0..20)) {
             let mut writer = Writer::begin(Protocol::Imap);
             writer.count(numbers.len());
             numbers.iter().for_each(|number| writer.number(*number));
@@ -247,11 +247,11 @@ mod tests {
 
     #[test]
     fn other_versions_and_protocols_are_refused() {
-        let refused = |bytes: &'static [u8]| Blob::read(Bytes::from_static(bytes)).unwrap_err();
-        assert_eq!(refused(b"\x02\x01"), BlobRefused::Version(2));
-        assert_eq!(refused(b"\x01\x09"), BlobRefused::Garbled("an unknown protocol"));
-        assert_eq!(refused(b""), SHORT);
-        let pop3 = Blob::read(Bytes::from_static(b"\x01\x02")).unwrap();
+        let refused = |bytes: &'static [u8]| SessionExport::read(Bytes::from_static(bytes)).unwrap_err();
+        assert_eq!(refused(b"\x02\x01"), ResumeError::Version(2));
+        assert_eq!(refused(b"\x01\x09"), ResumeError::Garbled("an unknown protocol"));
+        assert_eq!(refused(b""), TRUNCATED);
+        let pop3 = SessionExport::read(Bytes::from_static(b"\x01\x02")).unwrap();
         assert!(pop3.reader(Protocol::Imap).is_err());
     }
 }

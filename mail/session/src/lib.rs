@@ -6,7 +6,7 @@
 //!
 //! Invariants:
 //! - `handle` never blocks or fails, and nothing else runs between it and the next `poll`.
-//! - A session awaits at most one [`Question`] per ticket. Each awaited request gets exactly one reply.
+//! - A session awaits at most one [`BackendRequest`] per ticket. Each awaited request gets exactly one reply.
 //! - Buffers are bounded. A session takes no input while [`Session::wants_input`] is false, and emits at most
 //!   [`OUTPUT_HIGH`] bytes before the next [`Input::Drained`].
 
@@ -17,17 +17,17 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
-use account::arrange::{Arranged, Arrangement, Place};
+use account::arrange::{SortOutput, SortSpec, SortValues};
 use account::door;
 use account::search::Query;
 use account::snapshot::{MessageView, Snapshot};
-pub use account::{Described as Description, Ticket};
+pub use account::{CachedFields as Description, Ticket};
 use codec::imap::Tag;
-use model::rights::Who;
+use model::rights::AclPrincipal;
 use model::{MailboxId, MailboxName};
 use store::spool::Spooled;
 
-use blob::Blob;
+use blob::SessionExport;
 
 pub mod blob;
 pub mod imap;
@@ -52,17 +52,17 @@ pub trait Session: Send {
     /// Whether the driver may read from the socket now.
     fn wants_input(&self) -> bool;
     /// What the session is doing, for `roost who`.
-    fn doing(&self) -> Doing;
+    fn activity(&self) -> SessionActivity;
     /// Serializes the session so that another node can resume it (L-CN3). All earlier output must have been
     /// sent. Returns `None` if the session is not at a command boundary or cannot be moved.
-    fn export(&self, now: Instant) -> Option<Blob>;
+    fn export(&self, now: Instant) -> Option<SessionExport>;
     /// Removes and returns the oldest completed command, for metrics.
-    fn take_finished(&mut self) -> Option<Finished>;
+    fn take_finished(&mut self) -> Option<FinishedCommand>;
 }
 
 /// The name and result of a completed command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Finished {
+pub struct FinishedCommand {
     pub command: &'static str,
     /// `ok`, or the protocol's name for a failure: `no`, `bad`, `err`, `4xx` or `5xx`.
     pub result: &'static str,
@@ -70,15 +70,15 @@ pub struct Finished {
 
 /// Completed commands that the driver has not collected yet.
 #[derive(Debug, Default)]
-struct Tally {
+struct CommandTally {
     command: &'static str,
-    finished: std::collections::VecDeque<Finished>,
+    finished: std::collections::VecDeque<FinishedCommand>,
 }
 
 /// Bounds the tally if the driver never collects it.
 const TALLY_MAX: usize = 64;
 
-impl Tally {
+impl CommandTally {
     /// Sets the command to which later results belong.
     fn begin(&mut self, command: &'static str) {
         self.command = command;
@@ -87,11 +87,11 @@ impl Tally {
     /// Records a result. Responses before the first command, such as the greeting, are ignored.
     fn end(&mut self, result: &'static str) {
         if !self.command.is_empty() && self.finished.len() < TALLY_MAX {
-            self.finished.push_back(Finished { command: self.command, result });
+            self.finished.push_back(FinishedCommand { command: self.command, result });
         }
     }
 
-    fn take(&mut self) -> Option<Finished> {
+    fn take(&mut self) -> Option<FinishedCommand> {
         let finished = self.finished.pop_front();
         if self.finished.is_empty() {
             // Free the buffer to keep idle sessions small.
@@ -103,7 +103,7 @@ impl Tally {
 
 /// The state of a session as shown by `roost who`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Doing {
+pub struct SessionActivity {
     /// Canonical user name, after login.
     pub user: Option<String>,
     /// A command name, `idle`, or `waiting`.
@@ -122,7 +122,7 @@ pub enum Input<'a> {
     /// The TLS handshake completed. The session discards input buffered before it.
     TlsStarted,
     /// The reply to a backend request.
-    Answered(Ticket, Answer),
+    Answered(Ticket, BackendReply),
     /// The account changed, and this is its new snapshot.
     Changed(Arc<Snapshot>),
     /// The clock reached `deadline()`.
@@ -131,7 +131,7 @@ pub enum Input<'a> {
     Stopping,
     /// The account is moving to another node. The session finishes its command and starts no other.
     Leaving,
-    /// The move announced by `Leaving` was cancelled.
+    /// The move announced by `HandoverNotice` was cancelled.
     Staying,
     /// The site lost quorum. The session becomes read-only, serves committed data that may be stale, and
     /// notifies the client.
@@ -146,15 +146,15 @@ pub enum Input<'a> {
 #[derive(Debug)]
 pub enum Output {
     Send(Bytes),
-    Ask(Ticket, Question),
+    Ask(Ticket, BackendRequest),
     /// Start the TLS handshake. Earlier output is plaintext and later output is encrypted.
     StartTls,
-    Close(Closing),
+    Close(CloseReason),
 }
 
 /// Why a session ended, for the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Closing {
+pub enum CloseReason {
     /// The client sent LOGOUT or QUIT.
     LoggedOut,
     ClientHungUp,
@@ -174,8 +174,8 @@ pub enum Closing {
 
 /// Work that a session delegates to the node, because it needs I/O or may be slow.
 #[derive(Debug)]
-pub enum Question {
-    /// Start a SASL exchange. Reply: `Sasl`, `LoggedIn`, `Elsewhere` or `LoginFailed`.
+pub enum BackendRequest {
+    /// Start a SASL exchange. Reply: `Sasl`, `LoggedIn`, `RemoteLogin` or `LoginFailed`.
     SaslStart {
         mechanism: String,
         initial: Option<Vec<u8>>,
@@ -196,15 +196,15 @@ pub enum Question {
     Account(door::Request),
     /// Read message bytes or data derived from them.
     Read(Read),
-    /// IMAP: drive a shared-mailbox session. Only [`Visit::Listen`] has a reply, `Heard`.
-    Visit(Visit),
+    /// IMAP: drive a shared-mailbox session. Only [`SharedSession::Listen`] has a reply, `Heard`.
+    Visit(SharedSession),
     /// IMAP: notify user `to` of gaining (`on`) or losing access to a mailbox of this account. No reply.
     Announce {
         mailbox: MailboxName,
         to: String,
         on: bool,
     },
-    /// ManageSieve: validate a script, which may be slow. Reply: `Checked`.
+    /// ManageSieve: validate a script, which may be slow. Reply: `AfterCheck`.
     CheckScript(Arc<[u8]>),
     /// POP3: lock the maildrop for exclusive access (RFC 1939 §3). Reply: `Locked`.
     LockMaildrop,
@@ -238,11 +238,11 @@ pub enum Question {
 /// An operation on a shared-mailbox session: a second IMAP session, in another user's account, that the
 /// driver opens on the node that owns that account.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Visit {
+pub enum SharedSession {
     Begin {
         /// The user whose account to open.
         user: Arc<str>,
-        /// This field and the following ones are described at [`Visitor`].
+        /// This field and the following ones are described at [`GuestLogin`].
         root: Option<MailboxName>,
         condstore: bool,
         qresync: bool,
@@ -264,7 +264,7 @@ pub enum Visit {
 
 /// Why a shared-mailbox session produces no more output.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum VisitFailed {
+pub enum SharedSessionError {
     #[error("there is no such user")]
     NoSuchUser,
     /// The session did not start, so none of its commands ran.
@@ -277,8 +277,8 @@ pub enum VisitFailed {
 
 /// The user on whose behalf a shared-mailbox session runs. The calling node has authenticated this user.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Visitor {
-    pub who: Who,
+pub struct GuestLogin {
+    pub who: AclPrincipal,
     /// The prefix under which the client sees this account's mailboxes, such as `shared/bob@example.org`.
     /// `None` if this is the user's own account.
     pub root: Option<MailboxName>,
@@ -311,7 +311,7 @@ pub enum PendingLogin {
         final_data: Option<Vec<u8>>,
     },
     /// A shared-mailbox session. Its login needs no response.
-    Visitor(Visitor),
+    Visitor(GuestLogin),
 }
 
 /// A password that `Debug` does not show.
@@ -348,32 +348,32 @@ pub enum Read {
     /// message are cheap.
     Octets { mailbox: MailboxId, message: MessageView, offset: u64, length: u32 },
     /// Read whole messages, stopping at the first that is unreadable or has the wrong length. Reply:
-    /// `Octets`, with the messages concatenated.
+    /// `AppendSource`, with the messages concatenated.
     Whole { mailbox: MailboxId, messages: Vec<MessageView> },
     /// Test each message against the query.
     Search { mailbox: MailboxId, messages: Vec<MessageView>, query: Arc<Query> },
     /// Get the values needed to sort or thread each message.
-    Place { mailbox: MailboxId, messages: Vec<MessageView>, arrangement: Arc<Arrangement> },
+    Place { mailbox: MailboxId, messages: Vec<MessageView>, arrangement: Arc<SortSpec> },
     /// Sort or thread the messages. This reads nothing, but may be slow.
-    Arrange { places: Vec<Place>, arrangement: Arc<Arrangement> },
+    Arrange { places: Vec<SortValues>, arrangement: Arc<SortSpec> },
 }
 
 #[derive(Debug)]
-pub enum Answer {
+pub enum BackendReply {
     /// A SASL challenge to send to the client.
     Sasl(Vec<u8>),
     LoggedIn(LoggedIn),
-    Elsewhere(Elsewhere),
+    Elsewhere(RemoteLogin),
     LoginFailed(LoginFailed),
-    Account(Result<door::Done, door::Refused>),
+    Account(Result<door::AccountResponse, door::Refused>),
     Described(Vec<Result<Description, ReadFailed>>),
     Octets(Result<Bytes, ReadFailed>),
-    Heard(Result<Bytes, VisitFailed>),
+    Heard(Result<Bytes, SharedSessionError>),
     /// Whether each requested message matches the query.
     Found(Vec<Result<bool, ReadFailed>>),
     /// The sort values of each requested message.
-    Placed(Vec<Result<Place, ReadFailed>>),
-    Arranged(Result<Arranged, ReadFailed>),
+    Placed(Vec<Result<SortValues, ReadFailed>>),
+    Arranged(Result<SortOutput, ReadFailed>),
     /// The result of [`managesieve::check`].
     Checked(Result<(), String>),
     Locked(Result<(), LockRefused>),
@@ -391,9 +391,9 @@ pub struct LoggedIn {
     pub final_data: Option<Vec<u8>>,
 }
 
-/// A successful login to an account that another node owns. The next request is [`Question::HandOver`].
+/// A successful login to an account that another node owns. The next request is [`BackendRequest::HandOver`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Elsewhere {
+pub struct RemoteLogin {
     /// Canonical user name.
     pub user: String,
     /// SASL data to send on success, as in [`LoggedIn`].
@@ -402,9 +402,9 @@ pub struct Elsewhere {
 
 /// A successful authentication, for an account on this node or on another.
 #[derive(Debug)]
-enum Proven {
+enum AuthSuccess {
     Here(LoggedIn),
-    Elsewhere(Elsewhere),
+    Elsewhere(RemoteLogin),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

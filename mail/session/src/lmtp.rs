@@ -4,7 +4,7 @@
 //! Invariants:
 //! - After the message, each accepted recipient gets one reply, in RCPT order (RFC 2033 §4.2).
 //! - 250 is sent only after the owner of the recipient's account confirms that the message is durable.
-//! - Messages are streamed to the spool. The session keeps only the first [`HEADER_KEPT`] bytes, for the
+//! - Messages are streamed to the spool. The session keeps only the first [`HEADER_BYTES_MAX`] bytes, for the
 //!   header.
 //! - Message bytes are never parsed as commands, even if the command that announced them failed.
 
@@ -22,19 +22,19 @@ use store::spool::Spooled;
 use deliver::Delivering;
 pub use trace::TraceFields;
 
-use crate::blob::Blob;
+use crate::blob::SessionExport;
 use crate::outbox::Outbox;
 use crate::{
-    Answer, Closing, Connection, Doing, Finished, Input, Output, Question, RecipientId, RecipientRefused,
-    Session, SpoolFailed, Tally, Ticket,
+    BackendReply, BackendRequest, CloseReason, CommandTally, Connection, FinishedCommand, Input, Output,
+    RecipientId, RecipientRefused, Session, SessionActivity, SpoolFailed, Ticket,
 };
 
 /// Bytes kept from the start of a message, enough for the topmost `Received:` field.
-const HEADER_KEPT: usize = 64 * 1024;
+const HEADER_BYTES_MAX: usize = 64 * 1024;
 /// Consecutive bad commands after which the client is disconnected.
-const MISTAKES_MAX: u32 = 20;
+const BAD_COMMANDS_MAX: u32 = 20;
 /// Free output capacity needed to start a command or write a reply.
-const REPLY_ROOM: usize = 4 * 1024;
+const REPLY_RESERVE: usize = 4 * 1024;
 
 #[derive(Clone, Debug)]
 pub struct Options {
@@ -58,7 +58,7 @@ pub struct Lmtp {
     started: (Instant, i64),
     transaction: Option<Box<Transaction>>,
     mistakes: u32,
-    tally: Tally,
+    tally: CommandTally,
     last_input: Instant,
     stopping: bool,
     closed: bool,
@@ -108,7 +108,7 @@ impl Lmtp {
             started: (now, now_unix_s),
             transaction: None,
             mistakes: 0,
-            tally: Tally::default(),
+            tally: CommandTally::default(),
             last_input: now,
             stopping: false,
             closed: false,
@@ -128,19 +128,19 @@ impl Lmtp {
         reply.encode(&mut self.out.text);
     }
 
-    fn say(&mut self, code: u16, enhanced: &'static str, text: &'static str) {
+    fn respond(&mut self, code: u16, enhanced: &'static str, text: &'static str) {
         self.reply(&Reply::new(code, Some(enhanced), text));
     }
 
-    fn close(&mut self, closing: Closing) {
+    fn close(&mut self, closing: CloseReason) {
         if !self.closed {
             self.closed = true;
             self.out.push(Output::Close(closing));
         }
     }
 
-    fn goodbye(&mut self, text: &'static str, closing: Closing) {
-        self.say(421, "4.3.2", text);
+    fn goodbye(&mut self, text: &'static str, closing: CloseReason) {
+        self.respond(421, "4.3.2", text);
         self.close(closing);
     }
 
@@ -173,10 +173,10 @@ impl Lmtp {
     fn next_command(&mut self) -> bool {
         if self.stopping {
             self.abandon();
-            self.goodbye("Server is stopping, try again", Closing::Stopping);
+            self.goodbye("Server is stopping, try again", CloseReason::Stopping);
             return false;
         }
-        if !self.out.has_room(REPLY_ROOM) {
+        if !self.out.has_capacity(REPLY_RESERVE) {
             return false;
         }
         let Some(line) = self.lines.next_line() else { return false };
@@ -188,7 +188,7 @@ impl Lmtp {
         let parsed = match line {
             Line::Complete(line) => Command::parse(line),
             Line::TooLong => {
-                self.mistake(&Reply::new(500, Some("5.5.6"), "Line too long"));
+                self.bad_command(&Reply::new(500, Some("5.5.6"), "Line too long"));
                 return;
             }
         };
@@ -201,19 +201,19 @@ impl Lmtp {
                 // A malformed BDAT is followed by data of unknown length, which must not be parsed as
                 // commands.
                 let lost = is_bdat(line);
-                self.mistake(&syntax.reply());
+                self.bad_command(&syntax.reply());
                 if lost {
-                    self.close(Closing::Misbehaved("BDAT without a size".into()));
+                    self.close(CloseReason::Misbehaved("BDAT without a size".into()));
                 }
             }
         }
     }
 
-    fn mistake(&mut self, reply: &Reply) {
+    fn bad_command(&mut self, reply: &Reply) {
         self.reply(reply);
         self.mistakes += 1;
-        if self.mistakes >= MISTAKES_MAX {
-            self.goodbye("Too many errors", Closing::Misbehaved("too many errors".into()));
+        if self.mistakes >= BAD_COMMANDS_MAX {
+            self.goodbye("Too many errors", CloseReason::Misbehaved("too many errors".into()));
         }
     }
 
@@ -227,14 +227,14 @@ impl Lmtp {
             Command::Bdat { size, last } => self.bdat(size, last),
             Command::Rset => {
                 self.abandon();
-                self.say(250, "2.0.0", "OK");
+                self.respond(250, "2.0.0", "OK");
             }
-            Command::Noop => self.say(250, "2.0.0", "OK"),
-            Command::Vrfy => self.say(252, "2.1.5", "Send the message and see"),
+            Command::Noop => self.respond(250, "2.0.0", "OK"),
+            Command::Vrfy => self.respond(252, "2.1.5", "Send the message and see"),
             Command::Quit => {
                 self.abandon();
-                self.say(221, "2.0.0", "Bye");
-                self.close(Closing::LoggedOut);
+                self.respond(221, "2.0.0", "Bye");
+                self.close(CloseReason::LoggedOut);
             }
             Command::StartTls => self.start_tls(),
         }
@@ -256,29 +256,29 @@ impl Lmtp {
 
     fn start_tls(&mut self) {
         if self.connection.tls || !self.connection.tls_available {
-            self.say(503, "5.5.1", "TLS is not available");
+            self.respond(503, "5.5.1", "TLS is not available");
             return;
         }
         self.abandon();
         // Discard plaintext pipelined after the command (RFC 3207 §4.2).
         self.lines.clear();
         self.client = None;
-        self.say(220, "2.0.0", "Ready to start TLS");
+        self.respond(220, "2.0.0", "Ready to start TLS");
         self.mode = Mode::StartingTls;
         self.out.push(Output::StartTls);
     }
 
     fn mail(&mut self, mail: Mail) {
         if self.client.is_none() {
-            self.say(503, "5.5.1", "Say LHLO first");
+            self.respond(503, "5.5.1", "Say LHLO first");
         } else if self.transaction.is_some() {
-            self.say(503, "5.5.1", "MAIL already given");
+            self.respond(503, "5.5.1", "MAIL already given");
         } else if mail.body == Some(lmtp::Body::BinaryMime) {
-            self.say(555, "5.5.4", "BINARYMIME is not offered");
+            self.respond(555, "5.5.4", "BINARYMIME is not offered");
         } else if mail.size.is_some_and(|size| size > self.options.message_bytes_max) {
-            self.say(552, "5.3.4", "Message is larger than this server takes");
+            self.respond(552, "5.3.4", "Message is larger than this server takes");
         } else {
-            self.out.push(Output::Ask(Ticket(0), Question::BeginTransaction));
+            self.out.push(Output::Ask(Ticket(0), BackendRequest::BeginTransaction));
             self.transaction = Some(Box::new(Transaction {
                 mail,
                 recipients: Vec::new(),
@@ -288,41 +288,41 @@ impl Lmtp {
                 failed: None,
                 spool: Ticket(0),
             }));
-            self.say(250, "2.1.0", "OK");
+            self.respond(250, "2.1.0", "OK");
         }
     }
 
     fn rcpt(&mut self, address: Address) {
         let Some(transaction) = &self.transaction else {
-            self.say(503, "5.5.1", "MAIL first");
+            self.respond(503, "5.5.1", "MAIL first");
             return;
         };
         if transaction.begun {
-            self.say(503, "5.5.1", "The message has begun");
+            self.respond(503, "5.5.1", "The message has begun");
         } else if transaction.recipients.len() >= self.options.recipients_max {
-            self.say(452, "4.5.3", "Too many recipients, send the rest in another transaction");
+            self.respond(452, "4.5.3", "Too many recipients, send the rest in another transaction");
         } else {
-            let ticket = self.out.ask(Question::FindRecipient { address: address.unquoted() });
+            let ticket = self.out.request(BackendRequest::FindRecipient { address: address.unquoted() });
             self.mode = Mode::Finding(ticket, address);
         }
     }
 
-    fn found(&mut self, address: Address, found: Result<RecipientId, RecipientRefused>) {
+    fn on_recipient(&mut self, address: Address, found: Result<RecipientId, RecipientRefused>) {
         self.mode = Mode::Commands;
         match found {
             Ok(recipient) => {
                 if let Some(transaction) = &mut self.transaction {
                     transaction.recipients.push((address, recipient));
                 }
-                self.say(250, "2.1.5", "OK");
+                self.respond(250, "2.1.5", "OK");
             }
             Err(RecipientRefused::UnknownUser) => {
                 let text = format!("<{address}> User doesn't exist here");
                 self.reply(&Reply::new(550, Some("5.1.1"), text));
             }
-            Err(RecipientRefused::BadAddress) => self.say(553, "5.1.3", "Bad recipient address"),
+            Err(RecipientRefused::BadAddress) => self.respond(553, "5.1.3", "Bad recipient address"),
             Err(RecipientRefused::Unavailable(_)) => {
-                self.say(451, "4.3.0", "The user database is out of reach, try again");
+                self.respond(451, "4.3.0", "The user database is out of reach, try again");
             }
         }
     }
@@ -333,9 +333,9 @@ impl Lmtp {
             .as_ref()
             .map(|transaction| (transaction.recipients.is_empty(), transaction.begun))
         {
-            None => self.say(503, "5.5.1", "MAIL first"),
-            Some((true, _)) => self.say(503, "5.5.1", "No valid recipients"),
-            Some((_, true)) => self.say(503, "5.5.1", "Go on with BDAT"),
+            None => self.respond(503, "5.5.1", "MAIL first"),
+            Some((true, _)) => self.respond(503, "5.5.1", "No valid recipients"),
+            Some((_, true)) => self.respond(503, "5.5.1", "Go on with BDAT"),
             Some((false, false)) => {
                 self.begin_spool();
                 self.reply(&Reply::new(354, None, "Start mail input; end with <CRLF>.<CRLF>"));
@@ -357,14 +357,14 @@ impl Lmtp {
     }
 
     fn begin_spool(&mut self) {
-        let ticket = self.out.ask(Question::SpoolBegin);
+        let ticket = self.out.request(BackendRequest::SpoolBegin);
         if let Some(transaction) = &mut self.transaction {
             transaction.begun = true;
             transaction.spool = ticket;
         }
         let fields = self.trace_fields();
         if !fields.is_empty() {
-            self.out.push(Output::Ask(ticket, Question::SpoolPrefix(fields.into())));
+            self.out.push(Output::Ask(ticket, BackendRequest::SpoolPrefix(fields.into())));
         }
     }
 
@@ -374,10 +374,10 @@ impl Lmtp {
             Mode::Data(reader) => {
                 let mut text = BytesMut::new();
                 let end = reader.push(&bytes, &mut text);
-                self.take(text.freeze());
+                self.spool_octets(text.freeze());
                 if let Some(end) = end {
                     self.lines.feed(bytes.get(end..).unwrap_or_default());
-                    self.ended();
+                    self.message_ended();
                 }
             }
             Mode::Chunk { left, last } => {
@@ -385,7 +385,7 @@ impl Lmtp {
                 *left -= take as u64;
                 let (done, last) = (*left == 0, *last);
                 let chunk = bytes.split_to(take).freeze();
-                self.take(chunk);
+                self.spool_octets(chunk);
                 if done {
                     self.lines.feed(&bytes);
                     self.chunk_ended(last);
@@ -400,7 +400,7 @@ impl Lmtp {
         }
     }
 
-    fn take(&mut self, octets: Bytes) {
+    fn spool_octets(&mut self, octets: Bytes) {
         let max = self.options.message_bytes_max;
         let Some(transaction) = self.transaction.as_mut().filter(|transaction| transaction.begun) else {
             return;
@@ -412,36 +412,36 @@ impl Lmtp {
         if transaction.size > max {
             transaction.failed =
                 Some(Reply::new(552, Some("5.3.4"), "Message is larger than this server takes"));
-            self.out.push(Output::Ask(Ticket(0), Question::SpoolAbandon));
+            self.out.push(Output::Ask(Ticket(0), BackendRequest::SpoolAbandon));
             return;
         }
-        let room = HEADER_KEPT.saturating_sub(transaction.header.len());
+        let room = HEADER_BYTES_MAX.saturating_sub(transaction.header.len());
         transaction.header.extend(octets.iter().take(room));
         let ticket = transaction.spool;
-        self.out.push(Output::Ask(ticket, Question::SpoolWrite(octets)));
+        self.out.push(Output::Ask(ticket, BackendRequest::SpoolWrite(octets)));
     }
 
     fn chunk_ended(&mut self, last: bool) {
         self.mode = Mode::Commands;
         match &self.transaction {
-            None => self.say(503, "5.5.1", "MAIL first"),
-            Some(transaction) if !transaction.begun => self.say(503, "5.5.1", "No valid recipients"),
-            Some(_) if last => self.ended(),
+            None => self.respond(503, "5.5.1", "MAIL first"),
+            Some(transaction) if !transaction.begun => self.respond(503, "5.5.1", "No valid recipients"),
+            Some(_) if last => self.message_ended(),
             Some(transaction) => match transaction.failed.clone() {
                 Some(failed) => self.reply(&failed),
-                None => self.say(250, "2.0.0", "OK"),
+                None => self.respond(250, "2.0.0", "OK"),
             },
         }
     }
 
     /// Finishes spooling a fully received message, or refuses it if it has failed.
-    fn ended(&mut self) {
+    fn message_ended(&mut self) {
         self.mode = Mode::Commands;
         let Some(transaction) = &self.transaction else { return };
         match transaction.failed.clone() {
             Some(failed) => self.refuse_all(failed),
             None => {
-                let ticket = self.out.ask(Question::SpoolFinish { earlier: Vec::new() });
+                let ticket = self.out.request(BackendRequest::SpoolFinish { earlier: Vec::new() });
                 self.mode = Mode::Finishing(ticket);
             }
         }
@@ -480,35 +480,35 @@ impl Lmtp {
     /// Aborts the transaction and discards any spooled data.
     fn abandon(&mut self) {
         if self.transaction.take().is_some_and(|transaction| transaction.begun) {
-            self.out.push(Output::Ask(Ticket(0), Question::SpoolAbandon));
+            self.out.push(Output::Ask(Ticket(0), BackendRequest::SpoolAbandon));
         }
     }
 
-    fn answered(&mut self, ticket: Ticket, answer: Answer) {
+    fn answered(&mut self, ticket: Ticket, answer: BackendReply) {
         match answer {
-            Answer::Recipient(found) => {
+            BackendReply::Recipient(found) => {
                 if let Mode::Finding(asked, address) = &self.mode
                     && *asked == ticket
                 {
                     let address = address.clone();
-                    self.found(address, found);
+                    self.on_recipient(address, found);
                 }
             }
-            Answer::Spooled(spooled) => self.spooled(ticket, spooled),
-            Answer::Delivered(outcome) => self.delivered(ticket, outcome),
-            Answer::Sasl(_)
-            | Answer::Account(_)
-            | Answer::LoggedIn(_)
-            | Answer::Elsewhere(_)
-            | Answer::LoginFailed(_)
-            | Answer::Described(_)
-            | Answer::Octets(_)
-            | Answer::Found(_)
-            | Answer::Placed(_)
-            | Answer::Arranged(_)
-            | Answer::Heard(_)
-            | Answer::Checked(_)
-            | Answer::Locked(_) => self.close(Closing::Failed("unexpected backend reply".into())),
+            BackendReply::Spooled(spooled) => self.spooled(ticket, spooled),
+            BackendReply::Delivered(outcome) => self.delivered(ticket, outcome),
+            BackendReply::Sasl(_)
+            | BackendReply::Account(_)
+            | BackendReply::LoggedIn(_)
+            | BackendReply::Elsewhere(_)
+            | BackendReply::LoginFailed(_)
+            | BackendReply::Described(_)
+            | BackendReply::Octets(_)
+            | BackendReply::Found(_)
+            | BackendReply::Placed(_)
+            | BackendReply::Arranged(_)
+            | BackendReply::Heard(_)
+            | BackendReply::Checked(_)
+            | BackendReply::Locked(_) => self.close(CloseReason::Failed("unexpected backend reply".into())),
         }
     }
 }
@@ -545,7 +545,7 @@ impl Session for Lmtp {
             // An incomplete message is never delivered.
             Input::Received([]) => {
                 self.abandon();
-                self.close(Closing::ClientHungUp);
+                self.close(CloseReason::ClientHungUp);
             }
             Input::Received(bytes) => {
                 self.last_input = now;
@@ -568,7 +568,7 @@ impl Session for Lmtp {
             Input::Expired => {
                 if self.deadline().is_some_and(|deadline| deadline <= now) {
                     self.abandon();
-                    self.goodbye("Idle for too long", Closing::TimedOut("inactivity"));
+                    self.goodbye("Idle for too long", CloseReason::TimedOut("inactivity"));
                 }
             }
             Input::Stopping => self.stopping = true,
@@ -576,7 +576,7 @@ impl Session for Lmtp {
             Input::Leaving | Input::Staying | Input::Frozen | Input::Thawed => {}
             Input::Kicked(why) => {
                 self.abandon();
-                self.goodbye("Ended by the operator", Closing::Kicked(why));
+                self.goodbye("Ended by the operator", CloseReason::Kicked(why));
             }
             Input::Changed(_) => {}
         }
@@ -618,15 +618,15 @@ impl Session for Lmtp {
     }
 
     /// LMTP sessions are never moved, because an MTA retries after a temporary failure.
-    fn export(&self, _now: Instant) -> Option<Blob> {
+    fn export(&self, _now: Instant) -> Option<SessionExport> {
         None
     }
 
-    fn take_finished(&mut self) -> Option<Finished> {
+    fn take_finished(&mut self) -> Option<FinishedCommand> {
         self.tally.take()
     }
 
-    fn doing(&self) -> Doing {
+    fn activity(&self) -> SessionActivity {
         let command = match self.mode {
             Mode::Commands => "waiting",
             Mode::Data(_) => "DATA",
@@ -635,6 +635,6 @@ impl Session for Lmtp {
             Mode::Finishing(_) | Mode::Delivering(_) | Mode::Refusing(..) => "delivering",
             Mode::StartingTls => "STARTTLS",
         };
-        Doing { user: None, command, mailbox: None }
+        SessionActivity { user: None, command, mailbox: None }
     }
 }

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 
 use bytes::BytesMut;
 
-use crate::{OUTPUT_HIGH, Output, Question, Ticket};
+use crate::{BackendRequest, OUTPUT_HIGH, Output, Ticket};
 
 #[derive(Default)]
 pub(crate) struct Outbox {
@@ -23,7 +23,7 @@ pub(crate) struct Outbox {
 }
 
 impl Outbox {
-    pub(crate) fn ask(&mut self, question: Question) -> Ticket {
+    pub(crate) fn request(&mut self, question: BackendRequest) -> Ticket {
         self.last_ticket += 1;
         let ticket = Ticket(self.last_ticket);
         self.push(Output::Ask(ticket, question));
@@ -44,7 +44,7 @@ impl Outbox {
     }
 
     /// Whether another `octets` bytes of output may be produced now.
-    pub(crate) fn has_room(&self, octets: usize) -> bool {
+    pub(crate) fn has_capacity(&self, octets: usize) -> bool {
         self.under_way + self.queued + self.text.len() + octets <= OUTPUT_HIGH
     }
 
@@ -59,7 +59,7 @@ impl Outbox {
     }
 
     /// If there is unsent output, clears the whole queue and returns `true`.
-    pub(crate) fn take_back(&mut self) -> bool {
+    pub(crate) fn discard_unsent(&mut self) -> bool {
         let unsent = self.queued > 0 || !self.text.is_empty();
         if unsent {
             self.queue.clear();
@@ -94,12 +94,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_long_answer_leaves_in_pieces_and_what_follows_waits_for_it() {
+    fn long_output_is_chunked_and_later_items_wait_for_it() {
         let mut out = Outbox::default();
         out.text.resize(OUTPUT_HIGH + 7, b'x');
-        let ticket = out.ask(Question::SpoolBegin);
+        let ticket = out.request(BackendRequest::SpoolBegin);
         out.text.extend_from_slice(b"later");
-        assert!(!out.has_room(0));
+        assert!(!out.has_capacity(0));
         assert!(matches!(out.next(), Some(Output::Send(first)) if first.len() == OUTPUT_HIGH));
         assert!(out.next().is_none(), "the driver has all that it may have");
         out.drained();
@@ -110,11 +110,11 @@ mod tests {
     }
 
     #[test]
-    fn what_was_not_handed_out_can_be_taken_back() {
+    fn unsent_output_can_be_discarded() {
         let mut out = Outbox::default();
-        assert!(!out.take_back());
+        assert!(!out.discard_unsent());
         out.text.extend_from_slice(b"old news");
         out.push(Output::StartTls);
-        assert!(out.take_back() && out.is_empty() && out.has_room(OUTPUT_HIGH));
+        assert!(out.discard_unsent() && out.is_empty() && out.has_capacity(OUTPUT_HIGH));
     }
 }

@@ -16,13 +16,13 @@ use std::sync::Arc;
 use account::{MailboxView, MessageView};
 use model::{ContentId, EntryId, Keyword, MailboxId, MessageId, ModSeq, SystemFlags, Uid, UidValidity};
 
-use crate::blob::{BlobRefused, Reader, Writer};
+use crate::blob::{Reader, ResumeError, Writer};
 
 /// Maximum expunged messages in a restored view. A client that is further behind must reconnect.
-const GONE_MAX: usize = 100_000;
+const EXPUNGED_MAX: usize = 100_000;
 
 /// A client's view of a mailbox, restored from an export.
-pub(crate) struct Picture {
+pub(crate) struct MailboxExport {
     pub(crate) view: Arc<MailboxView>,
     /// Number of messages expunged after the export was written. Only their UIDs and flags are known.
     pub(crate) unknown: usize,
@@ -51,7 +51,7 @@ pub(crate) fn write(out: &mut Writer, held: &MailboxView, latest: Option<&Mailbo
 /// Writes the UIDs as ranges.
 fn write_uids(out: &mut Writer, held: &MailboxView) {
     let mut runs: Vec<(u32, u32)> = Vec::new();
-    for uid in held.marks_from(0).map(|message| message.uid.get()) {
+    for uid in held.flags_from(0).map(|message| message.uid.get()) {
         match runs.last_mut() {
             Some((_, last)) if *last + 1 == uid => *last = uid,
             Some(_) | None => runs.push((uid, uid)),
@@ -72,13 +72,13 @@ pub(crate) fn write_runs(out: &mut Writer, runs: &[(u32, u32)]) {
     }
 }
 
-pub(crate) fn read_runs(from: &mut Reader<'_>) -> Result<Vec<(u32, u32)>, BlobRefused> {
+pub(crate) fn read_runs(from: &mut Reader<'_>) -> Result<Vec<(u32, u32)>, ResumeError> {
     let mut next = 0u32;
     from.list(|from| {
         let (gap, more) = (from.number_32()?, from.number_32()?);
         let first = next.checked_add(gap).filter(|first| *first > next);
         let run = first.and_then(|first| Some((first, first.checked_add(more)?)));
-        let run = run.ok_or(BlobRefused::Garbled("ranges are not ascending"))?;
+        let run = run.ok_or(ResumeError::Garbled("ranges are not ascending"))?;
         next = run.1;
         Ok(run)
     })
@@ -91,7 +91,7 @@ fn write_flags(out: &mut Writer, held: &MailboxView) {
     let mut sets: BTreeMap<Vec<usize>, usize> = BTreeMap::new();
     let mut last: (Option<Arc<[Keyword]>>, usize) = (None, 0);
     let mut runs: Vec<(u64, u8, usize)> = Vec::new();
-    for message in held.marks_from(0) {
+    for message in held.flags_from(0) {
         let keywords = message.keywords;
         if last.0 != keywords {
             let number = |word: &Keyword| {
@@ -147,7 +147,7 @@ fn write_message(out: &mut Writer, message: &MessageView) {
     out.text(message.uidl.as_deref().unwrap_or_default());
 }
 
-fn read_message(from: &mut Reader<'_>) -> Result<MessageView, BlobRefused> {
+fn read_message(from: &mut Reader<'_>) -> Result<MessageView, ResumeError> {
     let uid = read_uid(from)?;
     let flags = SystemFlags::from_bits(from.byte()?);
     let keywords = from.list(read_keyword)?;
@@ -177,16 +177,16 @@ fn read_message(from: &mut Reader<'_>) -> Result<MessageView, BlobRefused> {
     })
 }
 
-pub(crate) fn read_uid(from: &mut Reader<'_>) -> Result<Uid, BlobRefused> {
-    Uid::new(from.number_32()?).ok_or(BlobRefused::Garbled("invalid UID"))
+pub(crate) fn read_uid(from: &mut Reader<'_>) -> Result<Uid, ResumeError> {
+    Uid::new(from.number_32()?).ok_or(ResumeError::Garbled("invalid UID"))
 }
 
-pub(crate) fn read_keyword(from: &mut Reader<'_>) -> Result<Keyword, BlobRefused> {
-    Keyword::new(from.text()?).ok_or(BlobRefused::Garbled("invalid keyword"))
+pub(crate) fn read_keyword(from: &mut Reader<'_>) -> Result<Keyword, ResumeError> {
+    Keyword::new(from.text()?).ok_or(ResumeError::Garbled("invalid keyword"))
 }
 
 /// A decoded mailbox export, before it is combined with the current view.
-struct Told {
+struct DecodedView {
     id: MailboxId,
     uid_validity: UidValidity,
     uid_next: Uid,
@@ -197,10 +197,10 @@ struct Told {
     gone: BTreeMap<Uid, MessageView>,
 }
 
-fn read_told(from: &mut Reader<'_>) -> Result<Told, BlobRefused> {
+fn decode(from: &mut Reader<'_>) -> Result<DecodedView, ResumeError> {
     let id = MailboxId::from_bytes(from.array()?);
     let uid_validity = UidValidity::new(from.number_32()?);
-    let uid_validity = uid_validity.ok_or(BlobRefused::Garbled("invalid UIDVALIDITY"))?;
+    let uid_validity = uid_validity.ok_or(ResumeError::Garbled("invalid UIDVALIDITY"))?;
     let (uid_next, highest_modseq) = (read_uid(from)?, ModSeq(from.number()?));
     let uids = read_runs(from)?;
     let words = from.list(read_keyword)?;
@@ -208,42 +208,42 @@ fn read_told(from: &mut Reader<'_>) -> Result<Told, BlobRefused> {
     sets.extend(from.list(|from| {
         let set = from.list(|from| {
             let word = usize::try_from(from.number()?).ok().and_then(|word| words.get(word));
-            word.cloned().ok_or(BlobRefused::Garbled("keyword index out of range"))
+            word.cloned().ok_or(ResumeError::Garbled("keyword index out of range"))
         });
         Ok(Some(set?.into()))
     })?);
     let flags = from.list(|from| {
         let (count, flags) = (from.number()?, from.byte()?);
         let set = usize::try_from(from.number()?).ok().filter(|set| *set < sets.len());
-        Ok((count, flags, set.ok_or(BlobRefused::Garbled("keyword set index out of range"))?))
+        Ok((count, flags, set.ok_or(ResumeError::Garbled("keyword set index out of range"))?))
     })?;
     let gone = from.list(read_message)?;
     let gone = gone.into_iter().map(|message| (message.uid, message)).collect();
-    Ok(Told { id, uid_validity, uid_next, highest_modseq, uids, sets, flags, gone })
+    Ok(DecodedView { id, uid_validity, uid_next, highest_modseq, uids, sets, flags, gone })
 }
 
 /// Restores an exported view. `find` returns the current view for a mailbox ID.
 pub(crate) fn read(
     from: &mut Reader<'_>,
     find: impl FnOnce(MailboxId) -> Option<Arc<MailboxView>>,
-) -> Result<Picture, BlobRefused> {
-    let told = read_told(from)?;
+) -> Result<MailboxExport, ResumeError> {
+    let told = decode(from)?;
     let latest = find(told.id).filter(|latest| latest.uid_validity == told.uid_validity);
     let Some(latest) = latest else {
         // The session will only report that the mailbox is gone, so an empty view is enough.
         let empty = MailboxView::from_messages(told.id, told.uid_validity, Vec::new());
-        return Ok(Picture { view: Arc::new(empty), unknown: 0 });
+        return Ok(MailboxExport { view: Arc::new(empty), unknown: 0 });
     };
-    lay_over(told, &latest)
+    rebuild_view(told, &latest)
 }
 
-fn lay_over(mut told: Told, latest: &Arc<MailboxView>) -> Result<Picture, BlobRefused> {
+fn rebuild_view(mut told: DecodedView, latest: &Arc<MailboxView>) -> Result<MailboxExport, ResumeError> {
     let uids = told.uids.iter().map(|(first, last)| u64::from(last - first) + 1).sum();
     let flagged = told.flags.iter().fold(0, |sum: u64, (count, ..)| sum.saturating_add(*count));
     let is_as_far = (told.uid_next, told.highest_modseq) == (latest.uid_next, latest.highest_modseq);
     // Usually nothing has changed. Detect that without reading the messages of a large mailbox.
     if is_as_far && told.gone.is_empty() && [uids, flagged] == [u64::from(latest.len()); 2] {
-        return Ok(Picture { view: Arc::clone(latest), unknown: 0 });
+        return Ok(MailboxExport { view: Arc::clone(latest), unknown: 0 });
     }
     let mut present = latest.iter().peekable();
     let mut flags = std::mem::take(&mut told.flags).into_iter().peekable();
@@ -251,32 +251,32 @@ fn lay_over(mut told: Told, latest: &Arc<MailboxView>) -> Result<Picture, BlobRe
     let (mut gone, mut unknown) = (0, 0);
     for (first, last) in std::mem::take(&mut told.uids) {
         for number in first..=last {
-            let uid = Uid::new(number).ok_or(BlobRefused::Garbled("invalid UID"))?;
+            let uid = Uid::new(number).ok_or(ResumeError::Garbled("invalid UID"))?;
             let (bits, set) = next_flags(&mut flags)?;
-            let known = Known {
+            let known = ReportedFlags {
                 flags: SystemFlags::from_bits(bits),
                 keywords: told.sets.get(set).cloned().flatten(),
             };
-            match at(&mut present, uid) {
+            match seek_uid(&mut present, uid) {
                 Some(message) if message.modseq <= told.highest_modseq => messages.push(message),
                 Some(message) => {
                     same = false;
-                    messages.push(known.over(message, told.highest_modseq));
+                    messages.push(known.apply_to(message, told.highest_modseq));
                 }
                 None => {
                     (same, gone) = (false, gone + 1);
-                    if gone > GONE_MAX {
-                        return Err(BlobRefused::Changed("too many unreported expunges"));
+                    if gone > EXPUNGED_MAX {
+                        return Err(ResumeError::Changed("too many unreported expunges"));
                     }
                     let before = told.gone.remove(&uid);
                     unknown += usize::from(before.is_none());
-                    messages.push(before.unwrap_or_else(|| known.alone(uid, told.highest_modseq)));
+                    messages.push(before.unwrap_or_else(|| known.placeholder(uid, told.highest_modseq)));
                 }
             }
         }
     }
     if flags.next().is_some() {
-        return Err(BlobRefused::Garbled("more flag entries than messages"));
+        return Err(ResumeError::Garbled("more flag entries than messages"));
     }
     same &= messages.len() == latest.len() as usize;
     let view = if same && is_as_far {
@@ -284,11 +284,11 @@ fn lay_over(mut told: Told, latest: &Arc<MailboxView>) -> Result<Picture, BlobRe
     } else {
         Arc::new(latest.as_known(told.uid_next, told.highest_modseq, messages))
     };
-    Ok(Picture { view, unknown })
+    Ok(MailboxExport { view, unknown })
 }
 
 /// Advances to the message with this UID, if it exists. Calls must use ascending UIDs.
-fn at(present: &mut Peekable<impl Iterator<Item = MessageView>>, uid: Uid) -> Option<MessageView> {
+fn seek_uid(present: &mut Peekable<impl Iterator<Item = MessageView>>, uid: Uid) -> Option<MessageView> {
     while present.next_if(|message| message.uid < uid).is_some() {}
     present.next_if(|message| message.uid == uid)
 }
@@ -296,9 +296,9 @@ fn at(present: &mut Peekable<impl Iterator<Item = MessageView>>, uid: Uid) -> Op
 /// Returns the flag bits and keyword set index of the next message.
 fn next_flags(
     runs: &mut Peekable<impl Iterator<Item = (u64, u8, usize)>>,
-) -> Result<(u8, usize), BlobRefused> {
+) -> Result<(u8, usize), ResumeError> {
     while runs.next_if(|(count, _, _)| *count == 0).is_some() {}
-    let (count, flags, set) = runs.peek_mut().ok_or(BlobRefused::Garbled("too few flag entries"))?;
+    let (count, flags, set) = runs.peek_mut().ok_or(ResumeError::Garbled("too few flag entries"))?;
     *count -= 1;
     let next = (*flags, *set);
     runs.next_if(|(count, _, _)| *count == 0);
@@ -306,19 +306,19 @@ fn next_flags(
 }
 
 /// A message's flags as last reported to the client.
-struct Known {
+struct ReportedFlags {
     flags: SystemFlags,
     keywords: Keywords,
 }
 
-impl Known {
+impl ReportedFlags {
     /// Restores the client's version of a message that has changed since.
-    fn over(self, message: MessageView, modseq: ModSeq) -> MessageView {
+    fn apply_to(self, message: MessageView, modseq: ModSeq) -> MessageView {
         MessageView { flags: self.flags, keywords: self.keywords, modseq, ..message }
     }
 
     /// Builds a placeholder for a message that was expunged after the export.
-    fn alone(self, uid: Uid, modseq: ModSeq) -> MessageView {
+    fn placeholder(self, uid: Uid, modseq: ModSeq) -> MessageView {
         MessageView { flags: self.flags, keywords: self.keywords, ..MessageView::blank(uid, modseq) }
     }
 }

@@ -100,7 +100,7 @@ pub fn lmtp(refused: &Refused) -> LmtpReply {
 
 impl LmtpReply {
     /// Rebuilds a reply received from another node. An unrecognized enhanced code becomes 4.0.0 or 5.0.0.
-    pub fn of(code: u16, enhanced: &str, text: String) -> Self {
+    pub fn from_remote(code: u16, enhanced: &str, text: String) -> Self {
         const KNOWN: [&str; 12] = [
             "4.2.0", "4.2.1", "4.2.2", "4.3.0", "4.3.1", "4.3.2", "5.1.1", "5.1.3", "5.2.0", "5.2.2",
             "5.3.4", "5.7.1",
@@ -187,14 +187,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_change_of_unknown_fate_is_neither_done_nor_refused() {
+    fn an_unknown_outcome_is_neither_success_nor_refusal() {
         assert_eq!(imap(&Refused::Unknown, false), None);
         assert_eq!(lmtp(&Refused::Unknown).code, 451);
         assert_eq!(pop3(&Refused::Unknown), None);
     }
 
     #[test]
-    fn reasons_that_pass_are_temporary_everywhere() {
+    fn retryable_errors_are_temporary_in_every_protocol() {
         let full = Refused::NoSpace(String::new());
         for refused in [Refused::Deposed, Refused::NoMajority, Refused::NotStored(String::new()), full] {
             let code = imap(&refused, true).unwrap().code;
@@ -206,15 +206,15 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_from_another_node_is_told_as_it_was_worded() {
+    fn a_reply_from_another_node_keeps_known_codes() {
         let ours = lmtp(&Refused::OverQuota { what: "bytes", used: 1, limit: 1, more: 1 });
-        assert_eq!(LmtpReply::of(ours.code, ours.enhanced, ours.text.clone()), ours);
-        assert_eq!(LmtpReply::of(450, "9.9.9", String::new()).enhanced, "4.0.0");
-        assert_eq!(LmtpReply::of(550, "4.2.0", String::new()).enhanced, "5.0.0");
+        assert_eq!(LmtpReply::from_remote(ours.code, ours.enhanced, ours.text.clone()), ours);
+        assert_eq!(LmtpReply::from_remote(450, "9.9.9", String::new()).enhanced, "4.0.0");
+        assert_eq!(LmtpReply::from_remote(550, "4.2.0", String::new()).enhanced, "5.0.0");
     }
 
     #[test]
-    fn a_missing_target_invites_to_create_it() {
+    fn a_missing_destination_gets_trycreate() {
         let refused = Refused::NoMailbox(model::MailboxName::inbox());
         assert_eq!(imap(&refused, true).unwrap().code, Some(Code::TryCreate));
         assert_eq!(imap(&refused, false).unwrap().code, Some(Code::Nonexistent));

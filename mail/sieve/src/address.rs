@@ -1,12 +1,12 @@
 //! Address parts for comparison (RFC 5228 §2.7.4, RFC 5233), and validation of outgoing addresses.
 
-use crate::Mistake;
+use crate::SieveError;
 use crate::arguments::Arguments;
 use crate::check::Checker;
 
 /// The part of an address that a test compares.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Part {
+pub(crate) enum AddressPart {
     All,
     Local,
     Domain,
@@ -16,8 +16,8 @@ pub(crate) enum Part {
     Detail,
 }
 
-impl Part {
-    pub(crate) fn read(checker: &Checker, a: &mut Arguments<'_>) -> Result<Self, Mistake> {
+impl AddressPart {
+    pub(crate) fn read(checker: &Checker, a: &mut Arguments<'_>) -> Result<Self, SieveError> {
         let mut parts = Vec::new();
         for (tag, part) in [("all", Self::All), ("localpart", Self::Local), ("domain", Self::Domain)] {
             parts.extend(a.tag(tag).then_some(part));
@@ -31,11 +31,11 @@ impl Part {
         match parts.as_slice() {
             [] => Ok(Self::All),
             [part] => Ok(*part),
-            _ => Err(a.mistake("only one of :all, :localpart, :domain, :user and :detail can be used")),
+            _ => Err(a.error("only one of :all, :localpart, :domain, :user and :detail can be used")),
         }
     }
 
-    pub(crate) fn of(self, local: &str, domain: &str, delimiter: &str) -> Option<String> {
+    pub(crate) fn extract(self, local: &str, domain: &str, delimiter: &str) -> Option<String> {
         let split = (!delimiter.is_empty()).then(|| local.split_once(delimiter)).flatten();
         let part = match self {
             Self::All if domain.is_empty() => local,
@@ -75,15 +75,15 @@ mod tests {
 
     #[test]
     fn details_follow_the_first_delimiter() {
-        assert_eq!(Part::User.of("ada+a+b", "x", "+").unwrap(), "ada");
-        assert_eq!(Part::Detail.of("ada+a+b", "x", "+").unwrap(), "a+b");
-        assert_eq!(Part::Detail.of("ada", "x", "+"), None);
-        assert_eq!(Part::Detail.of("ada+a", "x", ""), None);
-        assert_eq!(Part::User.of("ada+a", "x", "").unwrap(), "ada+a");
+        assert_eq!(AddressPart::User.extract("ada+a+b", "x", "+").unwrap(), "ada");
+        assert_eq!(AddressPart::Detail.extract("ada+a+b", "x", "+").unwrap(), "a+b");
+        assert_eq!(AddressPart::Detail.extract("ada", "x", "+"), None);
+        assert_eq!(AddressPart::Detail.extract("ada+a", "x", ""), None);
+        assert_eq!(AddressPart::User.extract("ada+a", "x", "").unwrap(), "ada+a");
     }
 
     #[test]
-    fn only_what_can_be_sent_to_is_an_address() {
+    fn sendable_accepts_only_deliverable_addresses() {
         assert_eq!(sendable("Ada <ada@example.org>").unwrap(), "ada@example.org");
         assert_eq!(sendable("ada+x@example.org").unwrap(), "ada+x@example.org");
         for (text, address) in [

@@ -2,7 +2,7 @@
 //!
 //! Tagged arguments precede positional ones and may appear in any order (RFC 5228 §2.6.2).
 
-use crate::Mistake;
+use crate::SieveError;
 use crate::tree::{Argument, Node, Value};
 
 pub(crate) struct Arguments<'n> {
@@ -17,8 +17,8 @@ impl<'n> Arguments<'n> {
         Self { name: &node.name, line: node.line, left: node.arguments.iter().collect() }
     }
 
-    pub(crate) fn mistake(&self, text: impl std::fmt::Display) -> Mistake {
-        Mistake::new(self.line, format!("'{}': {text}", self.name))
+    pub(crate) fn error(&self, text: impl std::fmt::Display) -> SieveError {
+        SieveError::new(self.line, format!("'{}': {text}", self.name))
     }
 
     /// Consumes `:tag` if it is present.
@@ -31,62 +31,64 @@ impl<'n> Arguments<'n> {
     }
 
     /// Consumes `:tag value` if it is present.
-    fn valued(&mut self, tag: &str) -> Result<Option<&'n Value>, Mistake> {
+    fn valued(&mut self, tag: &str) -> Result<Option<&'n Value>, SieveError> {
         let Some(at) = self.find(tag) else { return Ok(None) };
         self.left.remove(at);
         let is_value = self.left.get(at).is_some_and(|next| !matches!(next.value, Value::Tag(_)));
         if !is_value {
-            return Err(self.mistake(format!("a value must follow ':{tag}'")));
+            return Err(self.error(format!("a value must follow ':{tag}'")));
         }
         Ok(Some(&self.left.remove(at).value))
     }
 
-    pub(crate) fn tag_text(&mut self, tag: &str) -> Result<Option<&'n str>, Mistake> {
+    pub(crate) fn tag_text(&mut self, tag: &str) -> Result<Option<&'n str>, SieveError> {
         match self.valued(tag)? {
             None => Ok(None),
             Some(Value::Text(text)) => Ok(Some(text)),
             Some(Value::Tag(_) | Value::Number(_) | Value::List(_)) => {
-                Err(self.mistake(format!("a text in double quotes must follow ':{tag}'")))
+                Err(self.error(format!("a text in double quotes must follow ':{tag}'")))
             }
         }
     }
 
-    pub(crate) fn tag_texts(&mut self, tag: &str) -> Result<Option<Vec<&'n str>>, Mistake> {
+    pub(crate) fn tag_texts(&mut self, tag: &str) -> Result<Option<Vec<&'n str>>, SieveError> {
         match self.valued(tag)? {
             None => Ok(None),
             Some(value) => match texts(value) {
                 Some(texts) => Ok(Some(texts)),
-                None => Err(self.mistake(format!("texts in double quotes must follow ':{tag}'"))),
+                None => Err(self.error(format!("texts in double quotes must follow ':{tag}'"))),
             },
         }
     }
 
-    pub(crate) fn tag_number(&mut self, tag: &str) -> Result<Option<u64>, Mistake> {
+    pub(crate) fn tag_number(&mut self, tag: &str) -> Result<Option<u64>, SieveError> {
         match self.valued(tag)? {
             None => Ok(None),
             Some(Value::Number(number)) => Ok(Some(*number)),
             Some(Value::Tag(_) | Value::Text(_) | Value::List(_)) => {
-                Err(self.mistake(format!("a number must follow ':{tag}'")))
+                Err(self.error(format!("a number must follow ':{tag}'")))
             }
         }
     }
 
     /// Consumes the next argument as a string. `what` describes the argument in error messages.
-    pub(crate) fn text(&mut self, what: &str) -> Result<&'n str, Mistake> {
+    pub(crate) fn text(&mut self, what: &str) -> Result<&'n str, SieveError> {
         let value = self.next(what)?;
-        let Value::Text(text) = value else { return Err(self.is_no(what, "a text in double quotes", value)) };
+        let Value::Text(text) = value else {
+            return Err(self.type_error(what, "a text in double quotes", value));
+        };
         Ok(text)
     }
 
     /// Consumes the next argument as a string or a string list.
-    pub(crate) fn texts(&mut self, what: &str) -> Result<Vec<&'n str>, Mistake> {
+    pub(crate) fn texts(&mut self, what: &str) -> Result<Vec<&'n str>, SieveError> {
         let value = self.next(what)?;
-        texts(value).ok_or_else(|| self.is_no(what, "a text in double quotes, or a list of them", value))
+        texts(value).ok_or_else(|| self.type_error(what, "a text in double quotes, or a list of them", value))
     }
 
-    pub(crate) fn number(&mut self, what: &str) -> Result<u64, Mistake> {
+    pub(crate) fn number(&mut self, what: &str) -> Result<u64, SieveError> {
         let value = self.next(what)?;
-        let Value::Number(number) = value else { return Err(self.is_no(what, "a number", value)) };
+        let Value::Number(number) = value else { return Err(self.type_error(what, "a number", value)) };
         Ok(*number)
     }
 
@@ -96,20 +98,20 @@ impl<'n> Arguments<'n> {
     }
 
     /// Fails if any argument is unconsumed.
-    pub(crate) fn end(self) -> Result<(), Mistake> {
+    pub(crate) fn end(self) -> Result<(), SieveError> {
         let Some(left) = self.left.first() else { return Ok(()) };
-        let shown = shown(&left.value);
-        Err(Mistake::new(left.line, format!("'{}' takes no {shown} here", self.name)))
+        let shown = describe(&left.value);
+        Err(SieveError::new(left.line, format!("'{}' takes no {shown} here", self.name)))
     }
 
     fn find(&self, tag: &str) -> Option<usize> {
         self.left.iter().position(|argument| matches!(&argument.value, Value::Tag(name) if name == tag))
     }
 
-    fn next(&mut self, what: &str) -> Result<&'n Value, Mistake> {
+    fn next(&mut self, what: &str) -> Result<&'n Value, SieveError> {
         match self.left.first() {
-            None => Err(self.mistake(format!("{what} is missing"))),
-            Some(Argument { line, value: Value::Tag(tag) }) => Err(Mistake::new(
+            None => Err(self.error(format!("{what} is missing"))),
+            Some(Argument { line, value: Value::Tag(tag) }) => Err(SieveError::new(
                 *line,
                 format!("'{}' knows no ':{tag}', or not together with the others", self.name),
             )),
@@ -117,8 +119,8 @@ impl<'n> Arguments<'n> {
         }
     }
 
-    fn is_no(&self, what: &str, wanted: &str, value: &Value) -> Mistake {
-        self.mistake(format!("{what} must be {wanted}, not {}", shown(value)))
+    fn type_error(&self, what: &str, wanted: &str, value: &Value) -> SieveError {
+        self.error(format!("{what} must be {wanted}, not {}", describe(value)))
     }
 }
 
@@ -130,7 +132,7 @@ fn texts(value: &Value) -> Option<Vec<&str>> {
     }
 }
 
-fn shown(value: &Value) -> String {
+fn describe(value: &Value) -> String {
     match value {
         Value::Tag(tag) => format!("':{tag}'"),
         Value::Number(number) => format!("number {number}"),

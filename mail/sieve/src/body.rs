@@ -5,11 +5,11 @@
 
 use message::decode::undeclared;
 
-use crate::Mistake;
+use crate::SieveError;
 use crate::arguments::Arguments;
 use crate::check::Checker;
 use crate::matching::{Keys, Matcher};
-use crate::parts::{Kind, PART_BYTES_MAX, Part};
+use crate::parts::{FlatPart, Kind, PART_BYTES_MAX};
 use crate::run::Run;
 use crate::text::Text;
 
@@ -17,7 +17,7 @@ use crate::text::Text;
 const TYPE_BYTES: usize = 16;
 
 #[derive(Debug)]
-enum What {
+enum BodyTransform {
     /// The undecoded message body.
     Raw,
     /// The visible text of `text/*` parts.
@@ -28,40 +28,40 @@ enum What {
 
 #[derive(Debug)]
 pub(crate) struct BodyTest {
-    what: What,
+    what: BodyTransform,
     matcher: Matcher,
     keys: Keys,
 }
 
-pub(crate) fn body(checker: &mut Checker, a: &mut Arguments<'_>) -> Result<BodyTest, Mistake> {
+pub(crate) fn body(checker: &mut Checker, a: &mut Arguments<'_>) -> Result<BodyTest, SieveError> {
     checker.needs("body", "'body'", a.line)?;
     checker.reads_body = true;
     let (raw, text, content) = (a.tag("raw"), a.tag("text"), a.tag_texts("content")?);
     let what = match (raw, text, content) {
-        (true, false, None) => What::Raw,
-        (false, _, None) => What::Text,
-        (false, false, Some(types)) => What::Content(checker.texts(&types, a.line)?),
-        (_, _, _) => return Err(a.mistake("only one of :raw, :text and :content can be used")),
+        (true, false, None) => BodyTransform::Raw,
+        (false, _, None) => BodyTransform::Text,
+        (false, false, Some(types)) => BodyTransform::Content(checker.texts(&types, a.line)?),
+        (_, _, _) => return Err(a.error("only one of :raw, :text and :content can be used")),
     };
     let matcher = checker.matcher(a)?;
     Ok(BodyTest { what, matcher, keys: checker.keys(matcher, a)? })
 }
 
 impl BodyTest {
-    pub(crate) fn run(&self, run: &mut Run<'_>) -> Result<bool, Mistake> {
+    pub(crate) fn run(&self, run: &mut Run<'_>) -> Result<bool, SieveError> {
         let octets = run.mail.octets;
-        run.pass(4 * octets.len())?;
+        run.charge_scan(4 * octets.len())?;
         let parts = run.parts()?;
         let values = match &self.what {
-            What::Raw => {
+            BodyTransform::Raw => {
                 let message = parts.first().filter(|message| message.has_body(octets));
                 message.map(|message| raw(message.body.of(octets))).into_iter().collect()
             }
-            What::Text => values(&parts, octets, &["text".to_owned()], Part::shown),
-            What::Content(types) => {
+            BodyTransform::Text => values(&parts, octets, &["text".to_owned()], FlatPart::visible_text),
+            BodyTransform::Content(types) => {
                 let types = run.texts(types)?;
-                run.pass(TYPE_BYTES.saturating_mul(parts.len()).saturating_mul(types.len()))?;
-                values(&parts, octets, &types, Part::decoded)
+                run.charge_scan(TYPE_BYTES.saturating_mul(parts.len()).saturating_mul(types.len()))?;
+                values(&parts, octets, &types, FlatPart::decoded)
             }
         };
         // "MUST NOT set match variables" (RFC 5173 §6).
@@ -71,8 +71,14 @@ impl BodyTest {
 
 /// Returns the text of each part that matches `types` and has a body. A multipart contributes its prologue
 /// and epilogue, and an embedded message contributes its header (RFC 5173 §5.2).
-fn values(parts: &[Part], octets: &[u8], types: &[String], read: fn(&Part, &[u8]) -> String) -> Vec<String> {
-    let is_wanted = |part: &Part| part.has_body(octets) && types.iter().any(|wanted| is_type(part, wanted));
+fn values(
+    parts: &[FlatPart],
+    octets: &[u8],
+    types: &[String],
+    read: fn(&FlatPart, &[u8]) -> String,
+) -> Vec<String> {
+    let is_wanted =
+        |part: &FlatPart| part.has_body(octets) && types.iter().any(|wanted| is_type(part, wanted));
     let mut values = Vec::new();
     for (at, part) in parts.iter().enumerate().filter(|(_, part)| is_wanted(part)) {
         match part.kind {
@@ -91,7 +97,7 @@ fn raw(octets: &[u8]) -> String {
 }
 
 /// `""` matches every type, and `"text"` matches `text/*` (RFC 5173 §5.2).
-fn is_type(part: &Part, wanted: &str) -> bool {
+fn is_type(part: &FlatPart, wanted: &str) -> bool {
     let kind = &part.mime.content_type;
     match wanted.split_once('/') {
         Some((main, subtype)) => kind.is(main, subtype),

@@ -4,14 +4,14 @@ use std::collections::BTreeSet;
 
 use crate::arguments::Arguments;
 use crate::headers::{AddressTest, EnvelopeTest, ExistsTest, HeaderTest};
-use crate::matching::{Comparator, Keys, Kind, Matcher};
-use crate::mistake::MISTAKES_MAX;
+use crate::matching::{Comparator, Keys, MatchType, Matcher};
+use crate::mistake::ERRORS_MAX;
 use crate::program::{Block, Statement, Test};
 use crate::relation::Relation;
 use crate::text::{Text, decode_characters};
 use crate::tree::Node;
 use crate::{
-    Mistake, Mistakes, Program, body, date, duplicate, editheader, environment, extension, extracttext,
+    Program, SieveError, SieveErrors, body, date, duplicate, editheader, environment, extension, extracttext,
     flags, foreverypart, include, mailbox, notify, redirect, regexes, reject, vacation, variables,
 };
 
@@ -19,8 +19,8 @@ use crate::{
 #[derive(Default)]
 pub(crate) struct Checker {
     required: BTreeSet<&'static str>,
-    mistakes: Vec<Mistake>,
-    regexes: regexes::Total,
+    mistakes: Vec<SieveError>,
+    regexes: regexes::RegexUsage,
     /// True once an `ihave` has named an unsupported extension. Later errors are deferred to run time.
     is_missing: bool,
     pub(crate) reads_body: bool,
@@ -29,11 +29,11 @@ pub(crate) struct Checker {
 }
 
 /// Validates and compiles a whole script.
-pub(crate) fn program(tree: &[Node]) -> Result<Program, Mistakes> {
+pub(crate) fn program(tree: &[Node]) -> Result<Program, SieveErrors> {
     let mut checker = Checker::default();
     let rest = checker.requires(tree);
     let block = checker.block(rest);
-    match Mistakes::of(checker.mistakes) {
+    match SieveErrors::of(checker.mistakes) {
         Some(mistakes) => Err(mistakes),
         None => Ok(Program { block, reads_body: checker.reads_body, regex_bytes: checker.regexes.bytes }),
     }
@@ -53,20 +53,20 @@ impl Checker {
         rest
     }
 
-    fn require(&mut self, node: &Node) -> Result<(), Mistake> {
-        plain(node)?;
+    fn require(&mut self, node: &Node) -> Result<(), SieveError> {
+        ensure_leaf(node)?;
         let mut arguments = Arguments::of(node);
         for name in arguments.texts("the name of an extension")? {
             match extension::known(name) {
                 Some(known) => self.add(known),
                 // Each error lists every supported extension, so limit how many are built.
-                None if self.mistakes.len() >= MISTAKES_MAX => break,
+                None if self.mistakes.len() >= ERRORS_MAX => break,
                 None => {
                     let text = format!(
                         "this server has no extension \"{name}\"; it has {}",
                         extension::EXTENSIONS.join(", ")
                     );
-                    self.mistakes.push(Mistake::new(node.line, text));
+                    self.mistakes.push(SieveError::new(node.line, text));
                 }
             }
         }
@@ -86,11 +86,14 @@ impl Checker {
     }
 
     /// Fails unless the script required `extension`. `what` names the feature in the error.
-    pub(crate) fn needs(&self, extension: &str, what: &str, line: u32) -> Result<(), Mistake> {
+    pub(crate) fn needs(&self, extension: &str, what: &str, line: u32) -> Result<(), SieveError> {
         if self.has(extension) {
             return Ok(());
         }
-        Err(Mistake::new(line, format!("{what} needs 'require \"{extension}\";' at the start of the script")))
+        Err(SieveError::new(
+            line,
+            format!("{what} needs 'require \"{extension}\";' at the start of the script"),
+        ))
     }
 
     /// Compiles a block. After a failed `ihave`, unknown commands are errors only if they are executed (RFC
@@ -118,16 +121,16 @@ impl Checker {
         block
     }
 
-    fn branches(&mut self, first: &Node, others: &[Node]) -> Result<Statement, Mistake> {
+    fn branches(&mut self, first: &Node, others: &[Node]) -> Result<Statement, SieveError> {
         let mut branches = Vec::new();
         let mut is_over = false;
         for node in std::iter::once(first).chain(others) {
             if is_over {
-                return Err(Mistake::new(node.line, format!("'{}' cannot follow 'else'", node.name)));
+                return Err(SieveError::new(node.line, format!("'{}' cannot follow 'else'", node.name)));
             }
             Arguments::of(node).end()?;
             let Some(block) = &node.block else {
-                return Err(Mistake::new(
+                return Err(SieveError::new(
                     node.line,
                     format!("a block in braces must follow '{}'", node.name),
                 ));
@@ -137,10 +140,10 @@ impl Checker {
                     is_over = true;
                     None
                 }
-                ("else", _) => return Err(Mistake::new(node.line, "'else' takes no test; write 'elsif'")),
+                ("else", _) => return Err(SieveError::new(node.line, "'else' takes no test; write 'elsif'")),
                 (_, [test]) => Some(self.test(test)),
                 (name, _) => {
-                    return Err(Mistake::new(
+                    return Err(SieveError::new(
                         node.line,
                         format!("'{name}' takes one test; join several with anyof(...) or allof(...)"),
                     ));
@@ -152,15 +155,15 @@ impl Checker {
         Ok(Statement::If(branches))
     }
 
-    fn command(&mut self, node: &Node) -> Result<Statement, Mistake> {
+    fn command(&mut self, node: &Node) -> Result<Statement, SieveError> {
         if matches!(node.name.as_str(), "elsif" | "else") {
             let text = format!("'{}' must follow the block of an 'if'", node.name);
-            return Err(Mistake::new(node.line, text));
+            return Err(SieveError::new(node.line, text));
         }
         if node.name == "foreverypart" {
             return foreverypart::read(self, node).map(Statement::ForEveryPart);
         }
-        plain(node)?;
+        ensure_leaf(node)?;
         let mut arguments = Arguments::of(node);
         let a = &mut arguments;
         let line = node.line;
@@ -178,7 +181,7 @@ impl Checker {
             "vacation" => Statement::Vacation(Box::new(vacation::vacation(self, a)?)),
             "notify" => Statement::Notify(Box::new(notify::notify(self, a)?)),
             "include" => Statement::Include(include::include(self, a)?),
-            "break" => Statement::Break(foreverypart::end(self, a)?),
+            "break" => Statement::Break(foreverypart::read_break(self, a)?),
             "extracttext" => Statement::ExtractText(extracttext::read(self, a)?),
             "return" => {
                 self.needs("include", "'return'", line)?;
@@ -190,9 +193,9 @@ impl Checker {
                 Statement::Fail(self.text(a.text("the message")?, line)?)
             }
             "require" => {
-                return Err(Mistake::new(line, "'require' must stand before all other commands"));
+                return Err(SieveError::new(line, "'require' must stand before all other commands"));
             }
-            name => return Err(Mistake::new(line, format!("there is no command '{name}'"))),
+            name => return Err(SieveError::new(line, format!("there is no command '{name}'"))),
         };
         arguments.end()?;
         Ok(statement)
@@ -210,13 +213,13 @@ impl Checker {
         }
     }
 
-    fn try_test(&mut self, node: &Node) -> Result<Test, Mistake> {
+    fn try_test(&mut self, node: &Node) -> Result<Test, SieveError> {
         let mut arguments = Arguments::of(node);
         let a = &mut arguments;
         let test = match node.name.as_str() {
             "not" | "allof" | "anyof" => {
                 arguments.end()?;
-                return self.joined(node);
+                return self.logical_test(node);
             }
             "true" => Test::Is(true),
             "false" => Test::Is(false),
@@ -236,19 +239,21 @@ impl Checker {
             "valid_notify_method" => Test::ValidNotifyMethod(notify::valid(self, a)?),
             "notify_method_capability" => Test::NotifyCapability(notify::capability(self, a)?),
             "ihave" => self.ihave(a)?,
-            name => return Err(Mistake::new(node.line, format!("there is no test '{name}'"))),
+            name => return Err(SieveError::new(node.line, format!("there is no test '{name}'"))),
         };
-        plain(node)?;
+        ensure_leaf(node)?;
         arguments.end()?;
         Ok(test)
     }
 
-    fn joined(&mut self, node: &Node) -> Result<Test, Mistake> {
+    fn logical_test(&mut self, node: &Node) -> Result<Test, SieveError> {
         let mut tests: Vec<Test> = node.tests.iter().map(|test| self.test(test)).collect();
         match (node.name.as_str(), tests.len()) {
-            (name, 0) => Err(Mistake::new(node.line, format!("a test must follow '{name}'"))),
+            (name, 0) => Err(SieveError::new(node.line, format!("a test must follow '{name}'"))),
             ("not", 1) => Ok(Test::Not(Box::new(tests.remove(0)))),
-            ("not", _) => Err(Mistake::new(node.line, "'not' takes one test; join several with anyof(...)")),
+            ("not", _) => {
+                Err(SieveError::new(node.line, "'not' takes one test; join several with anyof(...)"))
+            }
             ("allof", _) => Ok(Test::All(tests)),
             (_, _) => Ok(Test::Any(tests)),
         }
@@ -256,7 +261,7 @@ impl Checker {
 
     /// Compiles `ihave`, which is true if all named extensions are supported. The rest of the script may then
     /// use them without `require` (RFC 5463 §4).
-    fn ihave(&mut self, a: &mut Arguments<'_>) -> Result<Test, Mistake> {
+    fn ihave(&mut self, a: &mut Arguments<'_>) -> Result<Test, SieveError> {
         self.needs("ihave", "'ihave'", a.line)?;
         let names = a.texts("the name of an extension")?;
         let known: Option<Vec<_>> = names.into_iter().map(extension::known).collect();
@@ -267,8 +272,8 @@ impl Checker {
     }
 
     /// Compiles a string, applying `encoded-character` and `variables` if the script required them.
-    pub(crate) fn text(&self, text: &str, line: u32) -> Result<Text, Mistake> {
-        let mistake = |reason| Mistake::new(line, reason);
+    pub(crate) fn text(&self, text: &str, line: u32) -> Result<Text, SieveError> {
+        let mistake = |reason| SieveError::new(line, reason);
         let text = if self.has("encoded-character") {
             decode_characters(text).map_err(mistake)?
         } else {
@@ -281,12 +286,12 @@ impl Checker {
         }
     }
 
-    pub(crate) fn texts(&self, texts: &[&str], line: u32) -> Result<Vec<Text>, Mistake> {
+    pub(crate) fn texts(&self, texts: &[&str], line: u32) -> Result<Vec<Text>, SieveError> {
         texts.iter().map(|text| self.text(text, line)).collect()
     }
 
     /// Parses the match type and comparator of a test.
-    pub(crate) fn matcher(&mut self, a: &mut Arguments<'_>) -> Result<Matcher, Mistake> {
+    pub(crate) fn matcher(&mut self, a: &mut Arguments<'_>) -> Result<Matcher, SieveError> {
         self.matcher_or(Comparator::Casemap, a)
     }
 
@@ -295,42 +300,46 @@ impl Checker {
         &mut self,
         default: Comparator,
         a: &mut Arguments<'_>,
-    ) -> Result<Matcher, Mistake> {
+    ) -> Result<Matcher, SieveError> {
         let comparator = self.comparator(a)?.unwrap_or(default);
         let mut kinds = Vec::new();
-        for (tag, kind) in [("is", Kind::Is), ("contains", Kind::Contains), ("matches", Kind::Matches)] {
+        for (tag, kind) in
+            [("is", MatchType::Is), ("contains", MatchType::Contains), ("matches", MatchType::Matches)]
+        {
             kinds.extend(a.tag(tag).then_some(kind));
         }
         if a.tag("regex") {
             self.needs("regex", "':regex'", a.line)?;
-            kinds.push(Kind::Regex);
+            kinds.push(MatchType::Regex);
         }
-        for (tag, kind) in [("value", Kind::Value as fn(_) -> _), ("count", Kind::Count)] {
+        for (tag, kind) in [("value", MatchType::Value as fn(_) -> _), ("count", MatchType::Count)] {
             if let Some(name) = a.tag_text(tag)? {
                 self.needs("relational", &format!("':{tag}'"), a.line)?;
                 let relation = Relation::named(name).ok_or_else(|| {
-                    a.mistake(format!("after ':{tag}' comes \"gt\", \"ge\", \"lt\", \"le\", \"eq\" or \"ne\", not \"{name}\""))
+                    a.error(format!("after ':{tag}' comes \"gt\", \"ge\", \"lt\", \"le\", \"eq\" or \"ne\", not \"{name}\""))
                 })?;
                 kinds.push(kind(relation));
             }
         }
         let kind = match kinds.as_slice() {
-            [] => Kind::Is,
+            [] => MatchType::Is,
             [kind] => *kind,
-            _ => return Err(a.mistake("only one of :is, :contains, :matches and the like can be used")),
+            _ => return Err(a.error("only one of :is, :contains, :matches and the like can be used")),
         };
-        if comparator == Comparator::Numeric && matches!(kind, Kind::Contains | Kind::Matches | Kind::Regex) {
+        if comparator == Comparator::Numeric
+            && matches!(kind, MatchType::Contains | MatchType::Matches | MatchType::Regex)
+        {
             return Err(
-                a.mistake("\"i;ascii-numeric\" compares whole numbers: use :is, :value or :count with it")
+                a.error("\"i;ascii-numeric\" compares whole numbers: use :is, :value or :count with it")
             );
         }
         Ok(Matcher { kind, comparator })
     }
 
-    fn comparator(&self, a: &mut Arguments<'_>) -> Result<Option<Comparator>, Mistake> {
+    fn comparator(&self, a: &mut Arguments<'_>) -> Result<Option<Comparator>, SieveError> {
         let Some(name) = a.tag_text("comparator")? else { return Ok(None) };
         let comparator = Comparator::named(name).ok_or_else(|| {
-            a.mistake(format!(
+            a.error(format!(
                 "there is no comparator \"{name}\", but i;octet, i;ascii-casemap and i;ascii-numeric"
             ))
         })?;
@@ -341,14 +350,14 @@ impl Checker {
     }
 
     /// Parses the key list, which is the last argument of a comparing test.
-    pub(crate) fn keys(&mut self, matcher: Matcher, a: &mut Arguments<'_>) -> Result<Keys, Mistake> {
+    pub(crate) fn keys(&mut self, matcher: Matcher, a: &mut Arguments<'_>) -> Result<Keys, SieveError> {
         let keys = a.texts("what to compare with")?;
         let texts = self.texts(&keys, a.line)?;
         let mut patterns = Vec::new();
-        if matcher.kind == Kind::Regex {
+        if matcher.kind == MatchType::Regex {
             for text in &texts {
                 let pattern = text.constant().map(|key| self.regexes.compile(key, matcher.ignores_case()));
-                patterns.push(pattern.transpose().map_err(|reason| a.mistake(reason))?);
+                patterns.push(pattern.transpose().map_err(|reason| a.error(reason))?);
             }
         }
         Ok(Keys { texts, patterns })
@@ -356,27 +365,28 @@ impl Checker {
 }
 
 /// Fails if the node has nested tests or a block.
-fn plain(node: &Node) -> Result<(), Mistake> {
+fn ensure_leaf(node: &Node) -> Result<(), SieveError> {
     if let Some(test) = node.tests.first() {
-        return Err(Mistake::new(
+        return Err(SieveError::new(
             node.line,
             format!("';' is missing after '{}', before '{}'", node.name, test.name),
         ));
     }
     match node.block {
         None => Ok(()),
-        Some(_) => {
-            Err(Mistake::new(node.line, format!("'{}' takes no block in braces; end it with ';'", node.name)))
-        }
+        Some(_) => Err(SieveError::new(
+            node.line,
+            format!("'{}' takes no block in braces; end it with ';'", node.name),
+        )),
     }
 }
 
-fn size(a: &mut Arguments<'_>) -> Result<Test, Mistake> {
+fn size(a: &mut Arguments<'_>) -> Result<Test, SieveError> {
     let (over, under) = (a.tag("over"), a.tag("under"));
     let limit = a.number("the size")?;
     match (over, under) {
         (true, false) => Ok(Test::Over(limit)),
         (false, true) => Ok(Test::Under(limit)),
-        (_, _) => Err(a.mistake("write ':over' or ':under' before the size")),
+        (_, _) => Err(a.error("write ':over' or ':under' before the size")),
     }
 }

@@ -8,7 +8,7 @@ use crate::index::Index;
 use crate::matching::{Keys, Matcher};
 use crate::run::Run;
 use crate::text::Text;
-use crate::{Mistake, text};
+use crate::{SieveError, text};
 
 /// The time zone in which a date is compared.
 #[derive(Debug)]
@@ -22,7 +22,7 @@ enum Zone {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Part {
+enum DatePart {
     Year,
     Month,
     Day,
@@ -38,20 +38,20 @@ enum Part {
     Weekday,
 }
 
-const PARTS: [(&str, Part); 13] = [
-    ("year", Part::Year),
-    ("month", Part::Month),
-    ("day", Part::Day),
-    ("date", Part::Date),
-    ("julian", Part::Julian),
-    ("hour", Part::Hour),
-    ("minute", Part::Minute),
-    ("second", Part::Second),
-    ("time", Part::Time),
-    ("iso8601", Part::Iso8601),
-    ("std11", Part::Std11),
-    ("zone", Part::Zone),
-    ("weekday", Part::Weekday),
+const PARTS: [(&str, DatePart); 13] = [
+    ("year", DatePart::Year),
+    ("month", DatePart::Month),
+    ("day", DatePart::Day),
+    ("date", DatePart::Date),
+    ("julian", DatePart::Julian),
+    ("hour", DatePart::Hour),
+    ("minute", DatePart::Minute),
+    ("second", DatePart::Second),
+    ("time", DatePart::Time),
+    ("iso8601", DatePart::Iso8601),
+    ("std11", DatePart::Std11),
+    ("zone", DatePart::Zone),
+    ("weekday", DatePart::Weekday),
 ];
 
 #[derive(Debug)]
@@ -61,12 +61,12 @@ pub(crate) struct DateTest {
     matcher: Matcher,
     /// The header field name, or `None` for `currentdate`.
     field: Option<Text>,
-    /// The name of a `Part`. If variables expand to an unknown name, there is no value to match.
+    /// The name of a `DatePart`. If variables expand to an unknown name, there is no value to match.
     part: Text,
     keys: Keys,
 }
 
-pub(crate) fn date(checker: &mut Checker, a: &mut Arguments<'_>) -> Result<DateTest, Mistake> {
+pub(crate) fn date(checker: &mut Checker, a: &mut Arguments<'_>) -> Result<DateTest, SieveError> {
     checker.needs("date", &format!("'{}'", a.name), a.line)?;
     let is_current = a.name == "currentdate";
     let zone = match (a.tag_text("zone")?, !is_current && a.tag("originalzone")) {
@@ -75,30 +75,26 @@ pub(crate) fn date(checker: &mut Checker, a: &mut Arguments<'_>) -> Result<DateT
         (Some(zone), false) => {
             let zone = checker.text(zone, a.line)?;
             if let Some(bad) = zone.constant().filter(|zone| zone_minutes(zone).is_none()) {
-                return Err(a.mistake(format!("\"{}\" is no zone; write \"+0100\"", text::cut(bad, 40))));
+                return Err(a.error(format!("\"{}\" is no zone; write \"+0100\"", text::cut(bad, 40))));
             }
             Zone::Given(zone)
         }
-        (Some(_), true) => return Err(a.mistake("only one of :zone and :originalzone can be used")),
+        (Some(_), true) => return Err(a.error("only one of :zone and :originalzone can be used")),
     };
     let index = if is_current { None } else { Index::read(checker, a)? };
     let matcher = checker.matcher(a)?;
     let field =
         if is_current { None } else { Some(checker.text(a.text("the name of a header field")?, a.line)?) };
     let part = checker.text(a.text("the part of the date")?, a.line)?;
-    if let Some(name) = part.constant().filter(|name| Part::named(name).is_none()) {
+    if let Some(name) = part.constant().filter(|name| DatePart::named(name).is_none()) {
         let names: Vec<&str> = PARTS.iter().map(|(name, _)| *name).collect();
-        return Err(a.mistake(format!(
-            "a date has no \"{}\", but {}",
-            text::cut(name, 40),
-            names.join(", ")
-        )));
+        return Err(a.error(format!("a date has no \"{}\", but {}", text::cut(name, 40), names.join(", "))));
     }
     Ok(DateTest { zone, index, matcher, field, part, keys: checker.keys(matcher, a)? })
 }
 
 impl DateTest {
-    pub(crate) fn run(&self, run: &mut Run<'_>) -> Result<bool, Mistake> {
+    pub(crate) fn run(&self, run: &mut Run<'_>) -> Result<bool, SieveError> {
         let local = run.delivery.zone_minutes;
         let moment = match &self.field {
             None => Some(Date { unix: run.delivery.now, zone_minutes: local }),
@@ -111,7 +107,7 @@ impl DateTest {
             }
         };
         // A missing or invalid date matches nothing, and its `:count` is 0 (RFC 5260 §4).
-        let (Some(moment), Some(part)) = (moment, Part::named(&run.text(&self.part)?)) else {
+        let (Some(moment), Some(part)) = (moment, DatePart::named(&run.text(&self.part)?)) else {
             return run.matches(self.matcher, &[], &self.keys);
         };
         let zone_minutes = match &self.zone {
@@ -150,7 +146,7 @@ const MONTHS: [&str; 12] =
     ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"];
 const WEEKDAYS: [&str; 7] = ["Sun", "Mon", "Tue", "Wed", "Thu", "Fri", "Sat"];
 
-impl Part {
+impl DatePart {
     fn named(name: &str) -> Option<Self> {
         PARTS.into_iter().find(|(known, _)| name.eq_ignore_ascii_case(known)).map(|(_, part)| part)
     }
@@ -195,7 +191,7 @@ impl Part {
 
 /// Formats a timestamp for a header field (RFC 5322 §3.3).
 pub(crate) fn for_header(unix: i64, zone_minutes: i32) -> String {
-    Part::Std11.of(Date { unix, zone_minutes })
+    DatePart::Std11.of(Date { unix, zone_minutes })
 }
 
 #[cfg(test)]
@@ -203,7 +199,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_part_of_a_date_is_as_rfc_5260_says() {
+    fn date_parts_match_rfc_5260() {
         let date = parse(b"Sun, 29 Feb 2004 23:05:09 -0330").unwrap();
         let shown: Vec<String> = PARTS.iter().map(|(_, part)| part.of(date)).collect();
         let expected = [
@@ -225,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn days_become_dates_for_centuries() {
+    fn day_numbers_round_trip_across_centuries() {
         for day in (-800_000..800_000).step_by(13) {
             let (year, month, of_month) = civil(day);
             assert_eq!(days_from_civil(year, month, u32::try_from(of_month).unwrap()), day);

@@ -36,7 +36,7 @@ pub struct Delivery<'a> {
 pub trait Account {
     fn has_mailbox(&self, name: &MailboxName) -> bool;
     /// Converts a mailbox name as users write it to the internal form, which uses [`model::name::SEPARATOR`].
-    fn levels(&self, typed: &str) -> String {
+    fn internal_name(&self, typed: &str) -> String {
         typed.to_owned()
     }
     /// Returns the mailbox with this special use (RFC 6154).

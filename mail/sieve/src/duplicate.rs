@@ -1,9 +1,9 @@
 //! The `duplicate` extension (RFC 7352), which tests whether a message with the same id was delivered before.
 
-use crate::Mistake;
+use crate::SieveError;
 use crate::arguments::Arguments;
 use crate::check::Checker;
-use crate::outcome::{Key, Remembered};
+use crate::outcome::{ExpiringKey, Key};
 use crate::run::Run;
 use crate::text::Text;
 
@@ -27,11 +27,11 @@ pub(crate) struct DuplicateTest {
     last: bool,
 }
 
-pub(crate) fn duplicate(checker: &Checker, a: &mut Arguments<'_>) -> Result<DuplicateTest, Mistake> {
+pub(crate) fn duplicate(checker: &Checker, a: &mut Arguments<'_>) -> Result<DuplicateTest, SieveError> {
     checker.needs("duplicate", "'duplicate'", a.line)?;
     let handle = checker.text(a.tag_text("handle")?.unwrap_or_default(), a.line)?;
     let identity = match (a.tag_text("header")?, a.tag_text("uniqueid")?) {
-        (Some(_), Some(_)) => return Err(a.mistake("only one of :header and :uniqueid can be used")),
+        (Some(_), Some(_)) => return Err(a.error("only one of :header and :uniqueid can be used")),
         (None, Some(value)) => Identity::Value(checker.text(value, a.line)?),
         (name, None) => Identity::Header(checker.text(name.unwrap_or("Message-ID"), a.line)?),
     };
@@ -40,7 +40,7 @@ pub(crate) fn duplicate(checker: &Checker, a: &mut Arguments<'_>) -> Result<Dupl
 }
 
 impl DuplicateTest {
-    pub(crate) fn run(&self, run: &mut Run<'_>) -> Result<bool, Mistake> {
+    pub(crate) fn run(&self, run: &mut Run<'_>) -> Result<bool, SieveError> {
         let handle = run.text(&self.handle)?;
         let identity = match &self.identity {
             Identity::Value(value) => run.text(value)?,
@@ -56,7 +56,7 @@ impl DuplicateTest {
         let key = Key::of(&["duplicate", &handle, &identity]);
         let is_known = run.account.remembers(key);
         if !is_known || self.last {
-            run.remember(Remembered { key, seconds: self.seconds });
+            run.remember(ExpiringKey { key, seconds: self.seconds });
         }
         Ok(is_known)
     }

@@ -3,7 +3,7 @@
 //! Invariants:
 //! - An edit applies to later store and redirect actions, but not to earlier ones (RFC 5293 §7).
 //! - If the script fails, the original message is kept.
-//! - `Received` and `Auto-Submitted` are never deleted, and `Subject` can always be edited (RFC 5293 §6).
+//! - `ReceivedRecord` and `Auto-Submitted` are never deleted, and `Subject` can always be edited (RFC 5293 §6).
 //! - Fields that the operator protects are neither added nor deleted. A forbidden edit is silently ignored.
 
 use std::ops::Deref;
@@ -13,12 +13,12 @@ use message::{header, words};
 
 use crate::arguments::Arguments;
 use crate::check::Checker;
-use crate::headers::{shown_header, unfolded};
+use crate::headers::{unfolded, visible_header};
 use crate::index::Index;
 use crate::matching::{Keys, Matcher};
 use crate::run::Run;
 use crate::text::Text;
-use crate::{Mistake, reply, text};
+use crate::{SieveError, reply, text};
 
 /// Maximum length of an added value. Matches Pigeonhole's `sieve_editheader_max_header_size`.
 const VALUE_BYTES_MAX: usize = 2048;
@@ -27,7 +27,7 @@ const LINE_BYTES: usize = 78;
 /// Maximum length of an unbroken word, leaving space on the line for the field name.
 const LINE_BYTES_MAX: usize = 900;
 /// Fields that scripts cannot delete.
-const KEPT: [&str; 2] = ["Received", "Auto-Submitted"];
+const UNDELETABLE: [&str; 2] = ["Received", "Auto-Submitted"];
 
 /// An original or edited header, including its final blank line.
 #[derive(Clone)]
@@ -54,13 +54,13 @@ pub(crate) struct AddHeader {
     value: Text,
 }
 
-pub(crate) fn add(checker: &Checker, a: &mut Arguments<'_>) -> Result<AddHeader, Mistake> {
+pub(crate) fn add(checker: &Checker, a: &mut Arguments<'_>) -> Result<AddHeader, SieveError> {
     checker.needs("editheader", "'addheader'", a.line)?;
     let last = a.tag("last");
     let name = name(checker, a)?;
     let value = checker.text(a.text("the value")?, a.line)?;
     if value.constant().is_some_and(|value| value.len() > VALUE_BYTES_MAX) {
-        return Err(a.mistake(too_long()));
+        return Err(a.error(too_long()));
     }
     Ok(AddHeader { last, name, value })
 }
@@ -69,15 +69,15 @@ fn too_long() -> String {
     format!("the value of a header field can have {VALUE_BYTES_MAX} octets, and not more")
 }
 
-fn name(checker: &Checker, a: &mut Arguments<'_>) -> Result<Text, Mistake> {
+fn name(checker: &Checker, a: &mut Arguments<'_>) -> Result<Text, SieveError> {
     let name = checker.text(a.text("the name of a header field")?, a.line)?;
     match name.constant().filter(|name| !is_name(name)) {
-        Some(bad) => Err(a.mistake(no_name(bad))),
+        Some(bad) => Err(a.error(invalid_name(bad))),
         None => Ok(name),
     }
 }
 
-fn no_name(text: &str) -> String {
+fn invalid_name(text: &str) -> String {
     format!("\"{}\" is no name of a header field; write it as \"X-Spam\"", text::cut(text, 40))
 }
 
@@ -87,10 +87,10 @@ fn is_name(name: &str) -> bool {
 }
 
 impl AddHeader {
-    pub(crate) fn run(&self, run: &mut Run<'_>) -> Result<(), Mistake> {
+    pub(crate) fn run(&self, run: &mut Run<'_>) -> Result<(), SieveError> {
         let (name, value) = (run.text(&self.name)?, run.text(&self.value)?);
         if !is_name(&name) {
-            return Err(run.failure(no_name(&name)));
+            return Err(run.failure(invalid_name(&name)));
         }
         if value.len() > VALUE_BYTES_MAX {
             return Err(run.failure(too_long()));
@@ -98,7 +98,7 @@ impl AddHeader {
         if run.is_protected(&name) {
             return Ok(());
         }
-        let field = format!("{name}: {}\r\n", written(&value, name.len() + 2));
+        let field = format!("{name}: {}\r\n", fold_value(&value, name.len() + 2));
         let last = self.last;
         run.change_header(|header, changed| {
             let mut fields = header::fields(header);
@@ -115,7 +115,7 @@ impl AddHeader {
 }
 
 /// Encodes and folds a field value. `before` is the number of octets that precede it on the first line.
-fn written(value: &str, before: usize) -> String {
+fn fold_value(value: &str, before: usize) -> String {
     let value = reply::printable(value);
     let value = value.trim();
     if !value.is_ascii() || value.split(' ').any(|word| word.len() > LINE_BYTES_MAX) {
@@ -147,7 +147,7 @@ pub(crate) struct DeleteHeader {
     values: Option<Keys>,
 }
 
-pub(crate) fn delete(checker: &mut Checker, a: &mut Arguments<'_>) -> Result<DeleteHeader, Mistake> {
+pub(crate) fn delete(checker: &mut Checker, a: &mut Arguments<'_>) -> Result<DeleteHeader, SieveError> {
     checker.needs("editheader", "'deleteheader'", a.line)?;
     let index = Index::tagged(a)?;
     let matcher = checker.matcher(a)?;
@@ -157,16 +157,16 @@ pub(crate) fn delete(checker: &mut Checker, a: &mut Arguments<'_>) -> Result<Del
 }
 
 impl DeleteHeader {
-    pub(crate) fn run(&self, run: &mut Run<'_>) -> Result<(), Mistake> {
+    pub(crate) fn run(&self, run: &mut Run<'_>) -> Result<(), SieveError> {
         let name = run.text(&self.name)?;
         if !is_name(&name) {
-            return Err(run.failure(no_name(&name)));
+            return Err(run.failure(invalid_name(&name)));
         }
-        if run.is_protected(&name) || KEPT.iter().any(|kept| kept.eq_ignore_ascii_case(&name)) {
+        if run.is_protected(&name) || UNDELETABLE.iter().any(|kept| kept.eq_ignore_ascii_case(&name)) {
             return Ok(());
         }
         let header = run.header();
-        run.pass(4 * header.len())?;
+        run.charge_scan(4 * header.len())?;
         let fields = header::fields(&header).enumerate();
         let named = fields.filter(|(_, field)| field.is(name.as_bytes())).collect();
         let mut deleted = Vec::new();
@@ -175,7 +175,7 @@ impl DeleteHeader {
                 None => true,
                 Some(keys) => {
                     let value = words::decode(&unfolded(&field));
-                    run.hold(value.len())?;
+                    run.charge_memory(value.len())?;
                     run.find(self.matcher, &[value], keys)?.is_some()
                 }
             };
@@ -203,12 +203,12 @@ impl<'a> Run<'a> {
     pub(crate) fn header(&self) -> Header<'a> {
         match &self.changed_header {
             Some(header) => Header::Changed(Arc::clone(header)),
-            None => Header::AsItCame(shown_header(self.mail.octets)),
+            None => Header::AsItCame(visible_header(self.mail.octets)),
         }
     }
 
     fn has_whole_header(&self) -> bool {
-        let header = shown_header(self.mail.octets);
+        let header = visible_header(self.mail.octets);
         header.ends_with(b"\n\r\n") || header == b"\r\n" || header.len() as u64 == self.mail.size
     }
 
@@ -218,13 +218,13 @@ impl<'a> Run<'a> {
     }
 
     /// Replaces the header with the one that `change` builds from it.
-    fn change_header(&mut self, change: impl FnOnce(&[u8], &mut Vec<u8>)) -> Result<(), Mistake> {
+    fn change_header(&mut self, change: impl FnOnce(&[u8], &mut Vec<u8>)) -> Result<(), SieveError> {
         let header = self.header();
         if !self.has_whole_header() {
-            self.trouble("the header of the message is too long to be changed, and stays as it is");
+            self.warn("the header of the message is too long to be changed, and stays as it is");
             return Ok(());
         }
-        self.hold(header.len() + VALUE_BYTES_MAX)?;
+        self.charge_memory(header.len() + VALUE_BYTES_MAX)?;
         let mut changed = Vec::with_capacity(header.len());
         change(&header, &mut changed);
         self.size = self.size.saturating_sub(header.len() as u64).saturating_add(changed.len() as u64);
@@ -238,9 +238,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn long_values_are_folded_at_spaces_and_come_back_whole() {
+    fn folded_values_round_trip() {
         for value in ["a", "one  two", &"word ".repeat(60), &"x".repeat(1000), &"Grüße ".repeat(100)] {
-            let written = written(value, 10);
+            let written = fold_value(value, 10);
             assert!(written.split("\r\n").all(|line| line.len() <= LINE_BYTES), "{written}");
             let field = format!("X: {written}\r\n");
             let field = header::fields(field.as_bytes()).next().unwrap();

@@ -1,6 +1,6 @@
 //! The `environment` extension (RFC 5183).
 
-use crate::Mistake;
+use crate::SieveError;
 use crate::arguments::Arguments;
 use crate::check::Checker;
 use crate::matching::{Keys, Matcher};
@@ -14,7 +14,10 @@ pub(crate) struct EnvironmentTest {
     keys: Keys,
 }
 
-pub(crate) fn environment(checker: &mut Checker, a: &mut Arguments<'_>) -> Result<EnvironmentTest, Mistake> {
+pub(crate) fn environment(
+    checker: &mut Checker,
+    a: &mut Arguments<'_>,
+) -> Result<EnvironmentTest, SieveError> {
     checker.needs("environment", "'environment'", a.line)?;
     let matcher = checker.matcher(a)?;
     let item = checker.text(a.text("the name of an item")?, a.line)?;
@@ -22,7 +25,7 @@ pub(crate) fn environment(checker: &mut Checker, a: &mut Arguments<'_>) -> Resul
 }
 
 impl EnvironmentTest {
-    pub(crate) fn run(&self, run: &mut Run<'_>) -> Result<bool, Mistake> {
+    pub(crate) fn run(&self, run: &mut Run<'_>) -> Result<bool, SieveError> {
         let item = run.text(&self.item)?.to_ascii_lowercase();
         let host = run.delivery.host;
         let value = match item.as_str() {

@@ -5,9 +5,9 @@ use model::{MailboxName, SpecialUse};
 use crate::{Account, Action, Delivery, Key, Mail, Script, check};
 
 /// An account with one folder, in which every script name resolves to the script under test.
-struct Small(Script);
+struct SieveFuzzAccount(Script);
 
-impl Account for Small {
+impl Account for SieveFuzzAccount {
     fn has_mailbox(&self, name: &MailboxName) -> bool {
         name.as_str() == "a"
     }
@@ -51,7 +51,7 @@ pub fn script(text: &[u8], mail: &[u8]) {
         host: "mx.example.org",
         protected: &[],
     };
-    let account = Small(script.clone());
+    let account = SieveFuzzAccount(script.clone());
     let outcome = script.run(mail, delivery, &account);
     assert_eq!(outcome, script.run(mail, delivery, &account));
     let mut mailboxes: Vec<_> = outcome

@@ -2,10 +2,10 @@
 
 use message::decode::knows_charset;
 
-use crate::Mistake;
+use crate::SieveError;
 use crate::arguments::Arguments;
 use crate::check::Checker;
-use crate::parts::{Kind, Part};
+use crate::parts::{FlatPart, Kind};
 use crate::run::Run;
 use crate::variables::{self, Modifier};
 
@@ -20,11 +20,11 @@ pub(crate) struct ExtractText {
     name: String,
 }
 
-pub(crate) fn read(checker: &Checker, a: &mut Arguments<'_>) -> Result<ExtractText, Mistake> {
+pub(crate) fn read(checker: &Checker, a: &mut Arguments<'_>) -> Result<ExtractText, SieveError> {
     checker.needs("extracttext", "'extracttext'", a.line)?;
     checker.needs("variables", "'extracttext'", a.line)?;
     if checker.loops.is_empty() {
-        return Err(a.mistake("it stands in no 'foreverypart'"));
+        return Err(a.error("it stands in no 'foreverypart'"));
     }
     let modifiers = variables::modifiers(checker, a)?;
     let first = a.tag_number("first")?.map(|first| usize::try_from(first).unwrap_or(usize::MAX));
@@ -32,17 +32,17 @@ pub(crate) fn read(checker: &Checker, a: &mut Arguments<'_>) -> Result<ExtractTe
 }
 
 impl ExtractText {
-    pub(crate) fn run(&self, run: &mut Run<'_>) -> Result<(), Mistake> {
+    pub(crate) fn run(&self, run: &mut Run<'_>) -> Result<(), SieveError> {
         let (parts, octets) = (run.parts()?, run.mail.octets);
         let part = run.part.and_then(|at| parts.get(at)).filter(|part| is_readable(part));
         let text = match part {
             Some(part) => {
-                run.pass(4 * part.body.of(octets).len())?;
-                part.shown(octets)
+                run.charge_scan(4 * part.body.of(octets).len())?;
+                part.visible_text(octets)
             }
             None => String::new(),
         };
-        run.hold(text.len())?;
+        run.charge_memory(text.len())?;
         let text = match self.first {
             Some(first) => text.chars().take(first).collect(),
             None => text,
@@ -53,7 +53,7 @@ impl ExtractText {
 
 /// Returns whether the part is text in a supported charset and encoding. For other parts, "an empty string
 /// will result" (RFC 5703 §7).
-fn is_readable(part: &Part) -> bool {
+fn is_readable(part: &FlatPart) -> bool {
     let is_known = |name: &[u8]| ENCODINGS.iter().any(|known| name.eq_ignore_ascii_case(known.as_bytes()));
     part.kind == Kind::Leaf
         && part.mime.content_type.is_kind("text")

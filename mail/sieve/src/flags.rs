@@ -11,7 +11,7 @@ use crate::matching::{Keys, Matcher};
 use crate::outcome::Store;
 use crate::run::Run;
 use crate::text::{Text, is_identifier};
-use crate::{Mistake, text};
+use crate::{SieveError, text};
 
 /// Maximum number of flags in a list.
 const FLAGS_MAX: usize = 100;
@@ -20,14 +20,14 @@ const FLAGS_MAX: usize = 100;
 pub(crate) type List = Vec<Text>;
 
 /// Parses an optional `:flags list`.
-pub(crate) fn tag(checker: &Checker, a: &mut Arguments<'_>) -> Result<Option<List>, Mistake> {
+pub(crate) fn tag(checker: &Checker, a: &mut Arguments<'_>) -> Result<Option<List>, SieveError> {
     let Some(flags) = a.tag_texts("flags")? else { return Ok(None) };
     checker.needs("imap4flags", "':flags'", a.line)?;
     checker.texts(&flags, a.line).map(Some)
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Way {
+enum FlagCommandKind {
     Set,
     Add,
     Remove,
@@ -35,51 +35,51 @@ enum Way {
 
 /// A `setflag`, `addflag` or `removeflag` command.
 #[derive(Debug)]
-pub(crate) struct Change {
-    way: Way,
+pub(crate) struct FlagCommand {
+    way: FlagCommandKind,
     /// The variable to change, or `None` for the internal variable.
     variable: Option<String>,
     flags: List,
 }
 
-pub(crate) fn change(checker: &Checker, a: &mut Arguments<'_>) -> Result<Change, Mistake> {
+pub(crate) fn change(checker: &Checker, a: &mut Arguments<'_>) -> Result<FlagCommand, SieveError> {
     checker.needs("imap4flags", &format!("'{}'", a.name), a.line)?;
     let way = match a.name {
-        "setflag" => Way::Set,
-        "addflag" => Way::Add,
-        _ => Way::Remove,
+        "setflag" => FlagCommandKind::Set,
+        "addflag" => FlagCommandKind::Add,
+        _ => FlagCommandKind::Remove,
     };
     let variable = match a.count() {
         2 => Some(variable(checker, a.text("the name of a variable")?, a)?),
         _ => None,
     };
     let flags = a.texts("a flag")?;
-    Ok(Change { way, variable, flags: checker.texts(&flags, a.line)? })
+    Ok(FlagCommand { way, variable, flags: checker.texts(&flags, a.line)? })
 }
 
-fn variable(checker: &Checker, name: &str, a: &Arguments<'_>) -> Result<String, Mistake> {
+fn variable(checker: &Checker, name: &str, a: &Arguments<'_>) -> Result<String, SieveError> {
     checker.needs("variables", "the name of a variable before the flags", a.line)?;
     if !is_identifier(name) {
-        return Err(a.mistake(format!("\"{}\" is no name of a variable", text::cut(name, 40))));
+        return Err(a.error(format!("\"{}\" is no name of a variable", text::cut(name, 40))));
     }
     Ok(name.to_ascii_lowercase())
 }
 
-impl Change {
-    pub(crate) fn run(&self, run: &mut Run<'_>) -> Result<(), Mistake> {
+impl FlagCommand {
+    pub(crate) fn run(&self, run: &mut Run<'_>) -> Result<(), SieveError> {
         let flags = split(&run.texts(&self.flags)?);
         let before = match &self.variable {
-            _ if self.way == Way::Set => Vec::new(),
+            _ if self.way == FlagCommandKind::Set => Vec::new(),
             Some(name) => split(&[run.scope.get(name).to_owned()]),
             None => std::mem::take(&mut run.flags),
         };
         let is_in =
             |list: &[String], flag: &String| list.iter().any(|other| other.eq_ignore_ascii_case(flag));
         let after: Vec<String> = match self.way {
-            Way::Set | Way::Add => split(&[before, flags].concat()),
-            Way::Remove => before.into_iter().filter(|flag| !is_in(&flags, flag)).collect(),
+            FlagCommandKind::Set | FlagCommandKind::Add => split(&[before, flags].concat()),
+            FlagCommandKind::Remove => before.into_iter().filter(|flag| !is_in(&flags, flag)).collect(),
         };
-        run.pass(after.len() * 100)?;
+        run.charge_scan(after.len() * 100)?;
         match &self.variable {
             Some(name) => run.assign(name, after.join(" "))?,
             None => run.flags = after,
@@ -107,7 +107,7 @@ pub(crate) struct HasFlag {
     keys: Keys,
 }
 
-pub(crate) fn hasflag(checker: &mut Checker, a: &mut Arguments<'_>) -> Result<HasFlag, Mistake> {
+pub(crate) fn hasflag(checker: &mut Checker, a: &mut Arguments<'_>) -> Result<HasFlag, SieveError> {
     checker.needs("imap4flags", "'hasflag'", a.line)?;
     let matcher = checker.matcher(a)?;
     let variables = match a.count() {
@@ -121,7 +121,7 @@ pub(crate) fn hasflag(checker: &mut Checker, a: &mut Arguments<'_>) -> Result<Ha
 }
 
 impl HasFlag {
-    pub(crate) fn run(&self, run: &mut Run<'_>) -> Result<bool, Mistake> {
+    pub(crate) fn run(&self, run: &mut Run<'_>) -> Result<bool, SieveError> {
         let values = if self.variables.is_empty() {
             run.flags.clone()
         } else {
@@ -129,7 +129,7 @@ impl HasFlag {
                 self.variables.iter().map(|name| run.scope.get(name).to_owned()).collect();
             split(&texts)
         };
-        if self.matcher.counts() {
+        if self.matcher.is_count() {
             return run.matches(self.matcher, &values, &self.keys);
         }
         // Like any flag list, one key may hold several space-separated flags.
@@ -139,7 +139,7 @@ impl HasFlag {
 }
 
 /// Returns the flags for a `keep` or `fileinto`: its `:flags` argument, or else the internal variable.
-pub(crate) fn for_store(run: &mut Run<'_>, list: Option<&List>) -> Result<Vec<String>, Mistake> {
+pub(crate) fn for_store(run: &mut Run<'_>, list: Option<&List>) -> Result<Vec<String>, SieveError> {
     match list {
         Some(list) => Ok(split(&run.texts(list)?)),
         None => Ok(run.flags.clone()),

@@ -1,6 +1,6 @@
 //! The `foreverypart` extension (RFC 5703 §3): a loop over MIME parts, and `break`.
 
-use crate::Mistake;
+use crate::SieveError;
 use crate::arguments::Arguments;
 use crate::check::Checker;
 use crate::program::Block;
@@ -8,12 +8,12 @@ use crate::run::{Flow, Run};
 use crate::text;
 use crate::tree::Node;
 
-pub(crate) fn read(checker: &mut Checker, node: &Node) -> Result<Block, Mistake> {
+pub(crate) fn read(checker: &mut Checker, node: &Node) -> Result<Block, SieveError> {
     let mut arguments = Arguments::of(node);
     checker.needs("foreverypart", "'foreverypart'", node.line)?;
     let name = arguments.tag_text("name")?.map(str::to_owned);
     let (Some(block), []) = (&node.block, node.tests.as_slice()) else {
-        return Err(arguments.mistake("a block in braces must follow, and no test"));
+        return Err(arguments.error("a block in braces must follow, and no test"));
     };
     arguments.end()?;
     checker.reads_body = true;
@@ -24,7 +24,7 @@ pub(crate) fn read(checker: &mut Checker, node: &Node) -> Result<Block, Mistake>
 }
 
 /// Parses `break`. Returns the number of loops that it exits in addition to the innermost.
-pub(crate) fn end(checker: &Checker, a: &mut Arguments<'_>) -> Result<usize, Mistake> {
+pub(crate) fn read_break(checker: &Checker, a: &mut Arguments<'_>) -> Result<usize, SieveError> {
     checker.needs("foreverypart", "'break'", a.line)?;
     let name = a.tag_text("name")?;
     let mut loops = checker.loops.iter().rev();
@@ -32,15 +32,15 @@ pub(crate) fn end(checker: &Checker, a: &mut Arguments<'_>) -> Result<usize, Mis
     found.ok_or_else(|| match name {
         Some(name) => {
             let name = text::cut(name, 40);
-            a.mistake(format!("it stands in no 'foreverypart :name \"{name}\"'"))
+            a.error(format!("it stands in no 'foreverypart :name \"{name}\"'"))
         }
-        None => a.mistake("it stands in no 'foreverypart'"),
+        None => a.error("it stands in no 'foreverypart'"),
     })
 }
 
 /// Runs the block for the message and each of its parts. A nested loop visits only the descendants of the
 /// outer loop's current part.
-pub(crate) fn run(block: &Block, run: &mut Run<'_>) -> Result<Flow, Mistake> {
+pub(crate) fn run(block: &Block, run: &mut Run<'_>) -> Result<Flow, SieveError> {
     let parts = run.parts()?;
     let outer = run.part;
     let (from, to) = match outer {

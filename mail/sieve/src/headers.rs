@@ -3,15 +3,15 @@
 use message::decode::undeclared;
 use message::{Address, header, words};
 
-use crate::address::Part;
+use crate::address::AddressPart;
 use crate::arguments::Arguments;
 use crate::check::Checker;
 use crate::index::Index;
 use crate::matching::{Keys, Matcher};
-use crate::mime::{Aspect, Scope};
+use crate::mime::{MimeOption, MimeScope};
 use crate::run::Run;
 use crate::text::Text;
-use crate::{Mistake, text};
+use crate::{SieveError, text};
 
 /// Scripts see at most this many octets of a header.
 const HEADER_BYTES_MAX: usize = 1 << 20;
@@ -22,8 +22,8 @@ const ADDRESSES_MAX: usize = 1000;
 
 #[derive(Debug)]
 pub(crate) struct HeaderTest {
-    scope: Option<Scope>,
-    aspect: Option<Aspect>,
+    scope: Option<MimeScope>,
+    aspect: Option<MimeOption>,
     index: Option<Index>,
     matcher: Matcher,
     names: Vec<Text>,
@@ -31,9 +31,9 @@ pub(crate) struct HeaderTest {
 }
 
 impl HeaderTest {
-    pub(crate) fn read(checker: &mut Checker, a: &mut Arguments<'_>) -> Result<Self, Mistake> {
-        let scope = Scope::read(checker, a)?;
-        let aspect = if scope.is_some() { Aspect::read(checker, a)? } else { None };
+    pub(crate) fn read(checker: &mut Checker, a: &mut Arguments<'_>) -> Result<Self, SieveError> {
+        let scope = MimeScope::read(checker, a)?;
+        let aspect = if scope.is_some() { MimeOption::read(checker, a)? } else { None };
         let index = Index::read(checker, a)?;
         let matcher = checker.matcher(a)?;
         let names = a.texts("the name of a header field")?;
@@ -41,13 +41,13 @@ impl HeaderTest {
         Ok(Self { scope, aspect, index, matcher, names, keys: checker.keys(matcher, a)? })
     }
 
-    pub(crate) fn run(&self, run: &mut Run<'_>) -> Result<bool, Mistake> {
+    pub(crate) fn run(&self, run: &mut Run<'_>) -> Result<bool, SieveError> {
         let names = run.texts(&self.names)?;
         let mut values = Vec::new();
         for (name, value) in run.fields(self.scope, &names, self.index)? {
             match &self.aspect {
                 None => values.push(words::decode(&value)),
-                Some(aspect) => values.extend(aspect.of(run, name, &value)?),
+                Some(aspect) => values.extend(aspect.extract(run, name, &value)?),
             }
         }
         run.matches(self.matcher, &values, &self.keys)
@@ -56,37 +56,37 @@ impl HeaderTest {
 
 #[derive(Debug)]
 pub(crate) struct AddressTest {
-    scope: Option<Scope>,
+    scope: Option<MimeScope>,
     index: Option<Index>,
-    part: Part,
+    part: AddressPart,
     matcher: Matcher,
     names: Vec<Text>,
     keys: Keys,
 }
 
 impl AddressTest {
-    pub(crate) fn read(checker: &mut Checker, a: &mut Arguments<'_>) -> Result<Self, Mistake> {
-        let scope = Scope::read(checker, a)?;
+    pub(crate) fn read(checker: &mut Checker, a: &mut Arguments<'_>) -> Result<Self, SieveError> {
+        let scope = MimeScope::read(checker, a)?;
         let index = Index::read(checker, a)?;
-        let part = Part::read(checker, a)?;
+        let part = AddressPart::read(checker, a)?;
         let matcher = checker.matcher(a)?;
         let names = a.texts("the name of a header field")?;
         let names = checker.texts(&names, a.line)?;
         Ok(Self { scope, index, part, matcher, names, keys: checker.keys(matcher, a)? })
     }
 
-    pub(crate) fn run(&self, run: &mut Run<'_>) -> Result<bool, Mistake> {
+    pub(crate) fn run(&self, run: &mut Run<'_>) -> Result<bool, SieveError> {
         let names = run.texts(&self.names)?;
         let mut values = Vec::new();
         for (_, field) in run.fields(self.scope, &names, self.index)? {
             let entries = message::addresses(&field, ADDRESSES_MAX);
             for (local, domain) in complete(&entries) {
-                run.hold(local.len() + domain.len())?;
-                values.extend(self.part.of(&local, &domain, run.delivery.delimiter));
+                run.charge_memory(local.len() + domain.len())?;
+                values.extend(self.part.extract(&local, &domain, run.delivery.delimiter));
             }
             // A malformed address has no parts to match (RFC 5228 §2.7.4), but `:all` compares the raw field,
             // as Pigeonhole does.
-            if self.part == Part::All && is_malformed(&entries) {
+            if self.part == AddressPart::All && is_malformed(&entries) {
                 values.push(undeclared(&field));
             }
         }
@@ -109,7 +109,7 @@ fn is_malformed(entries: &[Address]) -> bool {
     addresses
         .peek()
         .copied()
-        .is_some_and(|first| first.is_garbled() || addresses.all(|one| one.parts().is_none()))
+        .is_some_and(|first| first.is_malformed() || addresses.all(|one| one.parts().is_none()))
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -120,16 +120,16 @@ enum EnvelopePart {
 
 #[derive(Debug)]
 pub(crate) struct EnvelopeTest {
-    part: Part,
+    part: AddressPart,
     matcher: Matcher,
     envelope: Vec<EnvelopePart>,
     keys: Keys,
 }
 
 impl EnvelopeTest {
-    pub(crate) fn read(checker: &mut Checker, a: &mut Arguments<'_>) -> Result<Self, Mistake> {
+    pub(crate) fn read(checker: &mut Checker, a: &mut Arguments<'_>) -> Result<Self, SieveError> {
         checker.needs("envelope", "'envelope'", a.line)?;
-        let part = Part::read(checker, a)?;
+        let part = AddressPart::read(checker, a)?;
         let matcher = checker.matcher(a)?;
         let mut envelope = Vec::new();
         for name in a.texts("\"from\" or \"to\"")? {
@@ -137,7 +137,7 @@ impl EnvelopeTest {
                 "from" => EnvelopePart::From,
                 "to" => EnvelopePart::To,
                 _ => {
-                    return Err(a.mistake(format!(
+                    return Err(a.error(format!(
                         "an envelope has \"from\" and \"to\", but no \"{}\"",
                         text::cut(name, 40)
                     )));
@@ -147,7 +147,7 @@ impl EnvelopeTest {
         Ok(Self { part, matcher, envelope, keys: checker.keys(matcher, a)? })
     }
 
-    pub(crate) fn run(&self, run: &mut Run<'_>) -> Result<bool, Mistake> {
+    pub(crate) fn run(&self, run: &mut Run<'_>) -> Result<bool, SieveError> {
         let mut values = Vec::new();
         for part in &self.envelope {
             let address = match part {
@@ -157,11 +157,11 @@ impl EnvelopeTest {
             if address.is_empty() {
                 // "The null reverse-path is matched against as the empty string, regardless of the
                 // address-part" (RFC 5228 §5.4). Its `:count` is 0 (RFC 5231 §4.2).
-                values.extend((!self.matcher.counts()).then(String::new));
+                values.extend((!self.matcher.is_count()).then(String::new));
                 continue;
             }
             let (local, domain) = address.rsplit_once('@').unwrap_or((address, ""));
-            values.extend(self.part.of(&unquoted(local), domain, run.delivery.delimiter));
+            values.extend(self.part.extract(&unquoted(local), domain, run.delivery.delimiter));
         }
         run.matches(self.matcher, &values, &self.keys)
     }
@@ -194,7 +194,7 @@ pub(crate) fn unfolded(field: &header::Field<'_>) -> Vec<u8> {
 }
 
 /// Returns the message's header, truncated to `HEADER_BYTES_MAX`.
-pub(crate) fn shown_header(octets: &[u8]) -> &[u8] {
+pub(crate) fn visible_header(octets: &[u8]) -> &[u8] {
     let shown = octets.get(..HEADER_BYTES_MAX).unwrap_or(octets);
     shown.get(..header::header_len(shown)).unwrap_or(shown)
 }
@@ -203,10 +203,10 @@ impl Run<'_> {
     /// Returns the unfolded values of the named fields, grouped by name. `index` selects one of them.
     pub(crate) fn fields<'n>(
         &mut self,
-        scope: Option<Scope>,
+        scope: Option<MimeScope>,
         names: &'n [String],
         index: Option<Index>,
-    ) -> Result<Vec<(&'n str, Vec<u8>)>, Mistake> {
+    ) -> Result<Vec<(&'n str, Vec<u8>)>, SieveError> {
         let mut fields = Vec::new();
         for name in names {
             fields.extend(self.field_in(scope, name)?.into_iter().map(|value| (name.as_str(), value)));
@@ -214,18 +214,18 @@ impl Run<'_> {
         Ok(Index::pick(index, fields))
     }
 
-    pub(crate) fn field(&mut self, name: &str) -> Result<Vec<Vec<u8>>, Mistake> {
+    pub(crate) fn field(&mut self, name: &str) -> Result<Vec<Vec<u8>>, SieveError> {
         self.field_in(None, name)
     }
 
-    fn field_in(&mut self, scope: Option<Scope>, name: &str) -> Result<Vec<Vec<u8>>, Mistake> {
+    fn field_in(&mut self, scope: Option<MimeScope>, name: &str) -> Result<Vec<Vec<u8>>, SieveError> {
         let mut values = Vec::new();
         for header in self.headers(scope)? {
             // Charge for finding the end of the header and then scanning its fields.
-            self.pass(4 * header.len())?;
+            self.charge_scan(4 * header.len())?;
             for field in header::fields(&header).filter(|field| field.is(name.trim().as_bytes())) {
                 let value = unfolded(&field);
-                self.hold(value.len())?;
+                self.charge_memory(value.len())?;
                 values.push(value);
             }
         }
@@ -236,19 +236,19 @@ impl Run<'_> {
 /// The `exists` test.
 #[derive(Debug)]
 pub(crate) struct ExistsTest {
-    scope: Option<Scope>,
+    scope: Option<MimeScope>,
     names: Vec<Text>,
 }
 
 impl ExistsTest {
-    pub(crate) fn read(checker: &mut Checker, a: &mut Arguments<'_>) -> Result<Self, Mistake> {
-        let scope = Scope::read(checker, a)?;
+    pub(crate) fn read(checker: &mut Checker, a: &mut Arguments<'_>) -> Result<Self, SieveError> {
+        let scope = MimeScope::read(checker, a)?;
         let names = a.texts("the name of a header field")?;
         Ok(Self { scope, names: checker.texts(&names, a.line)? })
     }
 
     /// Returns whether all of the named fields are present (RFC 5228 §5.5).
-    pub(crate) fn run(&self, run: &mut Run<'_>) -> Result<bool, Mistake> {
+    pub(crate) fn run(&self, run: &mut Run<'_>) -> Result<bool, SieveError> {
         for name in run.texts(&self.names)? {
             if run.field_in(self.scope, &name)?.is_empty() {
                 return Ok(false);

@@ -17,7 +17,7 @@ const LATIN_1: &str = "nbsp iexcl cent pound curren yen brvbar sect uml copy ord
 const ENTITY_BYTES_MAX: usize = 12;
 
 /// Removes tags, comments and hidden elements, and decodes entities.
-pub(crate) fn shown(html: &str) -> String {
+pub(crate) fn visible_text(html: &str) -> String {
     let (mut text, mut rest) = (String::with_capacity(html.len()), html);
     while let Some(at) = rest.find(['<', '&']) {
         text.push_str(rest.get(..at).unwrap_or_default());
@@ -98,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_is_shown_is_left() {
+    fn only_visible_text_is_kept() {
         for (html, text) in [
             ("hello <b>world</b>", "hello world"),
             ("<p>one</p><p>two<br>three", " one two three"),
@@ -108,7 +108,7 @@ mod tests {
             ("a<b", "a"),
             ("<script>x", ""),
         ] {
-            assert_eq!(shown(html), text, "{html}");
+            assert_eq!(visible_text(html), text, "{html}");
         }
     }
 }

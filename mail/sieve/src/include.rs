@@ -6,7 +6,7 @@ use crate::arguments::Arguments;
 use crate::check::Checker;
 use crate::run::{Flow, Run};
 use crate::text::{Text, is_identifier};
-use crate::{Mistake, text};
+use crate::{SieveError, text};
 
 /// Maximum nesting of includes. Matches Pigeonhole's `sieve_include_max_nesting_depth`.
 const DEPTH_MAX: usize = 10;
@@ -15,12 +15,12 @@ const INCLUDES_MAX: usize = 255;
 
 /// Identifies an included script. A personal and a global script may share a name.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Named {
+pub(crate) struct IncludeTarget {
     global: bool,
     name: String,
 }
 
-impl fmt::Display for Named {
+impl fmt::Display for IncludeTarget {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let kind = if self.global { ":global " } else { "" };
         write!(f, "{kind}script \"{}\"", text::cut(&self.name, 200))
@@ -35,13 +35,13 @@ pub(crate) struct Include {
     name: Text,
 }
 
-pub(crate) fn include(checker: &mut Checker, a: &mut Arguments<'_>) -> Result<Include, Mistake> {
+pub(crate) fn include(checker: &mut Checker, a: &mut Arguments<'_>) -> Result<Include, SieveError> {
     checker.needs("include", "'include'", a.line)?;
     // The included script may read the body.
     checker.reads_body = true;
     let (personal, global) = (a.tag("personal"), a.tag("global"));
     if personal && global {
-        return Err(a.mistake("only one of :personal and :global can be used"));
+        return Err(a.error("only one of :personal and :global can be used"));
     }
     let (once, optional) = (a.tag("once"), a.tag("optional"));
     let name = checker.text(a.text("the name of a script")?, a.line)?;
@@ -49,19 +49,19 @@ pub(crate) fn include(checker: &mut Checker, a: &mut Arguments<'_>) -> Result<In
 }
 
 /// Parses the variable names of a `global` command.
-pub(crate) fn global(checker: &Checker, a: &mut Arguments<'_>) -> Result<Vec<String>, Mistake> {
+pub(crate) fn global(checker: &Checker, a: &mut Arguments<'_>) -> Result<Vec<String>, SieveError> {
     checker.needs("include", "'global'", a.line)?;
     checker.needs("variables", "'global'", a.line)?;
     let names = a.texts("the name of a variable")?;
     if let Some(bad) = names.iter().find(|name| !is_identifier(name)) {
-        return Err(a.mistake(format!("\"{}\" is no name of a variable", text::cut(bad, 40))));
+        return Err(a.error(format!("\"{}\" is no name of a variable", text::cut(bad, 40))));
     }
     Ok(names.into_iter().map(str::to_ascii_lowercase).collect())
 }
 
 impl Include {
-    pub(crate) fn run(&self, run: &mut Run<'_>) -> Result<Flow, Mistake> {
-        let named = Named { global: self.global, name: run.text(&self.name)? };
+    pub(crate) fn run(&self, run: &mut Run<'_>) -> Result<Flow, SieveError> {
+        let named = IncludeTarget { global: self.global, name: run.text(&self.name)? };
         if self.once && run.included.contains(&named) {
             return Ok(Flow::Next);
         }
@@ -70,9 +70,8 @@ impl Include {
             return Err(run.failure(format!("{named} is included by itself")));
         }
         if run.within.len() >= DEPTH_MAX || run.included.len() >= INCLUDES_MAX {
-            let text = format!(
-                "too many includes; the limit is {DEPTH_MAX} levels and {INCLUDES_MAX} scripts"
-            );
+            let text =
+                format!("too many includes; the limit is {DEPTH_MAX} levels and {INCLUDES_MAX} scripts");
             return Err(run.failure(text));
         }
         // Count missing scripts too, because each attempt costs a lookup.

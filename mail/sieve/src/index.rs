@@ -1,6 +1,6 @@
 //! The `index` extension (RFC 5260 §6), as in `:index 2 :last`.
 
-use crate::Mistake;
+use crate::SieveError;
 use crate::arguments::Arguments;
 use crate::check::Checker;
 
@@ -13,7 +13,7 @@ pub(crate) struct Index {
 }
 
 impl Index {
-    pub(crate) fn read(checker: &Checker, a: &mut Arguments<'_>) -> Result<Option<Self>, Mistake> {
+    pub(crate) fn read(checker: &Checker, a: &mut Arguments<'_>) -> Result<Option<Self>, SieveError> {
         let index = Self::tagged(a)?;
         if index.is_some() {
             checker.needs("index", "':index'", a.line)?;
@@ -22,13 +22,13 @@ impl Index {
     }
 
     /// Parses `:index` and `:last` without requiring the extension, as `deleteheader` allows.
-    pub(crate) fn tagged(a: &mut Arguments<'_>) -> Result<Option<Self>, Mistake> {
+    pub(crate) fn tagged(a: &mut Arguments<'_>) -> Result<Option<Self>, SieveError> {
         let (number, from_end) = (a.tag_number("index")?, a.tag("last"));
         let Some(number) = number else {
-            return if from_end { Err(a.mistake("':last' needs an ':index' before it")) } else { Ok(None) };
+            return if from_end { Err(a.error("':last' needs an ':index' before it")) } else { Ok(None) };
         };
         if number == 0 {
-            return Err(a.mistake("':index' counts from 1"));
+            return Err(a.error("':index' counts from 1"));
         }
         Ok(Some(Self { number, from_end }))
     }

@@ -5,7 +5,7 @@
 
 use message::decode::undeclared;
 
-use crate::Mistake;
+use crate::SieveError;
 
 /// A lexical token.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -23,7 +23,7 @@ pub(crate) enum Token {
 
 impl Token {
     /// Describes the token for an error message.
-    pub(crate) fn named(&self) -> String {
+    pub(crate) fn describe(&self) -> String {
         match self {
             Self::Word(word) => format!("'{word}'"),
             Self::Tag(tag) => format!("':{tag}'"),
@@ -47,7 +47,7 @@ impl<'a> Lexer<'a> {
     }
 
     /// Returns the next token and the line it begins on.
-    pub(crate) fn next(&mut self) -> Result<(Token, u32), Mistake> {
+    pub(crate) fn next(&mut self) -> Result<(Token, u32), SieveError> {
         self.skip_space()?;
         let line = self.line;
         let Some(&first) = self.rest.first() else { return Ok((Token::End, line)) };
@@ -61,7 +61,7 @@ impl<'a> Lexer<'a> {
                 self.take(1);
                 match self.word() {
                     Some(tag) => Token::Tag(tag),
-                    None => return Err(Mistake::new(line, "a name must follow ':', as in ':contains'")),
+                    None => return Err(SieveError::new(line, "a name must follow ':', as in ':contains'")),
                 }
             }
             b'0'..=b'9' => self.number()?,
@@ -74,13 +74,13 @@ impl<'a> Lexer<'a> {
         Ok((token, line))
     }
 
-    fn stray(&self, byte: u8) -> Mistake {
+    fn stray(&self, byte: u8) -> SieveError {
         let shown = if byte.is_ascii_graphic() {
             format!("'{}'", char::from(byte))
         } else {
             format!("octet {byte} (not ASCII)")
         };
-        Mistake::new(self.line, format!("{shown} cannot stand here; texts are written in double quotes"))
+        SieveError::new(self.line, format!("{shown} cannot stand here; texts are written in double quotes"))
     }
 
     fn take(&mut self, count: usize) -> &'a [u8] {
@@ -92,7 +92,7 @@ impl<'a> Lexer<'a> {
     }
 
     /// Skips white space and comments.
-    fn skip_space(&mut self) -> Result<(), Mistake> {
+    fn skip_space(&mut self) -> Result<(), SieveError> {
         loop {
             match self.rest {
                 [b' ' | b'\t' | b'\r' | b'\n', ..] => _ = self.take(1),
@@ -100,7 +100,10 @@ impl<'a> Lexer<'a> {
                 [b'/', b'*', inside @ ..] => match memchr::memmem::find(inside, b"*/") {
                     Some(end) => _ = self.take(end + 4),
                     None => {
-                        return Err(Mistake::new(self.line, "this comment has no end: write '*/' after it"));
+                        return Err(SieveError::new(
+                            self.line,
+                            "this comment has no end: write '*/' after it",
+                        ));
                     }
                 },
                 _ => return Ok(()),
@@ -118,7 +121,7 @@ impl<'a> Lexer<'a> {
     }
 
     /// `1*DIGIT [ "K" / "M" / "G" ]`
-    fn number(&mut self) -> Result<Token, Mistake> {
+    fn number(&mut self) -> Result<Token, SieveError> {
         let len = self.rest.iter().take_while(|byte| byte.is_ascii_digit()).count();
         let digits = String::from_utf8_lossy(self.take(len)).into_owned();
         let unit = match self.rest.first().map(u8::to_ascii_lowercase) {
@@ -131,14 +134,14 @@ impl<'a> Lexer<'a> {
             self.take(1);
         }
         if self.rest.first().is_some_and(|byte| byte.is_ascii_alphanumeric()) {
-            return Err(Mistake::new(self.line, "after a number only K, M or G can follow, as in 100K"));
+            return Err(SieveError::new(self.line, "after a number only K, M or G can follow, as in 100K"));
         }
         let value = digits.parse::<u64>().ok().and_then(|number| number.checked_mul(unit));
-        value.map(Token::Number).ok_or_else(|| Mistake::new(self.line, "this number is too great"))
+        value.map(Token::Number).ok_or_else(|| SieveError::new(self.line, "this number is too great"))
     }
 
     /// Reads a quoted string. A backslash is dropped, and the character after it is taken literally.
-    fn quoted(&mut self) -> Result<Token, Mistake> {
+    fn quoted(&mut self) -> Result<Token, SieveError> {
         let line = self.line;
         self.take(1);
         let mut text = Vec::new();
@@ -148,18 +151,18 @@ impl<'a> Lexer<'a> {
             match self.take(1) {
                 b"\\" => text.extend_from_slice(self.take(1)),
                 b"\"" => return Ok(Token::Text(text_of(&text))),
-                _ => return Err(Mistake::new(line, "this text has no end: write '\"' after it")),
+                _ => return Err(SieveError::new(line, "this text has no end: write '\"' after it")),
             }
         }
     }
 
     /// Reads a `text:` string, which ends at a line with a single dot. The input starts at the colon.
-    fn multi_line(&mut self) -> Result<Token, Mistake> {
+    fn multi_line(&mut self) -> Result<Token, SieveError> {
         let line = self.line;
         self.take(1);
         let head = self.rest_of_line()?;
         if !head.is_empty() && !head.starts_with(b"#") {
-            return Err(Mistake::new(line, "after 'text:' the text begins on the next line"));
+            return Err(SieveError::new(line, "after 'text:' the text begins on the next line"));
         }
         let mut text = Vec::new();
         while !self.rest.is_empty() {
@@ -175,15 +178,15 @@ impl<'a> Lexer<'a> {
             });
             text.push(b'\n');
         }
-        Err(Mistake::new(line, "this text has no end: write a line with only '.' after it"))
+        Err(SieveError::new(line, "this text has no end: write a line with only '.' after it"))
     }
 
     /// Consumes and trims the rest of a comment or `text:` line. A bare CR is an error, because in a script
     /// with CR line endings the following lines would be skipped silently.
-    fn rest_of_line(&mut self) -> Result<&'a [u8], Mistake> {
+    fn rest_of_line(&mut self) -> Result<&'a [u8], SieveError> {
         let (line, text) = (self.line, self.take_line().trim_ascii_end());
         if text.contains(&b'\r') {
-            return Err(Mistake::new(
+            return Err(SieveError::new(
                 line,
                 "a line ends with CR alone; save the script with LF or CRLF line ends",
             ));
@@ -208,7 +211,7 @@ fn text_of(octets: &[u8]) -> String {
 mod tests {
     use super::*;
 
-    fn read(script: &str) -> Result<Vec<(Token, u32)>, Mistake> {
+    fn read(script: &str) -> Result<Vec<(Token, u32)>, SieveError> {
         let mut lexer = Lexer::new(script.as_bytes());
         let mut tokens = Vec::new();
         loop {
@@ -225,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn words_tags_numbers_and_marks_know_their_lines() {
+    fn tokens_have_line_numbers() {
         let found = read("# one\r\nSize :Over /* two\n */ 100K;").unwrap();
         let expected = [
             (Token::Word("size".into()), 2),
@@ -237,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn texts_lose_their_quoting() {
+    fn strings_are_unquoted() {
         assert_eq!(text(r#""a \"b\" \\ \c""#), r#"a "b" \ c"#);
         assert_eq!(text("text: # comment\r\n..dot\n.x\n\r\n.\r\n"), ".dot\r\n.x\r\n\r\n");
         assert_eq!(text("\"two\nlines\""), "two\r\nlines");
@@ -252,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_no_end_is_named_by_its_first_line() {
+    fn unterminated_tokens_report_their_first_line() {
         for script in ["\n\"abc\n", "\ntext:\nabc\n", "\n/* abc\n"] {
             let mistake = read(script).unwrap_err();
             assert_eq!(mistake.line, 2, "{script:?}");

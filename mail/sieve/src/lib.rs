@@ -53,9 +53,9 @@ mod wildcard;
 
 pub use delivery::{Account, Delivery, Mail};
 pub use extension::EXTENSIONS;
-pub use mistake::{Mistake, Mistakes};
-pub use outcome::{Action, Key, Outcome, Remembered, Store, Trouble};
-pub use reply::Letter;
+pub use mistake::{SieveError, SieveErrors};
+pub use outcome::{Action, ExpiringKey, Key, Outcome, RunDiagnostic, Store};
+pub use reply::GeneratedMail;
 
 use std::sync::Arc;
 
@@ -81,10 +81,10 @@ struct Program {
 ///
 /// The time grows with the length of the script and with its regular expressions, which `regexes.rs` limits.
 /// The worst case is a few seconds, so do not call this on a thread that other tasks are waiting for.
-pub fn check(text: &[u8]) -> Result<Script, Mistakes> {
+pub fn check(text: &[u8]) -> Result<Script, SieveErrors> {
     if text.len() > SCRIPT_BYTES_MAX {
         let text = format!("the script is longer than {SCRIPT_BYTES_MAX} octets; leave something out");
-        return Err(Mistake::new(1, text).into());
+        return Err(SieveError::new(1, text).into());
     }
     Ok(Script(Arc::new(check::program(&tree::read(text)?)?)))
 }
@@ -115,5 +115,5 @@ impl Script {
 /// Each script runs only if the previous one kept the message, explicitly or implicitly. The keep takes
 /// effect after the last script. `stop` ends only the current script, but a failure ends the whole sequence.
 pub fn run(scripts: &[Script], mail: Mail<'_>, delivery: Delivery<'_>, account: &dyn Account) -> Outcome {
-    run::Run::new(mail, delivery, account).whole(scripts)
+    run::Run::new(mail, delivery, account).evaluate(scripts)
 }

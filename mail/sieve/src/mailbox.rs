@@ -11,7 +11,7 @@ use crate::arguments::Arguments;
 use crate::check::Checker;
 use crate::run::Run;
 use crate::text::Text;
-use crate::{Mistake, flags, text};
+use crate::{SieveError, flags, text};
 
 #[derive(Debug)]
 pub(crate) struct FileInto {
@@ -22,7 +22,7 @@ pub(crate) struct FileInto {
     name: Text,
 }
 
-pub(crate) fn fileinto(checker: &Checker, a: &mut Arguments<'_>) -> Result<FileInto, Mistake> {
+pub(crate) fn fileinto(checker: &Checker, a: &mut Arguments<'_>) -> Result<FileInto, SieveError> {
     checker.needs("fileinto", "'fileinto'", a.line)?;
     let copy = copy(checker, a)?;
     let create = a.tag("create");
@@ -42,7 +42,7 @@ pub(crate) fn fileinto(checker: &Checker, a: &mut Arguments<'_>) -> Result<FileI
 }
 
 /// Parses `:copy`, which preserves the implicit keep.
-pub(crate) fn copy(checker: &Checker, a: &mut Arguments<'_>) -> Result<bool, Mistake> {
+pub(crate) fn copy(checker: &Checker, a: &mut Arguments<'_>) -> Result<bool, SieveError> {
     let copy = a.tag("copy");
     if copy {
         checker.needs("copy", "':copy'", a.line)?;
@@ -51,7 +51,7 @@ pub(crate) fn copy(checker: &Checker, a: &mut Arguments<'_>) -> Result<bool, Mis
 }
 
 impl FileInto {
-    pub(crate) fn run(&self, run: &mut Run<'_>) -> Result<(), Mistake> {
+    pub(crate) fn run(&self, run: &mut Run<'_>) -> Result<(), SieveError> {
         let flags = flags::for_store(run, self.flags.as_ref())?;
         let name = run.text(&self.name)?;
         let purpose = match &self.purpose {
@@ -62,18 +62,18 @@ impl FileInto {
             run.cancel_keep();
         }
         let meant = purpose.and_then(|purpose| run.account.mailbox_for(purpose)).or_else(|| find(run, &name));
-        let (mailbox, create) = match (meant, MailboxName::new(&run.account.levels(&name))) {
+        let (mailbox, create) = match (meant, MailboxName::new(&run.account.internal_name(&name))) {
             (Some(mailbox), _) => (mailbox, false),
             (None, Ok(mailbox)) if self.create => (mailbox, true),
             (None, Ok(_)) => {
-                run.trouble(format!(
+                run.warn(format!(
                     "there is no folder \"{}\", so the message goes to INBOX; ':create' would create it",
                     text::cut(&name, 200)
                 ));
                 (MailboxName::inbox(), false)
             }
             (None, Err(error)) => {
-                run.trouble(format!(
+                run.warn(format!(
                     "no folder can be called \"{}\", so the message goes to INBOX: {error}",
                     text::cut(&name, 200)
                 ));
@@ -96,13 +96,13 @@ fn find(run: &Run<'_>, name: &str) -> Option<MailboxName> {
     names.into_iter().flatten().filter_map(|name| MailboxName::new(&name).ok()).find(exists)
 }
 
-pub(crate) fn exists(checker: &Checker, a: &mut Arguments<'_>) -> Result<Vec<Text>, Mistake> {
+pub(crate) fn exists(checker: &Checker, a: &mut Arguments<'_>) -> Result<Vec<Text>, SieveError> {
     checker.needs("mailbox", "'mailboxexists'", a.line)?;
     let names = a.texts("the name of a folder")?;
     checker.texts(&names, a.line)
 }
 
-pub(crate) fn all_exist(run: &mut Run<'_>, names: &[Text]) -> Result<bool, Mistake> {
+pub(crate) fn all_exist(run: &mut Run<'_>, names: &[Text]) -> Result<bool, SieveError> {
     let names = run.texts(names)?;
     Ok(names.iter().all(|name| find(run, name).is_some()))
 }
@@ -117,7 +117,7 @@ pub(crate) struct SpecialUseExists {
 pub(crate) fn special_use_exists(
     checker: &Checker,
     a: &mut Arguments<'_>,
-) -> Result<SpecialUseExists, Mistake> {
+) -> Result<SpecialUseExists, SieveError> {
     checker.needs("special-use", "'specialuse_exists'", a.line)?;
     let folder = match a.count() {
         2 => Some(checker.text(a.text("the name of a folder")?, a.line)?),
@@ -128,7 +128,7 @@ pub(crate) fn special_use_exists(
 }
 
 impl SpecialUseExists {
-    pub(crate) fn run(&self, run: &mut Run<'_>) -> Result<bool, Mistake> {
+    pub(crate) fn run(&self, run: &mut Run<'_>) -> Result<bool, SieveError> {
         let folder = match &self.folder {
             Some(folder) => {
                 let name = run.text(folder)?;

@@ -64,7 +64,7 @@ fn digits(text: &str) -> Option<&str> {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum MatchType {
     Is,
     Contains,
     Matches,
@@ -76,7 +76,7 @@ pub(crate) enum Kind {
 /// The match type and comparator of a test.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Matcher {
-    pub(crate) kind: Kind,
+    pub(crate) kind: MatchType,
     pub(crate) comparator: Comparator,
 }
 
@@ -89,11 +89,11 @@ pub(crate) struct Keys {
 }
 
 /// The match variables: the whole match, then the text of each wildcard or group.
-pub(crate) type Found = Vec<String>;
+pub(crate) type MatchCaptures = Vec<String>;
 
 impl Matcher {
-    pub(crate) fn counts(self) -> bool {
-        matches!(self.kind, Kind::Count(_))
+    pub(crate) fn is_count(self) -> bool {
+        matches!(self.kind, MatchType::Count(_))
     }
 
     pub(crate) fn ignores_case(self) -> bool {
@@ -107,26 +107,26 @@ impl Matcher {
         keys: &[String],
         compiled: &[Option<Pattern>],
         steps: &mut Steps,
-    ) -> Result<Option<Found>, Exhausted> {
+    ) -> Result<Option<MatchCaptures>, Exhausted> {
         match self.kind {
-            Kind::Is => {
+            MatchType::Is => {
                 self.any(values, keys, steps, |value, key| self.comparator.compare(value, key).is_eq())
             }
-            Kind::Value(relation) => self
+            MatchType::Value(relation) => self
                 .any(values, keys, steps, |value, key| relation.holds(self.comparator.compare(value, key))),
-            Kind::Count(relation) => {
+            MatchType::Count(relation) => {
                 let count = [values.len().to_string()];
                 self.any(&count, keys, steps, |count, key| {
                     relation.holds(self.comparator.compare(count, key))
                 })
             }
-            Kind::Contains => self.contains(values, keys, steps),
-            Kind::Matches => {
+            MatchType::Contains => self.contains(values, keys, steps),
+            MatchType::Matches => {
                 let patterns: Vec<_> =
                     keys.iter().map(|key| wildcard::Pattern::new(key, self.ignores_case())).collect();
                 first(values, &patterns, |value, pattern| pattern.find(value, steps))
             }
-            Kind::Regex => {
+            MatchType::Regex => {
                 let compiled = |at: usize| compiled.get(at)?.as_ref();
                 let mut fresh = Vec::new();
                 for (at, key) in keys.iter().enumerate() {
@@ -151,10 +151,10 @@ impl Matcher {
         keys: &[String],
         steps: &mut Steps,
         holds: impl Fn(&str, &str) -> bool,
-    ) -> Result<Option<Found>, Exhausted> {
+    ) -> Result<Option<MatchCaptures>, Exhausted> {
         first(values, keys, |value, key| {
-            steps.pass(value.len().min(key.len()))?;
-            Ok(holds(value, key).then(Found::new))
+            steps.charge_scan(value.len().min(key.len()))?;
+            Ok(holds(value, key).then(MatchCaptures::new))
         })
     }
 
@@ -163,15 +163,15 @@ impl Matcher {
         values: &[String],
         keys: &[String],
         steps: &mut Steps,
-    ) -> Result<Option<Found>, Exhausted> {
+    ) -> Result<Option<MatchCaptures>, Exhausted> {
         let keys: Vec<_> = keys.iter().map(|key| self.comparator.folded(key)).collect();
         for value in values {
-            steps.pass(value.len())?;
+            steps.charge_scan(value.len())?;
             let value = self.comparator.folded(value);
             for key in &keys {
-                steps.pass(value.len() + key.len())?;
+                steps.charge_scan(value.len() + key.len())?;
                 if memchr::memmem::find(value.as_bytes(), key.as_bytes()).is_some() {
-                    return Ok(Some(Found::new()));
+                    return Ok(Some(MatchCaptures::new()));
                 }
             }
         }
@@ -183,8 +183,8 @@ impl Matcher {
 fn first<K>(
     values: &[String],
     keys: &[K],
-    mut find: impl FnMut(&str, &K) -> Result<Option<Found>, Exhausted>,
-) -> Result<Option<Found>, Exhausted> {
+    mut find: impl FnMut(&str, &K) -> Result<Option<MatchCaptures>, Exhausted>,
+) -> Result<Option<MatchCaptures>, Exhausted> {
     for value in values {
         for key in keys {
             if let Some(found) = find(value, key)? {

@@ -2,7 +2,7 @@
 
 use message::{ContentType, Disposition, decoded_param};
 
-use crate::Mistake;
+use crate::SieveError;
 use crate::arguments::Arguments;
 use crate::check::Checker;
 use crate::editheader::Header;
@@ -12,16 +12,16 @@ use crate::text::Text;
 /// The `:mime` tag. The test reads the header of the current `foreverypart` part, or of the message outside a
 /// loop.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Scope {
+pub(crate) struct MimeScope {
     /// `:anychild`: also read the headers of all descendant parts.
     any_child: bool,
 }
 
-impl Scope {
-    pub(crate) fn read(checker: &mut Checker, a: &mut Arguments<'_>) -> Result<Option<Self>, Mistake> {
+impl MimeScope {
+    pub(crate) fn read(checker: &mut Checker, a: &mut Arguments<'_>) -> Result<Option<Self>, SieveError> {
         if !a.tag("mime") {
             return if a.tag("anychild") {
-                Err(a.mistake("':anychild' needs ':mime' beside it"))
+                Err(a.error("':anychild' needs ':mime' beside it"))
             } else {
                 Ok(None)
             };
@@ -35,7 +35,7 @@ impl Scope {
 
 impl<'a> Run<'a> {
     /// Returns the headers that a test with this scope reads.
-    pub(crate) fn headers(&mut self, scope: Option<Scope>) -> Result<Vec<Header<'a>>, Mistake> {
+    pub(crate) fn headers(&mut self, scope: Option<MimeScope>) -> Result<Vec<Header<'a>>, SieveError> {
         let at = scope.and(self.part).unwrap_or_default();
         let any_child = scope.is_some_and(|scope| scope.any_child);
         if at == 0 && !any_child {
@@ -44,8 +44,8 @@ impl<'a> Run<'a> {
         let (parts, octets) = (self.parts()?, self.mail.octets);
         let end = if any_child { parts.get(at).map_or(at, |part| part.end) } else { at + 1 };
         let within = parts.get(at..end).unwrap_or_default();
-        self.hold(within.len())?;
-        let header = |(index, part): (usize, &crate::parts::Part)| match at + index {
+        self.charge_memory(within.len())?;
+        let header = |(index, part): (usize, &crate::parts::FlatPart)| match at + index {
             0 => self.header(),
             _ => Header::AsItCame(part.header.of(octets)),
         };
@@ -55,7 +55,7 @@ impl<'a> Run<'a> {
 
 /// The component of a structured field that a test compares.
 #[derive(Debug)]
-pub(crate) enum Aspect {
+pub(crate) enum MimeOption {
     Type,
     Subtype,
     /// Type and subtype together.
@@ -63,8 +63,8 @@ pub(crate) enum Aspect {
     Parameters(Vec<Text>),
 }
 
-impl Aspect {
-    pub(crate) fn read(checker: &Checker, a: &mut Arguments<'_>) -> Result<Option<Self>, Mistake> {
+impl MimeOption {
+    pub(crate) fn read(checker: &Checker, a: &mut Arguments<'_>) -> Result<Option<Self>, SieveError> {
         let mut aspects = Vec::new();
         for (tag, aspect) in
             [("type", Self::Type), ("subtype", Self::Subtype), ("contenttype", Self::ContentType)]
@@ -75,14 +75,19 @@ impl Aspect {
             aspects.push(Self::Parameters(checker.texts(&names, a.line)?));
         }
         if aspects.len() > 1 {
-            return Err(a.mistake("only one of :type, :subtype, :contenttype and :param can be used"));
+            return Err(a.error("only one of :type, :subtype, :contenttype and :param can be used"));
         }
         Ok(aspects.pop())
     }
 
     /// Extracts the values to compare from a field. An invalid Content-Type yields none.
-    pub(crate) fn of(&self, run: &mut Run<'_>, name: &str, value: &[u8]) -> Result<Vec<String>, Mistake> {
-        run.pass(4 * value.len())?;
+    pub(crate) fn extract(
+        &self,
+        run: &mut Run<'_>,
+        name: &str,
+        value: &[u8],
+    ) -> Result<Vec<String>, SieveError> {
+        run.charge_scan(4 * value.len())?;
         let text = |octets: &[u8]| message::decode::undeclared(octets);
         let (kind, subtype, parameters) = if name.trim().eq_ignore_ascii_case("Content-Type") {
             let Some(read) = ContentType::parse(value) else { return Ok(Vec::new()) };
@@ -102,9 +107,9 @@ impl Aspect {
             Self::Parameters(names) => {
                 let mut values = Vec::new();
                 for name in run.texts(names)? {
-                    run.pass(parameters.len() * 16)?;
+                    run.charge_scan(parameters.len() * 16)?;
                     if let Some(value) = decoded_param(&parameters, &name) {
-                        run.hold(value.len())?;
+                        run.charge_memory(value.len())?;
                         values.push(value);
                     }
                 }

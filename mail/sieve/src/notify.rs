@@ -10,10 +10,10 @@ use crate::arguments::Arguments;
 use crate::check::Checker;
 use crate::matching::{Keys, Matcher};
 use crate::outcome::{Action, Key};
-use crate::reply::{Draft, Letter};
+use crate::reply::{Draft, GeneratedMail};
 use crate::run::Run;
 use crate::text::Text;
-use crate::{Mistake, text};
+use crate::{SieveError, text};
 
 /// Maximum number of recipients for one `notify`.
 const ADDRESSES_MAX: usize = 8;
@@ -25,7 +25,7 @@ pub(crate) struct Notify {
     method: Text,
 }
 
-pub(crate) fn notify(checker: &Checker, a: &mut Arguments<'_>) -> Result<Notify, Mistake> {
+pub(crate) fn notify(checker: &Checker, a: &mut Arguments<'_>) -> Result<Notify, SieveError> {
     checker.needs("enotify", "'notify'", a.line)?;
     let mut tagged = |tag| match a.tag_text(tag)? {
         Some(text) => checker.text(text, a.line).map(Some),
@@ -33,17 +33,17 @@ pub(crate) fn notify(checker: &Checker, a: &mut Arguments<'_>) -> Result<Notify,
     };
     let (from, message, importance) = (tagged("from")?, tagged("message")?, tagged("importance")?);
     if importance.as_ref().and_then(Text::constant).is_some_and(|one| !["1", "2", "3"].contains(&one)) {
-        return Err(a.mistake("':importance' is \"1\" (high), \"2\" or \"3\" (low)"));
+        return Err(a.error("':importance' is \"1\" (high), \"2\" or \"3\" (low)"));
     }
     a.tag_texts("options")?;
     let method = checker.text(a.text("the method")?, a.line)?;
     if let Some(constant) = method.constant().filter(|method| Mailto::read(method).is_none()) {
-        return Err(a.mistake(no_method(constant)));
+        return Err(a.error(invalid_method(constant)));
     }
     Ok(Notify { from, message, method })
 }
 
-fn no_method(method: &str) -> String {
+fn invalid_method(method: &str) -> String {
     let method = text::cut(method, 200);
     format!("\"{method}\" is no way to notify; write \"mailto:name@example.org\", which is the only one here")
 }
@@ -113,9 +113,9 @@ pub(crate) fn encoded(text: &str) -> String {
 }
 
 impl Notify {
-    pub(crate) fn run(&self, run: &mut Run<'_>) -> Result<(), Mistake> {
+    pub(crate) fn run(&self, run: &mut Run<'_>) -> Result<(), SieveError> {
         let method = run.text(&self.method)?;
-        let Some(mailto) = Mailto::read(&method) else { return Err(run.failure(no_method(&method))) };
+        let Some(mailto) = Mailto::read(&method) else { return Err(run.failure(invalid_method(&method))) };
         let from = self.from.as_ref().map(|text| run.text(text)).transpose()?;
         let message = self.message.as_ref().map(|text| run.text(text)).transpose()?;
         // Skip automatic mail, or two accounts could notify each other forever (RFC 5436 §2.7.1).
@@ -125,7 +125,7 @@ impl Notify {
         }
         let mut first = |name: &str| {
             let fields = run.field(name)?;
-            Ok::<_, Mistake>(words::decode(fields.first().map_or(b"", Vec::as_slice)))
+            Ok::<_, SieveError>(words::decode(fields.first().map_or(b"", Vec::as_slice)))
         };
         let (sender, subject, id) = (first("From")?, first("Subject")?, first("Message-ID")?);
         let recipient = run.delivery.recipient;
@@ -153,22 +153,22 @@ impl Notify {
                 text: mailto.body.clone().unwrap_or_else(|| format!("From: {sender}\r\nSubject: {subject}")),
                 key: Key::of(&["notify", &id, &to, message.as_deref().unwrap_or_default()]),
             };
-            let message = draft.written(run.delivery);
-            run.pass(message.len())?;
-            run.act(Action::Write(Letter { to, message, remembered: None }))?;
+            let message = draft.render(run.delivery);
+            run.charge_scan(message.len())?;
+            run.add_action(Action::Write(GeneratedMail { to, message, remembered: None }))?;
         }
         Ok(())
     }
 }
 
 /// Parses the `valid_notify_method` test.
-pub(crate) fn valid(checker: &Checker, a: &mut Arguments<'_>) -> Result<Vec<Text>, Mistake> {
+pub(crate) fn valid(checker: &Checker, a: &mut Arguments<'_>) -> Result<Vec<Text>, SieveError> {
     checker.needs("enotify", "'valid_notify_method'", a.line)?;
     let methods = a.texts("the method")?;
     checker.texts(&methods, a.line)
 }
 
-pub(crate) fn all_valid(run: &mut Run<'_>, methods: &[Text]) -> Result<bool, Mistake> {
+pub(crate) fn all_valid(run: &mut Run<'_>, methods: &[Text]) -> Result<bool, SieveError> {
     Ok(run.texts(methods)?.iter().all(|method| Mailto::read(method).is_some()))
 }
 
@@ -181,7 +181,7 @@ pub(crate) struct Capability {
     keys: Keys,
 }
 
-pub(crate) fn capability(checker: &mut Checker, a: &mut Arguments<'_>) -> Result<Capability, Mistake> {
+pub(crate) fn capability(checker: &mut Checker, a: &mut Arguments<'_>) -> Result<Capability, SieveError> {
     checker.needs("enotify", "'notify_method_capability'", a.line)?;
     let matcher = checker.matcher(a)?;
     let method = checker.text(a.text("the method")?, a.line)?;
@@ -190,7 +190,7 @@ pub(crate) fn capability(checker: &mut Checker, a: &mut Arguments<'_>) -> Result
 }
 
 impl Capability {
-    pub(crate) fn run(&self, run: &mut Run<'_>) -> Result<bool, Mistake> {
+    pub(crate) fn run(&self, run: &mut Run<'_>) -> Result<bool, SieveError> {
         let (method, capability) = (run.text(&self.method)?, run.text(&self.capability)?);
         if Mailto::read(&method).is_none() || !capability.eq_ignore_ascii_case("online") {
             return Ok(false);

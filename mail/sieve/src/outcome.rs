@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use model::{Keyword, MailboxName, SystemFlags};
 
-use crate::Mistake;
-use crate::reply::Letter;
+use crate::SieveError;
+use crate::reply::GeneratedMail;
 
 /// The actions to take for a message. They include the implicit keep, so a caller that performs them all
 /// loses no mail.
@@ -14,22 +14,22 @@ use crate::reply::Letter;
 pub struct Outcome {
     /// The actions in script order. If there are none, the message is discarded.
     pub actions: Vec<Action>,
-    /// Keys to record after all actions succeed. The key of a `Letter` is not included here.
-    pub remember: Vec<Remembered>,
+    /// Keys to record after all actions succeed. The key of a `GeneratedMail` is not included here.
+    pub remember: Vec<ExpiringKey>,
     /// Run-time warnings and errors. If the run failed, the last entry is the cause and the message is kept
     /// (RFC 5228 §2.10.6).
-    pub troubles: Vec<Trouble>,
+    pub troubles: Vec<RunDiagnostic>,
 }
 
 /// A run-time warning or error.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Trouble {
+pub struct RunDiagnostic {
     /// The zero-based index of the script in the sequence that was run.
     pub script: usize,
-    pub mistake: Mistake,
+    pub mistake: SieveError,
 }
 
-impl fmt::Display for Trouble {
+impl fmt::Display for RunDiagnostic {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.mistake.fmt(f)
     }
@@ -46,7 +46,7 @@ pub enum Action {
     /// Refuse the message with this reason (RFC 5429). Never combined with other actions.
     Reject(String),
     /// Send a generated message: a vacation reply (RFC 5230) or a notification (RFC 5435).
-    Write(Letter),
+    Write(GeneratedMail),
 }
 
 /// Stores the message in a mailbox. An outcome has at most one store for each mailbox (RFC 5228 §2.10.3).
@@ -82,7 +82,7 @@ impl Key {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Remembered {
+pub struct ExpiringKey {
     pub key: Key,
     /// The time until the key expires.
     pub seconds: u64,

@@ -4,11 +4,11 @@
 use std::sync::Arc;
 
 use memchr::memmem;
-use message::decode::{Text as Charset, Transfer, charset};
+use message::decode::{CharsetDecoder as Charset, TransferEncoding, charset};
 use message::{Content, Limits, Mime, Span, parse};
 
 use crate::run::Run;
-use crate::{Mistake, html, text};
+use crate::{SieveError, html, text};
 
 /// Scripts see at most this many decoded octets of a part.
 pub(crate) const PART_BYTES_MAX: usize = 4 << 20;
@@ -21,7 +21,7 @@ pub(crate) enum Kind {
     Message,
 }
 
-pub(crate) struct Part {
+pub(crate) struct FlatPart {
     pub(crate) mime: Mime,
     pub(crate) kind: Kind,
     pub(crate) header: Span,
@@ -32,7 +32,7 @@ pub(crate) struct Part {
     pub(crate) end: usize,
 }
 
-impl Part {
+impl FlatPart {
     /// Returns `false` if no blank line follows the header. An empty body still counts as a body (RFC 5173
     /// §4).
     pub(crate) fn has_body(&self, octets: &[u8]) -> bool {
@@ -56,7 +56,7 @@ impl Part {
         let declared = self.mime.content_type.param("charset");
         let mut charset = Charset::new(charset(declared.unwrap_or(b"utf-8")));
         let mut value = String::new();
-        Transfer::named(self.mime.encoding.as_deref()).decode(self.body.of(octets), &mut |piece| {
+        TransferEncoding::named(self.mime.encoding.as_deref()).decode(self.body.of(octets), &mut |piece| {
             value.push_str(charset.push(piece, false));
             value.len() < PART_BYTES_MAX
         });
@@ -65,29 +65,29 @@ impl Part {
     }
 
     /// Returns the decoded body, with markup removed if it is HTML.
-    pub(crate) fn shown(&self, octets: &[u8]) -> String {
+    pub(crate) fn visible_text(&self, octets: &[u8]) -> String {
         let value = self.decoded(octets);
-        if self.mime.content_type.is("text", "html") { html::shown(&value) } else { value }
+        if self.mime.content_type.is("text", "html") { html::visible_text(&value) } else { value }
     }
 }
 
 impl Run<'_> {
     /// Returns all parts, starting with the message itself. The message is parsed on the first call.
-    pub(crate) fn parts(&mut self) -> Result<Arc<[Part]>, Mistake> {
+    pub(crate) fn parts(&mut self) -> Result<Arc<[FlatPart]>, SieveError> {
         if let Some(parts) = &self.parts {
             return Ok(Arc::clone(parts));
         }
-        self.pass(4 * self.mail.octets.len())?;
+        self.charge_scan(4 * self.mail.octets.len())?;
         let mut parts = Vec::new();
         flatten(parse(self.mail.octets, &Limits::default()).root, &mut parts);
-        let parts: Arc<[Part]> = parts.into();
+        let parts: Arc<[FlatPart]> = parts.into();
         self.parts = Some(Arc::clone(&parts));
         Ok(parts)
     }
 }
 
 /// Appends `part` and its descendants. The parser's depth limit bounds the recursion.
-fn flatten(part: message::Part, parts: &mut Vec<Part>) {
+fn flatten(part: message::MimePart, parts: &mut Vec<FlatPart>) {
     let (kind, children) = match part.content {
         Content::Leaf => (Kind::Leaf, Vec::new()),
         Content::Multipart(children) => (Kind::Multipart, children),
@@ -98,7 +98,7 @@ fn flatten(part: message::Part, parts: &mut Vec<Part>) {
         [between(part.body.offset, first.header.offset), between(last.body.end(), part.body.end())]
     });
     let at = parts.len();
-    parts.push(Part { mime: part.mime, kind, header: part.header, body: part.body, margins, end: at });
+    parts.push(FlatPart { mime: part.mime, kind, header: part.header, body: part.body, margins, end: at });
     children.into_iter().for_each(|child| flatten(child, parts));
     let end = parts.len();
     if let Some(part) = parts.get_mut(at) {

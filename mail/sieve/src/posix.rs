@@ -4,7 +4,7 @@
 //! ASCII. Back references are refused, because a search must take linear time.
 
 /// A pattern in the library's syntax, with estimates of its size.
-pub(crate) struct Source {
+pub(crate) struct TranslatedRegex {
     pub(crate) text: String,
     /// The number of positions (characters and classes) after expanding counted repetitions.
     pub(crate) places: usize,
@@ -12,7 +12,7 @@ pub(crate) struct Source {
     pub(crate) characters: usize,
 }
 
-impl Source {
+impl TranslatedRegex {
     /// Translates `key`, or returns why that is impossible. The library detects the remaining syntax errors.
     pub(crate) fn read(key: &str) -> Result<Self, &'static str> {
         let mut source = Self { text: String::with_capacity(key.len()), places: 0, characters: 0 };
@@ -165,8 +165,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pattern_costs_what_its_repetitions_make_of_it() {
-        let places = |key: &str| Source::read(key).unwrap().places;
+    fn the_size_estimate_expands_repetitions() {
+        let places = |key: &str| TranslatedRegex::read(key).unwrap().places;
         assert_eq!(places("abc"), 3);
         assert_eq!(places("a{3}b{2,5}"), 8);
         assert_eq!(places("x(ab){10}"), 31);

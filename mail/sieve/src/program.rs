@@ -3,7 +3,7 @@
 use crate::headers::{AddressTest, EnvelopeTest, ExistsTest, HeaderTest};
 use crate::text::Text;
 use crate::{
-    Mistake, body, date, duplicate, editheader, environment, extracttext, flags, include, mailbox, notify,
+    SieveError, body, date, duplicate, editheader, environment, extracttext, flags, include, mailbox, notify,
     redirect, vacation, variables,
 };
 
@@ -23,7 +23,7 @@ pub(crate) enum Statement {
     Reject(Text),
     AddHeader(editheader::AddHeader),
     DeleteHeader(Box<editheader::DeleteHeader>),
-    Flags(flags::Change),
+    Flags(flags::FlagCommand),
     Set(variables::Set),
     Vacation(Box<vacation::Vacation>),
     Notify(Box<notify::Notify>),
@@ -37,7 +37,7 @@ pub(crate) enum Statement {
     /// The `error` command (RFC 5463).
     Fail(Text),
     /// A command that did not compile after a failed `ihave`. Executing it raises the error.
-    Unknown(Mistake),
+    Unknown(SieveError),
 }
 
 #[derive(Debug)]
@@ -64,5 +64,5 @@ pub(crate) enum Test {
     NotifyCapability(notify::Capability),
     SpecialUseExists(mailbox::SpecialUseExists),
     /// A test that did not compile. See [`Statement::Unknown`].
-    Unknown(Mistake),
+    Unknown(SieveError),
 }

@@ -5,7 +5,7 @@ use crate::arguments::Arguments;
 use crate::check::Checker;
 use crate::run::Run;
 use crate::text::Text;
-use crate::{Mistake, mailbox, text};
+use crate::{SieveError, mailbox, text};
 
 #[derive(Debug)]
 pub(crate) struct Redirect {
@@ -13,26 +13,26 @@ pub(crate) struct Redirect {
     to: Text,
 }
 
-pub(crate) fn redirect(checker: &Checker, a: &mut Arguments<'_>) -> Result<Redirect, Mistake> {
+pub(crate) fn redirect(checker: &Checker, a: &mut Arguments<'_>) -> Result<Redirect, SieveError> {
     let copy = mailbox::copy(checker, a)?;
     let to = checker.text(a.text("the address")?, a.line)?;
     if let Some(constant) = to.constant().filter(|address| sendable(address).is_none()) {
-        return Err(a.mistake(no_address(constant)));
+        return Err(a.error(invalid_address(constant)));
     }
     Ok(Redirect { copy, to })
 }
 
 impl Redirect {
-    pub(crate) fn run(&self, run: &mut Run<'_>) -> Result<(), Mistake> {
+    pub(crate) fn run(&self, run: &mut Run<'_>) -> Result<(), SieveError> {
         let to = run.text(&self.to)?;
-        let Some(address) = sendable(&to) else { return Err(run.failure(no_address(&to))) };
+        let Some(address) = sendable(&to) else { return Err(run.failure(invalid_address(&to))) };
         if !self.copy {
             run.cancel_keep();
         }
-        run.send_on(address)
+        run.add_redirect(address)
     }
 }
 
-fn no_address(text: &str) -> String {
+fn invalid_address(text: &str) -> String {
     format!("\"{}\" is no address; write it as \"name@example.org\"", text::cut(text, 200))
 }

@@ -8,15 +8,15 @@ use regex_automata::Input;
 use regex_automata::meta::Regex;
 use regex_automata::util::syntax;
 
-use crate::matching::Found;
-use crate::posix::Source;
+use crate::matching::MatchCaptures;
+use crate::posix::TranslatedRegex;
 use crate::steps::{Exhausted, Steps};
 use crate::text::cut;
 
 /// Maximum length of a pattern.
 const PATTERN_BYTES_MAX: usize = 64 << 10;
 /// Maximum number of positions (characters and classes) in a pattern, after expanding repetitions.
-const PLACES_MAX: usize = 100_000;
+const POSITIONS_MAX: usize = 100_000;
 /// Maximum size of a compiled automaton. Each pattern has two.
 const AUTOMATON_BYTES_MAX: usize = 8 << 20;
 
@@ -30,26 +30,26 @@ const REGEXES_STEPS_MAX: usize = 50_000_000;
 /// Fixed cost of compiling a pattern, in addition to its positions and ranges.
 const COMPILE_STEPS: usize = 1000;
 /// Cost of compiling one position.
-const PLACE_STEPS: usize = 250;
+const STEPS_PER_POSITION: usize = 250;
 /// Number of range characters that are case-folded in one step.
-const CHARACTERS_A_STEP: usize = 4;
+const CHARACTERS_PER_STEP: usize = 4;
 /// Number of positions that a search processes in one step.
-const PLACES_A_STEP: usize = 16;
+const POSITIONS_PER_STEP: usize = 16;
 /// Approximate memory of a compiled pattern that the library does not report.
 const OVERHEAD_BYTES: usize = 4 << 10;
 /// Maximum number of capture groups kept.
-const FOUND_MAX: usize = 100;
+const CAPTURES_MAX: usize = 100;
 
 /// The resources used so far by a script's constant patterns.
 #[derive(Default)]
-pub(crate) struct Total {
+pub(crate) struct RegexUsage {
     count: usize,
     /// Memory used by the compiled patterns.
     pub(crate) bytes: usize,
     steps: usize,
 }
 
-impl Total {
+impl RegexUsage {
     /// Compiles a pattern and charges it against the script's limits.
     pub(crate) fn compile(&mut self, key: &str, ignore_case: bool) -> Result<Pattern, String> {
         self.count += 1;
@@ -88,7 +88,7 @@ impl Pattern {
         Ok(Self::build(key, &source, ignore_case).ok())
     }
 
-    fn build(key: &str, source: &Source, ignore_case: bool) -> Result<Self, String> {
+    fn build(key: &str, source: &TranslatedRegex, ignore_case: bool) -> Result<Self, String> {
         // `.` matches newlines and `^` only the start of the value, as in regcomp(3) without REG_NEWLINE.
         let syntax = syntax::Config::new().case_insensitive(ignore_case).dot_matches_new_line(true);
         // The full DFA and the one-pass DFA are not worth their memory.
@@ -107,19 +107,19 @@ impl Pattern {
         }
     }
 
-    pub(crate) fn find(&self, value: &str, steps: &mut Steps) -> Result<Option<Found>, Exhausted> {
-        steps.take((1 + value.len()) * (1 + self.places / PLACES_A_STEP))?;
+    pub(crate) fn find(&self, value: &str, steps: &mut Steps) -> Result<Option<MatchCaptures>, Exhausted> {
+        steps.take((1 + value.len()) * (1 + self.places / POSITIONS_PER_STEP))?;
         // The search has its own scratch space. The library's pool would keep megabytes with each pattern.
         let (mut scratch, mut groups) = (self.regex.create_cache(), self.regex.create_captures());
         self.regex.search_captures_with(&mut scratch, &Input::new(value), &mut groups);
         if !groups.is_match() {
             return Ok(None);
         }
-        let mut found = Found::new();
-        for group in groups.iter().take(FOUND_MAX) {
+        let mut found = MatchCaptures::new();
+        for group in groups.iter().take(CAPTURES_MAX) {
             let text = group.and_then(|group| value.get(group.range())).unwrap_or_default();
             // Groups can nest, so each one may copy the whole value.
-            steps.keep(text.len())?;
+            steps.charge_memory(text.len())?;
             found.push(text.to_owned());
         }
         Ok(Some(found))
@@ -127,19 +127,19 @@ impl Pattern {
 }
 
 /// Translates a pattern and checks the per-pattern limits.
-fn source(key: &str) -> Result<Source, String> {
+fn source(key: &str) -> Result<TranslatedRegex, String> {
     if key.len() > PATTERN_BYTES_MAX {
         let start = cut(key, 40);
         return Err(format!(
             "the regular expression \"{start}...\" is longer than {PATTERN_BYTES_MAX} octets; write several"
         ));
     }
-    let source = Source::read(key).map_err(|reason| invalid(key, reason))?;
-    if source.places > PLACES_MAX { Err(too_large(key)) } else { Ok(source) }
+    let source = TranslatedRegex::read(key).map_err(|reason| invalid(key, reason))?;
+    if source.places > POSITIONS_MAX { Err(too_large(key)) } else { Ok(source) }
 }
 
-fn compile_steps(source: &Source) -> usize {
-    COMPILE_STEPS + PLACE_STEPS * source.places + source.characters / CHARACTERS_A_STEP
+fn compile_steps(source: &TranslatedRegex) -> usize {
+    COMPILE_STEPS + STEPS_PER_POSITION * source.places + source.characters / CHARACTERS_PER_STEP
 }
 
 fn invalid(key: &str, reason: &str) -> String {
@@ -155,15 +155,15 @@ mod tests {
     use super::*;
 
     fn pattern(key: &str) -> Pattern {
-        Total::default().compile(key, true).unwrap()
+        RegexUsage::default().compile(key, true).unwrap()
     }
 
-    fn find_in(key: &str, value: &str) -> Option<Found> {
+    fn find_in(key: &str, value: &str) -> Option<MatchCaptures> {
         pattern(key).find(value, &mut Steps::new()).unwrap()
     }
 
     #[test]
-    fn patterns_are_those_of_posix() {
+    fn patterns_use_posix_syntax() {
         assert_eq!(find_in("^(re|fwd): (.*)$", "Re: x").unwrap(), ["Re: x", "Re", "x"]);
         assert!(find_in(r"^[]\[&&a]+$", r"]\[&a").is_some());
         assert!(find_in("[^[:alpha:]_-]", "abc_-").is_none());
@@ -193,52 +193,55 @@ mod tests {
         }
     }
 
-    fn mistake(key: &str) -> String {
-        Total::default().compile(key, true).unwrap_err()
+    fn compile_error_of(key: &str) -> String {
+        RegexUsage::default().compile(key, true).unwrap_err()
     }
 
     #[test]
-    fn what_is_no_pattern_is_said_with_its_reason() {
-        assert!(mistake("(").contains("unclosed group"));
-        assert!(mistake("(?i)a").contains("'?' cannot follow '('"));
-        assert!(mistake("[]").contains("has no ']'"));
-        assert!(mistake("a{").contains("has no '}'"));
-        assert!(mistake(r"(a)\1").contains("back references"));
-        assert!(mistake(r"(((\w{1,100}){100}){100})").contains("too large"));
-        assert!(mistake(".{90000}").contains("too large"));
-        assert!(mistake(&"a".repeat(PATTERN_BYTES_MAX + 1)).contains("longer than 65536 octets"));
+    fn invalid_patterns_report_the_reason() {
+        assert!(compile_error_of("(").contains("unclosed group"));
+        assert!(compile_error_of("(?i)a").contains("'?' cannot follow '('"));
+        assert!(compile_error_of("[]").contains("has no ']'"));
+        assert!(compile_error_of("a{").contains("has no '}'"));
+        assert!(compile_error_of(r"(a)\1").contains("back references"));
+        assert!(compile_error_of(r"(((\w{1,100}){100}){100})").contains("too large"));
+        assert!(compile_error_of(".{90000}").contains("too large"));
+        assert!(compile_error_of(&"a".repeat(PATTERN_BYTES_MAX + 1)).contains("longer than 65536 octets"));
     }
 
     #[test]
-    fn patterns_of_a_script_have_limits_together() {
-        let last = |mut total: Total| {
+    fn the_patterns_of_a_script_share_limits() {
+        let last = |mut total: RegexUsage| {
             total.compile("a", true).unwrap();
             total.compile("a", true).unwrap_err()
         };
         assert!(
-            last(Total { count: REGEXES_MAX - 1, ..Total::default() }).contains("4000 regular expressions")
+            last(RegexUsage { count: REGEXES_MAX - 1, ..RegexUsage::default() })
+                .contains("4000 regular expressions")
         );
-        let mut one = Total::default();
+        let mut one = RegexUsage::default();
         one.compile("a", true).unwrap();
         assert!(
-            last(Total { bytes: REGEXES_BYTES_MAX - one.bytes, ..Total::default() }).contains("too large")
+            last(RegexUsage { bytes: REGEXES_BYTES_MAX - one.bytes, ..RegexUsage::default() })
+                .contains("too large")
         );
         assert!(
-            last(Total { steps: REGEXES_STEPS_MAX - one.steps, ..Total::default() }).contains("too large")
+            last(RegexUsage { steps: REGEXES_STEPS_MAX - one.steps, ..RegexUsage::default() })
+                .contains("too large")
         );
         // This range covers all of Unicode, and each character must be case-folded.
         assert!(compile_steps(&source("[\u{1}-\u{10ffff}]").unwrap()) > REGEXES_STEPS_MAX / 200);
     }
 
     #[test]
-    fn a_search_costs_what_the_repetitions_make_of_its_pattern() {
+    fn search_cost_grows_with_repetitions() {
         let ends = |key: &str| pattern(key).find(&"b".repeat(1_000_000), &mut Steps::new()).is_ok();
         assert!(ends("a{100}"));
         assert!(!ends("a{1000}"));
     }
 
     #[test]
-    fn groups_that_hold_the_whole_value_are_counted_each() {
+    fn each_nested_capture_is_charged() {
         let pattern = pattern(&("(".repeat(90) + ".*" + &")".repeat(90)));
         let found = |steps_left: usize| {
             let mut steps = Steps::new();

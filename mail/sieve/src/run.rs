@@ -5,15 +5,15 @@ use std::sync::Arc;
 
 use model::MailboxName;
 
-use crate::include::Named;
+use crate::include::IncludeTarget;
 use crate::matching::{Keys, Matcher};
-use crate::outcome::{Action, Outcome, Remembered, Store, Trouble};
-use crate::parts::Part;
+use crate::outcome::{Action, ExpiringKey, Outcome, RunDiagnostic, Store};
+use crate::parts::FlatPart;
 use crate::program::{Block, Statement, Test};
 use crate::steps::{Exhausted, Steps};
 use crate::text::Text;
-use crate::variables::Scope;
-use crate::{Account, Delivery, Mail, Mistake, Script, flags, foreverypart};
+use crate::variables::VariableScope;
+use crate::{Account, Delivery, Mail, Script, SieveError, flags, foreverypart};
 
 /// Maximum number of actions in a run. Matches Pigeonhole's `sieve_max_actions`.
 const ACTIONS_MAX: usize = 32;
@@ -38,20 +38,20 @@ pub(crate) struct Run<'a> {
     steps: Steps,
     /// The line of the current statement.
     pub(crate) line: u32,
-    pub(crate) scope: Scope,
+    pub(crate) scope: VariableScope,
     /// The edited header, if the script has changed it.
     pub(crate) changed_header: Option<Arc<[u8]>>,
     /// The size of the message, including header edits.
     pub(crate) size: u64,
     /// The MIME parts, parsed on first use.
-    pub(crate) parts: Option<Arc<[Part]>>,
+    pub(crate) parts: Option<Arc<[FlatPart]>>,
     /// The index of the current part of the innermost `foreverypart`.
     pub(crate) part: Option<usize>,
     /// imap4flags' internal variable.
     pub(crate) flags: Vec<String>,
     /// Every script included so far. `within` is the stack of includes that are still running.
-    pub(crate) included: Vec<Named>,
-    pub(crate) within: Vec<Named>,
+    pub(crate) included: Vec<IncludeTarget>,
+    pub(crate) within: Vec<IncludeTarget>,
     /// The index of the current script in the sequence.
     pub(crate) script: usize,
     /// The index of the script that produced a vacation reply.
@@ -61,8 +61,8 @@ pub(crate) struct Run<'a> {
     /// that script.
     deferred: Option<bool>,
     actions: Vec<Action>,
-    remember: Vec<Remembered>,
-    troubles: Vec<Trouble>,
+    remember: Vec<ExpiringKey>,
+    troubles: Vec<RunDiagnostic>,
 }
 
 impl<'a> Run<'a> {
@@ -73,7 +73,7 @@ impl<'a> Run<'a> {
             account,
             steps: Steps::new(),
             line: 1,
-            scope: Scope::default(),
+            scope: VariableScope::default(),
             changed_header: None,
             size: mail.size,
             parts: None,
@@ -91,13 +91,13 @@ impl<'a> Run<'a> {
         }
     }
 
-    pub(crate) fn whole(mut self, scripts: &[Script]) -> Outcome {
-        let ended = self.all(scripts).and_then(|()| self.end());
+    pub(crate) fn evaluate(mut self, scripts: &[Script]) -> Outcome {
+        let ended = self.run_scripts(scripts).and_then(|()| self.finish());
         match ended {
             Ok(()) => Outcome { actions: self.actions, remember: self.remember, troubles: self.troubles },
             Err(mistake) => {
                 // "An implementation MUST do an implicit keep" (RFC 5228 §2.10.6). Drop all other actions.
-                self.troubles.push(Trouble { script: self.script, mistake });
+                self.troubles.push(RunDiagnostic { script: self.script, mistake });
                 let keep = Action::Store(flags::store(MailboxName::inbox(), false, &[]));
                 Outcome { actions: vec![keep], remember: Vec::new(), troubles: self.troubles }
             }
@@ -105,7 +105,7 @@ impl<'a> Run<'a> {
     }
 
     /// Runs the scripts in order, until one of them does not keep the message.
-    fn all(&mut self, scripts: &[Script]) -> Result<(), Mistake> {
+    fn run_scripts(&mut self, scripts: &[Script]) -> Result<(), SieveError> {
         for (index, script) in scripts.iter().enumerate() {
             self.script = index;
             self.deferred = (index + 1 < scripts.len()).then_some(false);
@@ -114,13 +114,13 @@ impl<'a> Run<'a> {
             if !self.is_kept {
                 break;
             }
-            self.scope = Scope::default();
+            self.scope = VariableScope::default();
         }
         Ok(())
     }
 
     /// Applies the implicit keep (RFC 5228 §2.10.2) and checks for incompatible actions.
-    fn end(&mut self) -> Result<(), Mistake> {
+    fn finish(&mut self) -> Result<(), SieveError> {
         if self.is_kept {
             let flags = self.flags.clone();
             self.store(flags::store(MailboxName::inbox(), false, &flags))?;
@@ -128,35 +128,33 @@ impl<'a> Run<'a> {
         let is_reject = |action: &Action| matches!(action, Action::Reject(_));
         if self.actions.len() > 1 && self.actions.iter().any(is_reject) {
             // RFC 5429 §2.2: a rejected message must not also be delivered.
-            return Err(
-                self.failure("a rejected message cannot also be kept, filed, redirected or answered")
-            );
+            return Err(self.failure("a rejected message cannot also be kept, filed, redirected or answered"));
         }
         Ok(())
     }
 
-    pub(crate) fn failure(&self, text: impl Into<String>) -> Mistake {
-        Mistake::new(self.line, text)
+    pub(crate) fn failure(&self, text: impl Into<String>) -> SieveError {
+        SieveError::new(self.line, text)
     }
 
-    pub(crate) fn trouble(&mut self, text: impl Into<String>) {
+    pub(crate) fn warn(&mut self, text: impl Into<String>) {
         let mistake = self.failure(text);
-        self.troubles.push(Trouble { script: self.script, mistake });
+        self.troubles.push(RunDiagnostic { script: self.script, mistake });
     }
 
-    pub(crate) fn bounded<T>(&self, result: Result<T, Exhausted>) -> Result<T, Mistake> {
+    pub(crate) fn bounded<T>(&self, result: Result<T, Exhausted>) -> Result<T, SieveError> {
         result.map_err(|Exhausted| self.failure("the script takes too long for this message"))
     }
 
     /// Charges the step budget for scanning this many octets.
-    pub(crate) fn pass(&mut self, bytes: usize) -> Result<(), Mistake> {
-        let passed = self.steps.pass(bytes);
+    pub(crate) fn charge_scan(&mut self, bytes: usize) -> Result<(), SieveError> {
+        let passed = self.steps.charge_scan(bytes);
         self.bounded(passed)
     }
 
     /// Charges the step budget for keeping a value of this size in memory.
-    pub(crate) fn hold(&mut self, bytes: usize) -> Result<(), Mistake> {
-        let held = self.steps.keep(bytes);
+    pub(crate) fn charge_memory(&mut self, bytes: usize) -> Result<(), SieveError> {
+        let held = self.steps.charge_memory(bytes);
         self.bounded(held)
     }
 
@@ -164,20 +162,16 @@ impl<'a> Run<'a> {
         self.is_kept = false;
     }
 
-    pub(crate) fn act(&mut self, action: Action) -> Result<(), Mistake> {
+    pub(crate) fn add_action(&mut self, action: Action) -> Result<(), SieveError> {
         if self.actions.contains(&action) {
             return Ok(());
         }
         let is_redirect = |action: &&Action| matches!(action, Action::Redirect { .. });
         if is_redirect(&&action) && self.actions.iter().filter(is_redirect).count() >= REDIRECTS_MAX {
-            return Err(
-                self.failure(format!("too many redirects; the limit is {REDIRECTS_MAX}"))
-            );
+            return Err(self.failure(format!("too many redirects; the limit is {REDIRECTS_MAX}")));
         }
         if self.actions.len() >= ACTIONS_MAX {
-            return Err(
-                self.failure(format!("too many actions; the limit is {ACTIONS_MAX}"))
-            );
+            return Err(self.failure(format!("too many actions; the limit is {ACTIONS_MAX}")));
         }
         self.actions.push(action);
         Ok(())
@@ -185,7 +179,7 @@ impl<'a> Run<'a> {
 
     /// Adds a redirect. A repeated address is ignored, even if the header was edited in between (RFC 5293
     /// §7).
-    pub(crate) fn send_on(&mut self, to: String) -> Result<(), Mistake> {
+    pub(crate) fn add_redirect(&mut self, to: String) -> Result<(), SieveError> {
         if self
             .actions
             .iter()
@@ -193,18 +187,18 @@ impl<'a> Run<'a> {
         {
             return Ok(());
         }
-        self.act(Action::Redirect { to, header: self.changed_header.clone() })
+        self.add_action(Action::Redirect { to, header: self.changed_header.clone() })
     }
 
     /// Adds a store action. If the mailbox already has one, only the flags are merged.
-    pub(crate) fn store(&mut self, mut store: Store) -> Result<(), Mistake> {
+    pub(crate) fn store(&mut self, mut store: Store) -> Result<(), SieveError> {
         let before = self.actions.iter_mut().find_map(|action| match action {
             Action::Store(before) if before.mailbox == store.mailbox => Some(before),
             Action::Store(_) | Action::Redirect { .. } | Action::Reject(_) | Action::Write(_) => None,
         });
         let Some(before) = before else {
             store.header = self.changed_header.clone();
-            return self.act(Action::Store(store));
+            return self.add_action(Action::Store(store));
         };
         before.flags = before.flags.iter().chain(store.flags.iter()).collect();
         for keyword in store.keywords {
@@ -215,18 +209,18 @@ impl<'a> Run<'a> {
         Ok(())
     }
 
-    pub(crate) fn remember(&mut self, remembered: Remembered) {
+    pub(crate) fn remember(&mut self, remembered: ExpiringKey) {
         self.remember.push(remembered);
     }
 
-    pub(crate) fn text(&mut self, text: &Text) -> Result<String, Mistake> {
+    pub(crate) fn text(&mut self, text: &Text) -> Result<String, SieveError> {
         let pieces = text.pieces();
         let text = text.expand(&self.scope);
-        self.hold(text.len() + pieces)?;
+        self.charge_memory(text.len() + pieces)?;
         Ok(text)
     }
 
-    pub(crate) fn texts(&mut self, texts: &[Text]) -> Result<Vec<String>, Mistake> {
+    pub(crate) fn texts(&mut self, texts: &[Text]) -> Result<Vec<String>, SieveError> {
         texts.iter().map(|text| self.text(text)).collect()
     }
 
@@ -236,7 +230,7 @@ impl<'a> Run<'a> {
         matcher: Matcher,
         values: &[String],
         keys: &Keys,
-    ) -> Result<bool, Mistake> {
+    ) -> Result<bool, SieveError> {
         let found = self.find(matcher, values, keys)?;
         let is_found = found.is_some();
         if let Some(found) = found.filter(|found| !found.is_empty()) {
@@ -250,16 +244,16 @@ impl<'a> Run<'a> {
         matcher: Matcher,
         values: &[String],
         keys: &Keys,
-    ) -> Result<Option<Vec<String>>, Mistake> {
+    ) -> Result<Option<Vec<String>>, SieveError> {
         let texts = self.texts(&keys.texts)?;
         let found = matcher.find(values, &texts, &keys.patterns, &mut self.steps);
         self.bounded(found)
     }
 
-    pub(crate) fn block(&mut self, block: &Block) -> Result<Flow, Mistake> {
+    pub(crate) fn block(&mut self, block: &Block) -> Result<Flow, SieveError> {
         for (line, statement) in block {
             self.line = *line;
-            self.pass(0)?;
+            self.charge_scan(0)?;
             let flow = self.statement(statement)?;
             if flow != Flow::Next {
                 return Ok(flow);
@@ -268,7 +262,7 @@ impl<'a> Run<'a> {
         Ok(Flow::Next)
     }
 
-    fn statement(&mut self, statement: &Statement) -> Result<Flow, Mistake> {
+    fn statement(&mut self, statement: &Statement) -> Result<Flow, SieveError> {
         match statement {
             Statement::If(branches) => return self.branches(branches),
             Statement::Stop => return Ok(Flow::Stop),
@@ -293,7 +287,7 @@ impl<'a> Run<'a> {
             Statement::Reject(reason) => {
                 let reason = self.text(reason)?;
                 self.cancel_keep();
-                self.act(Action::Reject(reason))?;
+                self.add_action(Action::Reject(reason))?;
             }
             Statement::AddHeader(add) => add.run(self)?,
             Statement::DeleteHeader(delete) => delete.run(self)?,
@@ -311,7 +305,7 @@ impl<'a> Run<'a> {
         Ok(Flow::Next)
     }
 
-    fn branches(&mut self, branches: &[(Option<Test>, Block)]) -> Result<Flow, Mistake> {
+    fn branches(&mut self, branches: &[(Option<Test>, Block)]) -> Result<Flow, SieveError> {
         for (test, block) in branches {
             let is_true = match test {
                 Some(test) => self.test(test)?,
@@ -325,8 +319,8 @@ impl<'a> Run<'a> {
     }
 
     /// Evaluates a test from left to right with short-circuiting, as RFC 5229 §3.2 requires.
-    fn test(&mut self, test: &Test) -> Result<bool, Mistake> {
-        self.pass(0)?;
+    fn test(&mut self, test: &Test) -> Result<bool, SieveError> {
+        self.charge_scan(0)?;
         match test {
             Test::Is(value) => Ok(*value),
             Test::Not(test) => Ok(!self.test(test)?),

@@ -4,10 +4,10 @@
 /// The budget for one run, which takes under a second. A step is roughly the cost of examining one octet.
 const STEPS_MAX: usize = 50_000_000;
 /// Number of octets searched or copied in one step.
-const BYTES_A_STEP: usize = 16;
+const BYTES_PER_STEP: usize = 16;
 /// Fixed cost of keeping a value in memory, in addition to one step for every two octets. This exceeds the
 /// CPU cost, so that the budget also limits memory to about 100 MiB.
-const KEPT_STEPS: usize = 32;
+const STEPS_PER_VALUE: usize = 32;
 
 /// The remaining budget.
 #[derive(Debug)]
@@ -28,12 +28,12 @@ impl Steps {
     }
 
     /// Charges for scanning this many octets once.
-    pub(crate) fn pass(&mut self, bytes: usize) -> Result<(), Exhausted> {
-        self.take(1 + bytes / BYTES_A_STEP)
+    pub(crate) fn charge_scan(&mut self, bytes: usize) -> Result<(), Exhausted> {
+        self.take(1 + bytes / BYTES_PER_STEP)
     }
 
     /// Charges for keeping a value of this size in memory.
-    pub(crate) fn keep(&mut self, bytes: usize) -> Result<(), Exhausted> {
-        self.take(KEPT_STEPS + bytes / 2)
+    pub(crate) fn charge_memory(&mut self, bytes: usize) -> Result<(), Exhausted> {
+        self.take(STEPS_PER_VALUE + bytes / 2)
     }
 }

@@ -21,7 +21,7 @@ pub(crate) struct Text(Vec<Piece>);
 pub(crate) trait Values {
     /// Returns the variable's value, or an empty string if it is unset.
     fn variable(&self, name: &str) -> &str;
-    fn found(&self, number: usize) -> &str;
+    fn capture(&self, number: usize) -> &str;
 }
 
 /// Maximum number of octets that variables add to one string. RFC 5229 §6 requires 4000 characters.
@@ -91,7 +91,7 @@ impl Text {
                     continue;
                 }
                 Piece::Variable(name) => values.variable(name),
-                Piece::Match(number) => values.found(*number),
+                Piece::Match(number) => values.capture(*number),
             };
             let value = cut(value, VALUES_BYTES_MAX - added);
             added += value.len();
@@ -196,7 +196,7 @@ mod tests {
             if name == "company" { "ACME" } else { "" }
         }
 
-        fn found(&self, _: usize) -> &str {
+        fn capture(&self, _: usize) -> &str {
             "found"
         }
     }
@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn a_text_of_braces_without_end_is_gone_through_once() {
+    fn unclosed_references_are_scanned_in_linear_time() {
         for text in ["${".repeat(1 << 19), "${a".repeat(300_000), "${hex:4".repeat(150_000)] {
             let (mut looked_at, mut rest) = (0, text.as_str());
             while let Some((_, after)) = rest.split_once("${") {
@@ -247,13 +247,13 @@ mod tests {
     }
 
     #[test]
-    fn values_of_one_text_have_a_limit() {
+    fn the_expansion_of_a_string_is_limited() {
         struct Long(String);
         impl Values for Long {
             fn variable(&self, _: &str) -> &str {
                 &self.0
             }
-            fn found(&self, _: usize) -> &str {
+            fn capture(&self, _: usize) -> &str {
                 ""
             }
         }

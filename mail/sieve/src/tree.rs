@@ -4,7 +4,7 @@
 //! The parser limits the depth, so code that walks the tree can safely recurse.
 
 use crate::lexer::{Lexer, Token};
-use crate::{BLOCKS_MAX, Mistake, TESTS_MAX};
+use crate::{BLOCKS_MAX, SieveError, TESTS_MAX};
 
 /// A command or a test.
 #[derive(Clone, Debug)]
@@ -34,7 +34,7 @@ pub(crate) enum Value {
 }
 
 /// Parses a whole script.
-pub(crate) fn read(text: &[u8]) -> Result<Vec<Node>, Mistake> {
+pub(crate) fn read(text: &[u8]) -> Result<Vec<Node>, SieveError> {
     let mut lexer = Lexer::new(text);
     let (token, line) = lexer.next()?;
     let mut reader = Reader { lexer, token, line };
@@ -53,7 +53,7 @@ struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    fn advance(&mut self) -> Result<Token, Mistake> {
+    fn advance(&mut self) -> Result<Token, SieveError> {
         let (token, line) = self.lexer.next()?;
         self.line = line;
         Ok(std::mem::replace(&mut self.token, token))
@@ -64,7 +64,7 @@ impl Reader<'_> {
     }
 
     /// Consumes the punctuation character if it is next.
-    fn eat(&mut self, mark: char) -> Result<bool, Mistake> {
+    fn eat(&mut self, mark: char) -> Result<bool, SieveError> {
         let is = self.is(mark);
         if is {
             self.advance()?;
@@ -72,11 +72,11 @@ impl Reader<'_> {
         Ok(is)
     }
 
-    fn unexpected(&self, wanted: &str) -> Mistake {
-        Mistake::new(self.line, format!("{wanted} is expected here, not {}", self.token.named()))
+    fn unexpected(&self, wanted: &str) -> SieveError {
+        SieveError::new(self.line, format!("{wanted} is expected here, not {}", self.token.describe()))
     }
 
-    fn commands(&mut self, depth: usize) -> Result<Vec<Node>, Mistake> {
+    fn commands(&mut self, depth: usize) -> Result<Vec<Node>, SieveError> {
         let mut commands = Vec::new();
         while let Token::Word(_) = self.token {
             commands.push(self.command(depth)?);
@@ -84,12 +84,12 @@ impl Reader<'_> {
         Ok(commands)
     }
 
-    fn command(&mut self, depth: usize) -> Result<Node, Mistake> {
+    fn command(&mut self, depth: usize) -> Result<Node, SieveError> {
         let mut node = self.node(0)?;
         if self.is('{') {
             if depth >= BLOCKS_MAX {
                 let text = format!("blocks can lie in each other {BLOCKS_MAX} deep, and not deeper");
-                return Err(Mistake::new(self.line, text));
+                return Err(SieveError::new(self.line, text));
             }
             self.advance()?;
             node.block = Some(self.commands(depth + 1)?);
@@ -97,25 +97,25 @@ impl Reader<'_> {
                 return Err(self.unexpected("a command or '}'"));
             }
         } else if !self.eat(';')? {
-            let text = format!("';' is missing after '{}', before {}", node.name, self.token.named());
-            return Err(Mistake::new(node.line, text));
+            let text = format!("';' is missing after '{}', before {}", node.name, self.token.describe());
+            return Err(SieveError::new(node.line, text));
         }
         Ok(node)
     }
 
     /// Parses a name with its arguments and tests.
-    fn node(&mut self, depth: usize) -> Result<Node, Mistake> {
+    fn node(&mut self, depth: usize) -> Result<Node, SieveError> {
         let line = self.line;
         let token = self.advance()?;
         let Token::Word(name) = token else {
-            return Err(Mistake::new(line, format!("a name is expected here, not {}", token.named())));
+            return Err(SieveError::new(line, format!("a name is expected here, not {}", token.describe())));
         };
         let mut node = Node { name, line, arguments: Vec::new(), tests: Vec::new(), block: None };
         while let Some(argument) = self.argument()? {
             node.arguments.push(argument);
         }
         if depth >= TESTS_MAX {
-            return Err(Mistake::new(
+            return Err(SieveError::new(
                 line,
                 format!("tests can lie in each other {TESTS_MAX} deep, and not deeper"),
             ));
@@ -136,7 +136,7 @@ impl Reader<'_> {
         Ok(node)
     }
 
-    fn argument(&mut self) -> Result<Option<Argument>, Mistake> {
+    fn argument(&mut self) -> Result<Option<Argument>, SieveError> {
         let line = self.line;
         let value = match &self.token {
             Token::Tag(tag) => Value::Tag(tag.clone()),
@@ -154,7 +154,7 @@ impl Reader<'_> {
 
     /// Parses a string list after its `[`. The RFC forbids an empty list, but it is harmless and scripts from
     /// Pigeonhole may contain one.
-    fn list(&mut self) -> Result<Value, Mistake> {
+    fn list(&mut self) -> Result<Value, SieveError> {
         let mut texts = Vec::new();
         while !self.eat(']')? {
             if !texts.is_empty() && !self.eat(',')? {
@@ -162,8 +162,8 @@ impl Reader<'_> {
             }
             let token = self.advance()?;
             let Token::Text(text) = token else {
-                let text = format!("a list holds texts in double quotes, not {}", token.named());
-                return Err(Mistake::new(self.line, text));
+                let text = format!("a list holds texts in double quotes, not {}", token.describe());
+                return Err(SieveError::new(self.line, text));
             };
             texts.push(text);
         }
@@ -175,7 +175,7 @@ impl Reader<'_> {
 mod tests {
     use super::*;
 
-    fn mistake(script: &str) -> String {
+    fn syntax_error(script: &str) -> String {
         read(script.as_bytes()).unwrap_err().to_string()
     }
 
@@ -190,27 +190,27 @@ mod tests {
     }
 
     #[test]
-    fn what_is_missing_is_named_with_its_line() {
+    fn missing_tokens_are_reported_with_their_line() {
         assert_eq!(
-            mistake("keep;\nstop\n"),
+            syntax_error("keep;\nstop\n"),
             "line 2: ';' is missing after 'stop', before the end of the script"
         );
         assert_eq!(
-            mistake("keep\n\"x\"\n"),
+            syntax_error("keep\n\"x\"\n"),
             "line 1: ';' is missing after 'keep', before the end of the script"
         );
         assert_eq!(
-            mistake("if true {\nkeep;\n"),
+            syntax_error("if true {\nkeep;\n"),
             "line 3: a command or '}' is expected here, not the end of the script"
         );
-        assert_eq!(mistake("}"), "line 1: a command is expected here, not '}'");
+        assert_eq!(syntax_error("}"), "line 1: a command is expected here, not '}'");
     }
 
     #[test]
     fn depth_has_a_limit() {
         let deep = |count: usize| format!("{}{}", "if true {".repeat(count), "}".repeat(count));
         assert!(read(deep(BLOCKS_MAX).as_bytes()).is_ok());
-        assert!(mistake(&deep(BLOCKS_MAX + 1)).contains("not deeper"));
-        assert!(mistake(&format!("if {}true {{}}", "not ".repeat(100_000))).contains("not deeper"));
+        assert!(syntax_error(&deep(BLOCKS_MAX + 1)).contains("not deeper"));
+        assert!(syntax_error(&format!("if {}true {{}}", "not ".repeat(100_000))).contains("not deeper"));
     }
 }

@@ -5,15 +5,15 @@ use std::time::Duration;
 
 use message::words;
 
-use crate::address::{Part, sendable};
+use crate::address::{AddressPart, sendable};
 use crate::arguments::Arguments;
 use crate::check::Checker;
 use crate::headers::addresses;
-use crate::outcome::{Action, Key, Remembered};
-use crate::reply::{Draft, Letter};
+use crate::outcome::{Action, ExpiringKey, Key};
+use crate::reply::{Draft, GeneratedMail};
 use crate::run::Run;
 use crate::text::Text;
-use crate::{Mistake, text};
+use crate::{SieveError, text};
 
 const DAY: Duration = Duration::from_secs(86_400);
 /// Default interval between replies to the same sender (RFC 5230 §4.1).
@@ -34,10 +34,10 @@ pub(crate) struct Vacation {
     reason: Text,
 }
 
-pub(crate) fn vacation(checker: &Checker, a: &mut Arguments<'_>) -> Result<Vacation, Mistake> {
+pub(crate) fn vacation(checker: &Checker, a: &mut Arguments<'_>) -> Result<Vacation, SieveError> {
     checker.needs("vacation", "'vacation'", a.line)?;
     let period = match (a.tag_number("days")?, a.tag_number("seconds")?) {
-        (Some(_), Some(_)) => return Err(a.mistake("only one of :days and :seconds can be used")),
+        (Some(_), Some(_)) => return Err(a.error("only one of :days and :seconds can be used")),
         (Some(days), None) => DAY.saturating_mul(u32::try_from(days).unwrap_or(u32::MAX)).max(DAY),
         (None, Some(seconds)) => {
             checker.needs("vacation-seconds", "':seconds'", a.line)?;
@@ -51,7 +51,7 @@ pub(crate) fn vacation(checker: &Checker, a: &mut Arguments<'_>) -> Result<Vacat
     };
     let (subject, from, handle) = (tagged("subject")?, tagged("from")?, tagged("handle")?);
     if let Some(bad) = from.as_ref().and_then(Text::constant).filter(|from| sendable(from).is_none()) {
-        return Err(a.mistake(format!("\":from\" must be an address, not \"{}\"", text::cut(bad, 200))));
+        return Err(a.error(format!("\":from\" must be an address, not \"{}\"", text::cut(bad, 200))));
     }
     let own = a.tag_texts("addresses")?.unwrap_or_default();
     let addresses = checker.texts(&own, a.line)?;
@@ -62,7 +62,7 @@ pub(crate) fn vacation(checker: &Checker, a: &mut Arguments<'_>) -> Result<Vacat
 }
 
 impl Vacation {
-    pub(crate) fn run(&self, run: &mut Run<'_>) -> Result<(), Mistake> {
+    pub(crate) fn run(&self, run: &mut Run<'_>) -> Result<(), SieveError> {
         let subject = self.subject.as_ref().map(|text| run.text(text)).transpose()?;
         let from = self.from.as_ref().map(|text| run.text(text)).transpose()?;
         let reason = run.text(&self.reason)?;
@@ -77,7 +77,7 @@ impl Vacation {
             }
         };
         let Some(to) = sendable(run.delivery.sender) else { return Ok(()) };
-        let own = self.own(run)?;
+        let own = self.own_addresses(run)?;
         if is_own(&own, &to) || is_machine(&to) || run.is_sent_by_machine()? || !run.is_addressed(&own)? {
             return Ok(());
         }
@@ -86,7 +86,7 @@ impl Vacation {
             return Ok(());
         }
         let mut first =
-            |name: &str| Ok::<_, Mistake>(run.field(name)?.into_iter().next().unwrap_or_default());
+            |name: &str| Ok::<_, SieveError>(run.field(name)?.into_iter().next().unwrap_or_default());
         let (their_subject, message_id, references) =
             (first("Subject")?, first("Message-ID")?, first("References")?);
         let subject = subject.unwrap_or_else(|| format!("Auto: {}", words::decode(&their_subject)));
@@ -102,18 +102,19 @@ impl Vacation {
             text: reason,
             key,
         };
-        let message = draft.written(run.delivery);
-        run.pass(message.len())?;
-        let remembered = Some(Remembered { key, seconds: self.period.as_secs() });
-        run.reply(Letter { to, message, remembered })
+        let message = draft.render(run.delivery);
+        run.charge_scan(message.len())?;
+        let remembered = Some(ExpiringKey { key, seconds: self.period.as_secs() });
+        run.reply(GeneratedMail { to, message, remembered })
     }
 
     /// Returns the user's addresses: the recipient with and without its detail, and those in `:addresses`.
-    fn own(&self, run: &mut Run<'_>) -> Result<Vec<String>, Mistake> {
+    fn own_addresses(&self, run: &mut Run<'_>) -> Result<Vec<String>, SieveError> {
         let recipient = run.delivery.recipient;
         let (local, domain) = recipient.rsplit_once('@').unwrap_or((recipient, ""));
-        let user =
-            Part::User.of(local, domain, run.delivery.delimiter).map(|user| format!("{user}@{domain}"));
+        let user = AddressPart::User
+            .extract(local, domain, run.delivery.delimiter)
+            .map(|user| format!("{user}@{domain}"));
         let mut own: Vec<String> = std::iter::once(recipient.to_owned()).chain(user).collect();
         own.extend(run.texts(&self.addresses)?);
         Ok(own)
@@ -136,9 +137,9 @@ fn is_machine(address: &str) -> bool {
 
 impl Run<'_> {
     /// Returns whether the header marks the message as list or automated mail (RFC 5230 §4.6).
-    fn is_sent_by_machine(&mut self) -> Result<bool, Mistake> {
+    fn is_sent_by_machine(&mut self) -> Result<bool, SieveError> {
         let header = self.header();
-        self.pass(4 * header.len())?;
+        self.charge_scan(4 * header.len())?;
         let word = |field: &message::header::Field<'_>| {
             let value = field.unfolded(100).to_ascii_lowercase();
             let word = value.split(|byte| b"; (,".contains(byte)).next().unwrap_or_default();
@@ -159,11 +160,11 @@ impl Run<'_> {
     }
 
     /// "Vacation MUST NOT respond unless the recipient is in a To, Cc, Bcc or Resent- field" (RFC 5230 §4.5).
-    fn is_addressed(&mut self, own: &[String]) -> Result<bool, Mistake> {
+    fn is_addressed(&mut self, own: &[String]) -> Result<bool, SieveError> {
         for name in ["To", "Cc", "Bcc", "Resent-To", "Resent-Cc", "Resent-Bcc"] {
             for field in self.field(name)? {
                 let named = addresses(&field);
-                self.pass(named.len() * own.len() * 100)?;
+                self.charge_scan(named.len() * own.len() * 100)?;
                 if named.iter().any(|(local, domain)| is_own(own, &format!("{local}@{domain}"))) {
                     return Ok(true);
                 }
@@ -172,7 +173,7 @@ impl Run<'_> {
         Ok(false)
     }
 
-    fn reply(&mut self, reply: Letter) -> Result<(), Mistake> {
+    fn reply(&mut self, reply: GeneratedMail) -> Result<(), SieveError> {
         match self.answered {
             // "Vacation can only be executed once per script" (RFC 5230 §4.7).
             Some(script) if script == self.script => {
@@ -183,7 +184,7 @@ impl Run<'_> {
             Some(_) => Ok(()),
             None => {
                 self.answered = Some(self.script);
-                self.act(Action::Write(reply))
+                self.add_action(Action::Write(reply))
             }
         }
     }

@@ -7,7 +7,7 @@ use crate::check::Checker;
 use crate::matching::{Comparator, Keys, Matcher};
 use crate::run::Run;
 use crate::text::{self, Text, Values, is_identifier};
-use crate::{Mistake, notify};
+use crate::{SieveError, notify};
 
 /// Maximum number of variables in a script. RFC 5229 §6 requires 128.
 const VARIABLES_MAX: usize = 256;
@@ -16,7 +16,7 @@ const VALUE_BYTES_MAX: usize = 16 << 10;
 
 /// The local variables of the current script, and the global ones that it shares with others (RFC 6609 §3.4).
 #[derive(Debug, Default)]
-pub(crate) struct Scope {
+pub(crate) struct VariableScope {
     own: BTreeMap<String, String>,
     /// Names that this script declared `global`.
     shared: BTreeSet<String>,
@@ -25,7 +25,7 @@ pub(crate) struct Scope {
     pub(crate) found: Vec<String>,
 }
 
-impl Scope {
+impl VariableScope {
     pub(crate) fn get(&self, name: &str) -> &str {
         let value = match self.global_name(name) {
             Some(name) => self.global.get(name),
@@ -54,12 +54,12 @@ impl Scope {
     }
 }
 
-impl Values for Scope {
+impl Values for VariableScope {
     fn variable(&self, name: &str) -> &str {
         self.get(name)
     }
 
-    fn found(&self, number: usize) -> &str {
+    fn capture(&self, number: usize) -> &str {
         self.found.get(number).map_or("", String::as_str)
     }
 }
@@ -125,7 +125,7 @@ pub(crate) struct Set {
     value: Text,
 }
 
-pub(crate) fn set(checker: &Checker, a: &mut Arguments<'_>) -> Result<Set, Mistake> {
+pub(crate) fn set(checker: &Checker, a: &mut Arguments<'_>) -> Result<Set, SieveError> {
     checker.needs("variables", "'set'", a.line)?;
     let modifiers = modifiers(checker, a)?;
     let name = name(checker, a)?;
@@ -134,14 +134,14 @@ pub(crate) fn set(checker: &Checker, a: &mut Arguments<'_>) -> Result<Set, Mista
 }
 
 /// Parses modifiers such as `:lower`.
-pub(crate) fn modifiers(checker: &Checker, a: &mut Arguments<'_>) -> Result<Vec<Modifier>, Mistake> {
+pub(crate) fn modifiers(checker: &Checker, a: &mut Arguments<'_>) -> Result<Vec<Modifier>, SieveError> {
     let (mut modifiers, mut before) = (Vec::new(), 0);
     for (tag, modifier, precedence) in MODIFIERS {
         if !a.tag(tag) {
             continue;
         }
         if precedence == before {
-            return Err(a.mistake(format!("':{tag}' cannot be used together with the one before it")));
+            return Err(a.error(format!("':{tag}' cannot be used together with the one before it")));
         }
         before = precedence;
         modifiers.push(modifier);
@@ -156,7 +156,7 @@ pub(crate) fn modifiers(checker: &Checker, a: &mut Arguments<'_>) -> Result<Vec<
 }
 
 /// Parses the name of the variable to assign.
-pub(crate) fn name(checker: &Checker, a: &mut Arguments<'_>) -> Result<String, Mistake> {
+pub(crate) fn name(checker: &Checker, a: &mut Arguments<'_>) -> Result<String, SieveError> {
     let name = a.text("the name of a variable")?;
     let plain = name.to_ascii_lowercase();
     let in_space = plain.strip_prefix("global.");
@@ -164,20 +164,20 @@ pub(crate) fn name(checker: &Checker, a: &mut Arguments<'_>) -> Result<String, M
         checker.needs("include", "'global.'", a.line)?;
     }
     if !is_identifier(in_space.unwrap_or(&plain)) {
-        return Err(a.mistake(format!("\"{}\" is no name: use letters, digits and '_'", text::cut(name, 40))));
+        return Err(a.error(format!("\"{}\" is no name: use letters, digits and '_'", text::cut(name, 40))));
     }
     Ok(plain)
 }
 
 impl Set {
-    pub(crate) fn run(&self, run: &mut Run<'_>) -> Result<(), Mistake> {
+    pub(crate) fn run(&self, run: &mut Run<'_>) -> Result<(), SieveError> {
         let value = run.text(&self.value)?;
         run.assign(&self.name, Modifier::apply_all(&self.modifiers, value))
     }
 }
 
 impl Run<'_> {
-    pub(crate) fn assign(&mut self, name: &str, value: String) -> Result<(), Mistake> {
+    pub(crate) fn assign(&mut self, name: &str, value: String) -> Result<(), SieveError> {
         let value = text::cut(&value, VALUE_BYTES_MAX).to_owned();
         let scope = &mut self.scope;
         let (name, values) = match scope.global_name(name) {
@@ -199,7 +199,7 @@ pub(crate) struct StringTest {
     keys: Keys,
 }
 
-pub(crate) fn string(checker: &mut Checker, a: &mut Arguments<'_>) -> Result<StringTest, Mistake> {
+pub(crate) fn string(checker: &mut Checker, a: &mut Arguments<'_>) -> Result<StringTest, SieveError> {
     checker.needs("variables", "'string'", a.line)?;
     // The RFC's default ignores case, but Pigeonhole's does not, and existing scripts were tested against
     // Pigeonhole.
@@ -210,9 +210,9 @@ pub(crate) fn string(checker: &mut Checker, a: &mut Arguments<'_>) -> Result<Str
 }
 
 impl StringTest {
-    pub(crate) fn run(&self, run: &mut Run<'_>) -> Result<bool, Mistake> {
+    pub(crate) fn run(&self, run: &mut Run<'_>) -> Result<bool, SieveError> {
         let mut values = run.texts(&self.sources)?;
-        if self.matcher.counts() {
+        if self.matcher.is_count() {
             // "counts the number of non-empty strings" (RFC 5229 §5).
             values.retain(|value| !value.is_empty());
         }

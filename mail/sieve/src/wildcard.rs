@@ -1,11 +1,11 @@
 //! Wildcard matching for `:matches`. `*` matches any text and `?` one character (RFC 5228 §2.7.1). `*` is
 //! non-greedy (RFC 5229 §3.2).
 
-use crate::matching::Found;
+use crate::matching::MatchCaptures;
 use crate::steps::{Exhausted, Steps};
 
 /// Maximum number of wildcards captured as match variables.
-const FOUND_MAX: usize = 100;
+const CAPTURES_MAX: usize = 100;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Element {
@@ -35,11 +35,11 @@ impl Pattern {
         Self { elements, ignore_case }
     }
 
-    pub(crate) fn find(&self, value: &str, steps: &mut Steps) -> Result<Option<Found>, Exhausted> {
-        steps.pass(self.elements.len())?;
+    pub(crate) fn find(&self, value: &str, steps: &mut Steps) -> Result<Option<MatchCaptures>, Exhausted> {
+        steps.charge_scan(self.elements.len())?;
         let Some(spans) = self.spans(value.as_bytes(), steps)? else { return Ok(None) };
         let parts =
-            spans.iter().take(FOUND_MAX).map(|&(start, end)| value.get(start..end).unwrap_or_default());
+            spans.iter().take(CAPTURES_MAX).map(|&(start, end)| value.get(start..end).unwrap_or_default());
         Ok(Some(std::iter::once(value).chain(parts).map(str::to_owned).collect()))
     }
 
@@ -98,12 +98,12 @@ fn after_character(value: &[u8], at: usize) -> usize {
 mod tests {
     use super::*;
 
-    fn find(pattern: &str, value: &str) -> Option<Found> {
+    fn find(pattern: &str, value: &str) -> Option<MatchCaptures> {
         Pattern::new(pattern, true).find(value, &mut Steps::new()).unwrap()
     }
 
     #[test]
-    fn wildcards_take_as_little_as_they_can() {
+    fn wildcards_are_non_greedy() {
         assert_eq!(find("*[*] *", "x [acme] y [z] w").unwrap()[1..], ["x ", "acme", "y [z] w"]);
         assert_eq!(find("?*", "üx").unwrap()[1..], ["ü", "x"]);
         assert_eq!(find("*a", "aab a").unwrap()[1..], ["aab "]);
@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn quoted_wildcards_are_characters() {
+    fn escaped_wildcards_are_literal() {
         assert!(find(r"\*\?\\", r"*?\").is_some());
         assert!(find(r"\*", "x").is_none());
         assert!(find("", "").is_some());
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pattern_that_tries_everything_is_stopped() {
+    fn excessive_backtracking_exhausts_the_budget() {
         let pattern = Pattern::new(&("*".to_owned() + &"a".repeat(60_000) + "b"), false);
         assert_eq!(pattern.find(&"a".repeat(200_000), &mut Steps::new()), Err(Exhausted));
     }

@@ -28,12 +28,12 @@ pub struct Body {
     size: OnceLock<u64>,
     /// The entire stored message, if it was already read while opening.
     stored: Option<Vec<u8>>,
-    converted: Converted,
+    converted: ConversionState,
 }
 
 /// Progress of the line ending conversion.
 #[derive(Default)]
-struct Converted {
+struct ConversionState {
     /// Octets of the file already converted.
     stored: u64,
     /// Wire offset of the first octet in `ready`.
@@ -45,7 +45,7 @@ struct Converted {
 impl Body {
     /// `is_wire`: the file is known to have no bare LF (its size is its wire size).
     pub fn new(file: Box<dyn File>, is_wire: bool) -> Self {
-        Self { file, is_wire, size: OnceLock::new(), stored: None, converted: Converted::default() }
+        Self { file, is_wire, size: OnceLock::new(), stored: None, converted: ConversionState::default() }
     }
 
     /// Supplies the file size, if the caller already knows it.
@@ -133,7 +133,7 @@ impl Body {
 
     fn read_converted(&mut self, offset: u64, length: usize) -> Result<Vec<u8>> {
         if offset < self.converted.wire {
-            self.converted = Converted::default();
+            self.converted = ConversionState::default();
         }
         let mut octets = Vec::new();
         loop {
@@ -175,7 +175,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_header_is_that_of_the_wire_octets_wherever_reads_end_and_whatever_lines_end_with() {
+    fn read_header_matches_wire_format_for_any_length_and_line_ending() {
         let lengths = [0, 5].into_iter().chain(HEADER_BYTES - 6..HEADER_BYTES + 2).chain([3 * HEADER_BYTES]);
         for (length, end) in lengths.flat_map(|length| ["\n", "\r\n"].map(|end| (length, end))) {
             for stored in [format!("{}{end}{end}body{end}", "x".repeat(length)), "x".repeat(length)] {

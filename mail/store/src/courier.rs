@@ -14,7 +14,7 @@ use model::{Keyword, MailboxName};
 use nfs_compat::{Fs, Result};
 
 use crate::format::maildir::layout;
-use crate::format::maildir::lists::{Exists, Line, Uidlist, subscribed_name};
+use crate::format::maildir::lists::{Exists, Uidlist, UidlistLine, subscribed_name};
 
 const UIDS: &str = "courierimapuiddb";
 const KEYWORDS: &str = "courierimapkeywords";
@@ -27,14 +27,14 @@ const ACCESS: &str = "courierimapacl";
 const LIST_BYTES_MAX: u64 = 1 << 30;
 /// Size limit for the keyword file of one message.
 const SET_BYTES_MAX: u64 = 1 << 16;
-const DAMAGE_TOLD_MAX: usize = 20;
+const DAMAGE_REPORTS_MAX: usize = 20;
 /// Courier's prefix for every mailbox name except INBOX.
 const PREFIX: &str = "INBOX.";
 /// Courier's ACL identifier for its administrators. It matches no user or group in Roost.
 const ADMINISTRATORS: &str = "administrators";
 
 /// Courier's metadata for one mailbox.
-pub(crate) struct Known {
+pub(crate) struct CourierMailbox {
     pub(crate) uidlist: Uidlist,
     /// Keywords by message base. Courier does not encode keywords in file names.
     pub(crate) keywords: HashMap<Arc<str>, Vec<Keyword>>,
@@ -42,23 +42,23 @@ pub(crate) struct Known {
 
 /// Reads Courier's files in a mailbox directory, or returns `None` if there are none. `called` is the
 /// directory's name in damage reports.
-pub(crate) fn read(fs: &dyn Fs, mailbox: &Path, called: &str) -> Result<Option<Known>> {
+pub(crate) fn read(fs: &dyn Fs, mailbox: &Path, called: &str) -> Result<Option<CourierMailbox>> {
     let uids = text(fs, &mailbox.join(UIDS), LIST_BYTES_MAX)?;
     let pop3 = text(fs, &mailbox.join(POP3), LIST_BYTES_MAX)?;
     if uids.is_none() && pop3.is_none() {
         return Ok(None);
     }
     let mut uidlist =
-        uids.map_or_else(Uidlist::default, |uids| parse_uids(&uids, &called_below(called, UIDS)));
+        uids.map_or_else(Uidlist::default, |uids| parse_uids(&uids, &report_path(called, UIDS)));
     if let Some(pop3) = pop3 {
-        take_in_pop3(&mut uidlist, &pop3);
+        merge_pop3(&mut uidlist, &pop3);
     }
-    Ok(Some(Known { uidlist, keywords: keywords(fs, &mailbox.join(KEYWORDS))? }))
+    Ok(Some(CourierMailbox { uidlist, keywords: keywords(fs, &mailbox.join(KEYWORDS))? }))
 }
 
 /// Merges the POP3 list into `uidlist`, including messages that only POP3 clients have seen. If IMAP never
 /// assigned UIDs, the POP3 numbers are used as UIDs.
-fn take_in_pop3(uidlist: &mut Uidlist, text: &str) {
+fn merge_pop3(uidlist: &mut Uidlist, text: &str) {
     let mut uidls = parse_pop3(text);
     if uidlist.uid_validity.is_none() {
         let mut header =
@@ -80,18 +80,18 @@ fn take_in_pop3(uidlist: &mut Uidlist, text: &str) {
     for (base, (order, uidl)) in unseen {
         let uid = order.filter(|order| !is_numbered && *order >= next).unwrap_or(next);
         next = uid.saturating_add(1);
-        uidlist.lines.push(Line {
+        uidlist.lines.push(UidlistLine {
             uid,
             base: base.into(),
             pop3_uidl: Some(uidl.into()),
             pop3_order: order,
-            ..Line::default()
+            ..UidlistLine::default()
         });
     }
     uidlist.uid_next = uidlist.uid_next.map(|given| given.max(next));
 }
 
-fn called_below(called: &str, file: &str) -> String {
+fn report_path(called: &str, file: &str) -> String {
     if called.is_empty() { file.to_owned() } else { format!("{called}/{file}") }
 }
 
@@ -113,7 +113,7 @@ fn untrimmed(fs: &dyn Fs, path: &Path, bytes_max: u64) -> Result<Option<String>>
 fn parse_uids(text: &str, called: &str) -> Uidlist {
     let mut list = Uidlist::default();
     let mut damage = |at: usize, what: &str| {
-        if list.damage.len() < DAMAGE_TOLD_MAX {
+        if list.damage.len() < DAMAGE_REPORTS_MAX {
             list.damage.push(format!("{called}:{}: {what}", at + 1));
         }
     };
@@ -141,7 +141,7 @@ fn parse_uids(text: &str, called: &str) -> Uidlist {
             continue;
         }
         last = uid;
-        list.lines.push(Line { uid, base: name.into(), ..Line::default() });
+        list.lines.push(UidlistLine { uid, base: name.into(), ..UidlistLine::default() });
     }
     list
 }
@@ -253,7 +253,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_that_cannot_be_read_costs_that_line() {
+    fn a_bad_line_does_not_affect_other_lines() {
         let list = parse_uids("1 795322679 9\n1 a\nx b\n3 c,S=1\n2 d\n", "f");
         assert_eq!((list.uid_validity, list.uid_next), (Some(795_322_679), Some(9)));
         let lines: Vec<_> = list.lines.iter().map(|line| (line.uid, &*line.base)).collect();
@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn pop3_clients_know_messages_by_what_courier_called_them() {
+    fn courier_pop3_uidls_are_preserved() {
         let known = parse_pop3("/3 8 17\na:2,S 672 1:17:0\nb 5 2:0:0\nc'\u{fc} 5 0:0:0\nd 5 4:17\ntorn 5");
         let uidl = |base: &str| known.get(base).map(|(_, uidl)| uidl.as_str());
         assert_eq!(
@@ -277,13 +277,13 @@ mod tests {
         };
         let pop3 = "/3 8 17\nb 672 7:17:0\na 5 2:17:0\n";
         let mut list = Uidlist::default();
-        take_in_pop3(&mut list, pop3);
+        merge_pop3(&mut list, pop3);
         assert_eq!(
             (list.uid_validity, list.uid_next, lines(&list)),
             (Some(17), Some(9), vec![(2, "a".into()), (7, "b".into())])
         );
         let mut list = parse_uids("1 5 4\n3 b\n", "f");
-        take_in_pop3(&mut list, pop3);
+        merge_pop3(&mut list, pop3);
         assert_eq!(
             (list.uid_validity, list.uid_next, lines(&list)),
             (Some(5), Some(5), vec![(3, "b".into()), (4, "a".into())])
@@ -306,7 +306,7 @@ mod tests {
             for (name, variants) in &saved {
                 fs.create(&root.join(name)).unwrap().write_at(&variants[variant], 0).unwrap();
             }
-            let Known { uidlist, keywords } = read(&fs, root, "").unwrap().unwrap();
+            let CourierMailbox { uidlist, keywords } = read(&fs, root, "").unwrap().unwrap();
             let listed = crate::format::maildir::lists::uidlist_text(&uidlist);
             assert_eq!((&*listed, uidlist.damage), ("3 V77 N9\n3 PUID2-17 O2 :a\n", vec![]), "{variant}");
             assert_eq!(keywords["a"], [Keyword::new("Later").unwrap()], "{variant}");
@@ -317,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn the_latest_keywords_of_a_message_count() {
+    fn the_latest_keyword_file_of_a_message_wins() {
         let directory = tempfile::tempdir().unwrap();
         let fs = nfs_compat::DiskFs::new();
         let files = [

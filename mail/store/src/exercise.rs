@@ -90,19 +90,19 @@ pub fn store(data: &[u8]) {
                 drop(octets(&*fs, &at, &message.place));
             }
         }
-        if at.kind == dovecot::Kind::Maildir {
-            served(&fs, &root);
+        if at.kind == dovecot::StoreKind::Maildir {
+            read_as_owner(&fs, &root);
         }
     }
     mboxes(&*fs, data);
     dovecot::cache::exercise(data).unwrap_or_else(|error| panic!("{error}"));
     put(&*fs, Path::new("/mail/c/1.ckp"), data);
     drop(checkpoint::read_unpinned(&*fs, Path::new("/mail/c"), "1.ckp"));
-    drop(checkpoint::rests_on(&*fs, Path::new("/mail/c"), "1.ckp"));
+    drop(checkpoint::dependencies(&*fs, Path::new("/mail/c"), "1.ckp"));
     put(&*fs, Path::new("/mail/ada/mdbox/storage/m.1"), data);
     put(&*fs, Path::new("/mail/ada/mdbox/counted"), data);
     let home = Home::recognise(&*fs, Path::new("/mail/ada")).unwrap_or_else(|error| panic!("{error}"));
-    let ours = format::of_account(&fs, &home, dovecot::Kind::Mdbox, model::Epoch::new(1, 1));
+    let ours = format::of_account(&fs, &home, dovecot::StoreKind::Mdbox, model::Epoch::new(1, 1));
     let ours = ours.unwrap_or_else(|error| panic!("{error}"));
     let outlives = ours.outlives_journal(0).unwrap_or_else(|error| panic!("{error}"));
     let found = ours.mailboxes(0).unwrap_or_default();
@@ -111,12 +111,13 @@ pub fn store(data: &[u8]) {
         let files = ours.observe(id, 0, true).ok().flatten().unwrap_or_default().files;
         files.iter().for_each(|file| drop(ours.examine(id, &file.base)));
     }
-    beside(&fs, &home, data);
+    read_side_files(&fs, &home, data);
 }
 
 /// Reads a decoded message, up to [`READ_BYTES_MAX`].
-fn octets(fs: &dyn Fs, at: &Location, place: &dovecot::Place) -> nfs_compat::Result<Vec<u8>> {
-    let (mut plain, mut octets, mut piece) = (dovecot::Plain::open(fs, at, place)?, Vec::new(), [0; 4096]);
+fn octets(fs: &dyn Fs, at: &Location, place: &dovecot::BodyExtent) -> nfs_compat::Result<Vec<u8>> {
+    let (mut plain, mut octets, mut piece) =
+        (dovecot::DecodedMessage::open(fs, at, place)?, Vec::new(), [0; 4096]);
     while octets.len() < READ_BYTES_MAX
         && let count @ 1.. = plain.read_at(&mut piece, octets.len() as u64)?
     {
@@ -131,7 +132,7 @@ pub fn whole(data: &[u8]) -> Option<usize> {
     let (fs, root) = (SimFs::new(1), Path::new("/mail/store"));
     let begins: Vec<_> = memchr::memmem::find_iter(data, NEXT_FILE).chain([data.len()]).collect();
     for (begin, end) in begins.iter().zip(begins.iter().skip(1)) {
-        let (name, octets) = named(data.get(begin + NEXT_FILE.len()..*end)?)?;
+        let (name, octets) = split_name(data.get(begin + NEXT_FILE.len()..*end)?)?;
         let path = root.join(name);
         fs.create_dir_all(path.parent()?).and_then(|()| fs.create(&path)?.write_at(octets, 0)).ok()?;
     }
@@ -143,30 +144,30 @@ pub fn whole(data: &[u8]) -> Option<usize> {
     store.damage.is_empty().then_some(opened)
 }
 
-fn named(file: &[u8]) -> Option<(&Path, &[u8])> {
+fn split_name(file: &[u8]) -> Option<(&Path, &[u8])> {
     let (name, rest) = file.split_at(memchr::memchr(b'\n', file)?);
     let name = Path::new(std::str::from_utf8(name).ok()?);
     name.components().all(|part| matches!(part, Component::Normal(_))).then_some((name, rest.get(1..)?))
 }
 
 /// Reads `data` as a legacy GUID file and as the file that names the alternative storage.
-fn beside(fs: &Arc<dyn Fs>, home: &Home, data: &[u8]) {
+fn read_side_files(fs: &Arc<dyn Fs>, home: &Home, data: &[u8]) {
     // A GUID file is parsed only if it is named after its hash.
     put(&**fs, &home.guids().join(model::ContentId::of(data).to_string()), data);
     dovecot::Guids::read(&**fs, home.home()).unwrap_or_else(|error| panic!("{error}"));
     put(&**fs, &home.home().join("mdbox/alternative"), data);
-    let ours = format::of_account(fs, home, dovecot::Kind::Mdbox, model::Epoch::new(1, 2));
+    let ours = format::of_account(fs, home, dovecot::StoreKind::Mdbox, model::Epoch::new(1, 2));
     drop(ours.and_then(|ours| ours.outlives_journal(0)));
 }
 
 /// Reads a Maildir the way the account's owner does.
-fn served(fs: &Arc<dyn Fs>, root: &Path) {
+fn read_as_owner(fs: &Arc<dyn Fs>, root: &Path) {
     let home = Home::recognise(&**fs, root).unwrap_or_else(|error| panic!("{error}"));
     let maildir = Maildir::new(Arc::clone(fs), &home);
     let found = maildir.mailboxes(0).unwrap_or_else(|error| panic!("{error}"));
     assert_eq!(found.len(), 1, "INBOX must be found even if its id file is corrupt");
     for FoundMailbox { name, id } in found.iter() {
-        drop((maildir.former_knowledge(name), maildir.former_access(name), maildir.former_subscriptions()));
+        drop((maildir.legacy_metadata(name), maildir.legacy_acl(name), maildir.legacy_subscriptions()));
         drop(id.map(|id| maildir.observe(id, 0, true)));
     }
 }
@@ -179,7 +180,8 @@ fn mboxes(fs: &dyn Fs, data: &[u8]) {
     let Ok(Some(store)) = dovecot::read_mbox(fs, root, &|seconds| seconds) else { return };
     for message in store.mailboxes.iter().flat_map(|mailbox| &mailbox.messages) {
         let opened = dovecot::MboxMessage::open(fs, root, &message.place);
-        let opened = opened.unwrap_or_else(|error| panic!("cannot open a message that the scan found: {error}"));
+        let opened =
+            opened.unwrap_or_else(|error| panic!("cannot open a message that the scan found: {error}"));
         drop(opened.read_at(&mut [0; 256], 0));
     }
 }
@@ -195,7 +197,7 @@ mod tests {
     use rand::{RngExt as _, SeedableRng as _};
 
     /// Valid file prefixes, so that inputs get past the first header check.
-    const BEGINNINGS: [&[u8]; 11] = [
+    const PREFIXES: [&[u8]; 11] = [
         b"From ada Mon Jan  1 00:00:00 2024\nX-IMAPbase: 7 2\nX-UID: 1\nContent-Length: 3\n\nhi\n\nFrom b Mon Jan  1 00:00:01 2024\n",
         b"1 1234567890 9\n3 1.a\n",
         b"/3 8 1234567890\n1.a:2,S 20 3:1234567890:0\n",
@@ -210,10 +212,10 @@ mod tests {
     ];
 
     #[test]
-    fn whatever_stands_in_a_file_it_is_read_to_its_end() {
+    fn reading_arbitrary_file_contents_terminates() {
         let mut random = rand::rngs::StdRng::seed_from_u64(7);
         for round in 0..600 {
-            let mut data = BEGINNINGS[round % BEGINNINGS.len()].to_vec();
+            let mut data = PREFIXES[round % PREFIXES.len()].to_vec();
             let more: Vec<u8> = (0..random.random_range(0..200)).map(|_| random.random()).collect();
             data.extend(more);
             for _ in 0..random.random_range(0..4) {

@@ -26,7 +26,7 @@ use model::{EntryId, Epoch, Keyword, MailboxId, MailboxName, NameError, SystemFl
 use nfs_compat::{Error, Fs, Result};
 
 use crate::body::Body;
-use crate::dovecot::{FormerAccess, FormerStore, Kind, MaildirQuota};
+use crate::dovecot::{LegacyAcl, LegacyStore, MaildirQuota, StoreKind};
 use crate::healed::Healed;
 use crate::paths::Home;
 use crate::spool::{Measure, Spooled};
@@ -36,9 +36,9 @@ mod hold;
 pub mod inherited;
 pub mod maildir;
 
-pub use dbox::Counted;
-use dbox::{Dbox, Files, Origin};
-use inherited::Inherited;
+pub use dbox::CommittedOps;
+use dbox::{Dbox, DboxKind, Origin};
+use inherited::AdoptedStore;
 
 /// The on-disk storage of one account's message bodies.
 pub trait Format: Send + Sync {
@@ -46,7 +46,7 @@ pub trait Format: Send + Sync {
     fn mailboxes(&self, now_unix_us: u64) -> Result<Arc<[FoundMailbox]>>;
 
     /// Returns directories that hold mail but do not map to a valid mailbox name.
-    fn unnamed(&self) -> Result<Vec<PathBuf>> {
+    fn unmapped_directories(&self) -> Result<Vec<PathBuf>> {
         Ok(Vec::new())
     }
 
@@ -57,19 +57,19 @@ pub trait Format: Send + Sync {
     /// A directory with a missing or unknown id is left alone, because a later owner may have created it.
     ///
     /// Returns the mailboxes that got a new directory, which therefore lacks any messages they had before.
-    fn arrange(
+    fn reconcile_mailboxes(
         &self,
         wanted: &[(MailboxId, MailboxName)],
         is_gone: &dyn Fn(MailboxId) -> bool,
         now_unix_s: i64,
     ) -> Result<Vec<MailboxId>>;
 
-    /// Like [`arrange`](Format::arrange), but only for the mailboxes in `moved`. A name of `None` means that
+    /// Like [`reconcile_mailboxes`](Format::reconcile_mailboxes), but only for the mailboxes in `moved`. A name of `None` means that
     /// the mailbox was deleted. Adds mailboxes that got a new directory to `made`.
     ///
     /// Returns false if the store has changed since it was last reconciled. The caller must then reconcile
     /// all mailboxes.
-    fn rearrange(
+    fn reconcile_changed(
         &self,
         moved: &[(MailboxId, Option<MailboxName>)],
         is_gone: &dyn Fn(MailboxId) -> bool,
@@ -82,11 +82,11 @@ pub trait Format: Send + Sync {
     fn adopt(&self, found: &MailboxName, id: MailboxId) -> Result<()>;
 
     /// Returns the base for a new message whose body will arrive later.
-    fn base(&self, new: New) -> Arc<str>;
+    fn base(&self, new: NewBody) -> Arc<str>;
 
     /// True if each new message gets its own file, which can be hard-linked from the spool. Knowing this
     /// early lets the caller sync many spool files at once.
-    fn links(&self) -> bool {
+    fn links_files(&self) -> bool {
         true
     }
 
@@ -97,7 +97,7 @@ pub trait Format: Send + Sync {
     fn stage(&self, mailbox: MailboxId, base: &str, source: Source<'_>) -> Result<()>;
 
     /// Stages the body of a new message for `mailbox` and returns its base.
-    fn stage_new(&self, mailbox: MailboxId, new: New, source: Source<'_>) -> Result<Arc<str>>;
+    fn stage_new(&self, mailbox: MailboxId, new: NewBody, source: Source<'_>) -> Result<Arc<str>>;
 
     /// Makes the staged names of these mailboxes durable.
     fn sync_staged(&self, mailboxes: &[MailboxId]) -> Result<()>;
@@ -107,7 +107,7 @@ pub trait Format: Send + Sync {
     fn staged(&self, mailbox: MailboxId) -> Result<Vec<Arc<str>>>;
 
     /// Makes a staged body that has no journal record visible to the next [`observe`](Format::observe).
-    fn take_off_stage(&self, mailbox: MailboxId, base: &str, now_unix_s: i64) -> Result<()> {
+    fn expose_staged(&self, mailbox: MailboxId, base: &str, now_unix_s: i64) -> Result<()> {
         let flags = Flags { system: SystemFlags::NONE, keywords: &[], fresh: true };
         self.place(mailbox, base, &[], flags, now_unix_s)
     }
@@ -137,7 +137,7 @@ pub trait Format: Send + Sync {
         mailbox: MailboxId,
         base: &str,
         flags: Flags<'_>,
-        ours: IsOurs<'_>,
+        ours: OwnFlagsCheck<'_>,
         now_unix_s: i64,
     ) -> Result<bool>;
 
@@ -166,17 +166,17 @@ pub trait Format: Send + Sync {
 
     /// Reclaims the space of removed messages in the legacy store. The previous server cannot use that store
     /// afterwards.
-    fn purge_former(&self, _before_unix_s: i64, _all: &dyn Fn() -> Vec<Arc<str>>) -> Result<u64> {
+    fn purge_legacy(&self, _before_unix_s: i64, _all: &dyn Fn() -> Vec<Arc<str>>) -> Result<u64> {
         Ok(0)
     }
 
-    /// Records a removed body for [`purge_former`](Format::purge_former). An earlier owner retired it, or was
+    /// Records a removed body for [`purge_legacy`](Format::purge_legacy). An earlier owner retired it, or was
     /// about to, and may not have recorded that.
-    fn note_departed(&self, _base: &str, _now_unix_s: i64) {}
+    fn record_retired(&self, _base: &str, _now_unix_s: i64) {}
 
     /// Restores the body of a removed message. Returns true if the body exists and is safe from a stale owner
     /// that may still be purging it.
-    fn bring_back(&self, mailbox: MailboxId, base: &str) -> Result<bool> {
+    fn restore_body(&self, mailbox: MailboxId, base: &str) -> Result<bool> {
         found(self.open(mailbox, base))
     }
 
@@ -187,7 +187,7 @@ pub trait Format: Send + Sync {
     }
 
     /// Closes files cached for readers, because they may have been removed or replaced.
-    fn let_go(&self) {}
+    fn close_read_files(&self) {}
 
     /// Opens a message's bytes, wherever they are now.
     fn open(&self, mailbox: MailboxId, base: &str) -> Result<Body>;
@@ -209,51 +209,51 @@ pub trait Format: Send + Sync {
     fn list(&self, mailbox: MailboxId) -> Result<Vec<Arc<str>>>;
 
     /// Lists the bases on disk, bypassing this host's directory cache.
-    fn list_anew(&self, mailbox: MailboxId) -> Result<Vec<Arc<str>>>;
+    fn list_uncached(&self, mailbox: MailboxId) -> Result<Vec<Arc<str>>>;
 
     /// True if the mailbox has a staged or placed body with this base.
     fn has(&self, mailbox: MailboxId, base: &str) -> Result<bool>;
 
     /// Returns the subset of `bases` that is in the hold.
-    fn held(&self, bases: &HashSet<Arc<str>>) -> Result<HashSet<Arc<str>>>;
+    fn in_hold(&self, bases: &HashSet<Arc<str>>) -> Result<HashSet<Arc<str>>>;
 
     /// Supplies all keywords in journal order. Letters are assigned in that order, so even a stale owner
     /// never gives a letter a second meaning.
-    fn know_keywords(&self, keywords: Vec<Keyword>);
+    fn set_keyword_order(&self, keywords: Vec<Keyword>);
 
     /// Reads a file that another program added, and returns its size, wire size, content id and date.
     fn examine(&self, mailbox: MailboxId, base: &str) -> Result<Examined>;
 
     /// Writes the metadata files that other programs read: `dovecot-uidlist` and `dovecot-keywords`.
-    fn write_lists(&self, mailbox: MailboxId, lists: &Lists) -> Result<()>;
+    fn write_lists(&self, mailbox: MailboxId, lists: &MailboxLists) -> Result<()>;
 
     /// Writes the subscription list.
     fn write_subscriptions(&self, names: &[MailboxName]) -> Result<()>;
 
     /// Reads the previous server's UID list. Damaged lines are skipped and reported.
-    fn former_lists(&self, mailbox: &MailboxName) -> Result<FormerLists>;
+    fn legacy_lists(&self, mailbox: &MailboxName) -> Result<LegacyLists>;
 
     /// Reads the previous server's UID list and its indexes. This is slower than reading only the list, and
     /// is used for adoption.
-    fn former_knowledge(&self, mailbox: &MailboxName) -> Result<FormerLists> {
-        self.former_lists(mailbox)
+    fn legacy_metadata(&self, mailbox: &MailboxName) -> Result<LegacyLists> {
+        self.legacy_lists(mailbox)
     }
 
     /// Reads a mailbox's status from the previous server's index, if there is one.
-    fn former_status(&self, _mailbox: &MailboxName) -> Result<Option<FormerStatus>> {
+    fn legacy_status(&self, _mailbox: &MailboxName) -> Result<Option<LegacyStatus>> {
         Ok(None)
     }
 
     /// Reads the quota limits that the previous server stored with the mail.
-    fn former_quota(&self) -> Result<Option<MaildirQuota>> {
+    fn legacy_quota(&self) -> Result<Option<MaildirQuota>> {
         Ok(None)
     }
 
-    fn former_subscriptions(&self) -> Result<Vec<MailboxName>>;
+    fn legacy_subscriptions(&self) -> Result<Vec<MailboxName>>;
 
     /// Reads the previous server's ACL for a mailbox.
-    fn former_access(&self, _mailbox: &MailboxName) -> Result<FormerAccess> {
-        Ok(FormerAccess::default())
+    fn legacy_acl(&self, _mailbox: &MailboxName) -> Result<LegacyAcl> {
+        Ok(LegacyAcl::default())
     }
 
     /// Called when there is no journal. Returns true if the store has data from a lost one, which
@@ -270,7 +270,7 @@ pub trait Format: Send + Sync {
     }
 
     /// True if any owner began a search that has not ended.
-    fn is_searched(&self) -> Result<bool> {
+    fn is_search_pending(&self) -> Result<bool> {
         Ok(false)
     }
 
@@ -291,18 +291,18 @@ pub trait Format: Send + Sync {
     ///
     /// `None` means that no marker is needed. `begins` is true if the journal cannot vouch for the work of
     /// earlier owners.
-    fn note_counted(&self, _counted: Option<&dyn Fn() -> Counted>, _begins: bool) -> Result<()> {
+    fn write_commit_marker(&self, _counted: Option<&dyn Fn() -> CommittedOps>, _begins: bool) -> Result<()> {
         Ok(())
     }
 
     /// Reads the legacy store whose messages are served in place, if there is one.
-    fn former_store(&self) -> Result<Option<FormerStore>> {
+    fn legacy_store(&self) -> Result<Option<LegacyStore>> {
         Ok(None)
     }
 
     /// Records that the legacy store is adopted, before clients are served. From then on,
     /// [`outlives_journal`](Format::outlives_journal) is true even if no new mail arrives.
-    fn note_inherited(&self) -> Result<()> {
+    fn mark_adopted(&self) -> Result<()> {
         Ok(())
     }
 
@@ -325,36 +325,39 @@ pub trait Format: Send + Sync {
 
 /// Opens an account's store in its existing format, or in format `new` if it has no mail yet. `epoch` is the
 /// owner's epoch.
-pub fn of_account(fs: &Arc<dyn Fs>, home: &Home, new: Kind, epoch: Epoch) -> Result<Arc<dyn Format>> {
+pub fn of_account(fs: &Arc<dyn Fs>, home: &Home, new: StoreKind, epoch: Epoch) -> Result<Arc<dyn Format>> {
     let (kind, origin) = kind_of(fs, home)?.unwrap_or((new, Origin::Ours));
     let dbox = |files| Arc::new(Dbox::new(Arc::clone(fs), home, (files, origin), epoch));
     Ok(match kind {
-        Kind::Maildir => Arc::new(Inherited::new(Arc::clone(fs), home)),
-        Kind::Mdbox => dbox(Files::OfMany),
-        Kind::Sdbox => dbox(Files::OfOne),
+        StoreKind::Maildir => Arc::new(AdoptedStore::new(Arc::clone(fs), home)),
+        StoreKind::Mdbox => dbox(DboxKind::OfMany),
+        StoreKind::Sdbox => dbox(DboxKind::OfOne),
     })
 }
 
 /// Detects the format of a home. A Maildir takes precedence over any other store, because earlier releases
 /// created one next to every adopted store.
-fn kind_of(fs: &Arc<dyn Fs>, home: &Home) -> Result<Option<(Kind, Origin)>> {
+fn kind_of(fs: &Arc<dyn Fs>, home: &Home) -> Result<Option<(StoreKind, Origin)>> {
     if home.has_maildir() {
-        return Ok(Some((Kind::Maildir, Origin::Ours)));
+        return Ok(Some((StoreKind::Maildir, Origin::Ours)));
     }
     // These directories decide the format, even if the legacy store has changed since adoption.
-    for (files, kind) in [(Files::OfMany, Kind::Mdbox), (Files::OfOne, Kind::Sdbox)] {
+    for (files, kind) in [(DboxKind::OfMany, StoreKind::Mdbox), (DboxKind::OfOne, StoreKind::Sdbox)] {
         if fs.exists(&home.home().join(files.directory(Origin::Adopted)))? {
             return Ok(Some((kind, Origin::Adopted)));
         }
     }
     let former = || {
-        let kind = Inherited::new(Arc::clone(fs), home).location()?.map_or(Kind::Maildir, |at| at.kind);
+        let kind =
+            AdoptedStore::new(Arc::clone(fs), home).location()?.map_or(StoreKind::Maildir, |at| at.kind);
         Ok(Some((kind, Origin::Adopted)))
     };
-    if home.stated().is_some() {
+    if home.configured_store().is_some() {
         return former();
     }
-    for (name, kind) in [("mdbox", Kind::Mdbox), ("sdbox", Kind::Sdbox), ("mail", Kind::Maildir)] {
+    for (name, kind) in
+        [("mdbox", StoreKind::Mdbox), ("sdbox", StoreKind::Sdbox), ("mail", StoreKind::Maildir)]
+    {
         let root = home.home().join(name);
         if fs.exists(&root)? {
             let is_former = fs.exists(&root.join("mailboxes"))?
@@ -369,7 +372,7 @@ fn kind_of(fs: &Arc<dyn Fs>, home: &Home) -> Result<Option<(Kind, Origin)>> {
 
 /// The inputs for generating a new message's base.
 #[derive(Clone, Copy, Debug)]
-pub struct New {
+pub struct NewBody {
     /// Makes the base unique.
     pub entry: EntryId,
     pub epoch: Epoch,
@@ -380,7 +383,7 @@ pub struct New {
 }
 
 /// Returns true if Roost may have written these flags into a file name.
-pub type IsOurs<'a> = &'a dyn Fn(SystemFlags, Vec<Keyword>) -> bool;
+pub type OwnFlagsCheck<'a> = &'a dyn Fn(SystemFlags, Vec<Keyword>) -> bool;
 
 /// The flags to encode in a file name.
 #[derive(Clone, Copy, Debug)]
@@ -442,32 +445,32 @@ pub struct Examined {
 
 /// The contents to write to `dovecot-uidlist`.
 #[derive(Clone, Debug)]
-pub struct Lists {
+pub struct MailboxLists {
     pub uid_validity: u32,
     pub uid_next: u32,
     /// The mailbox's GUID from the previous server, or else its id.
     pub guid: MailboxId,
     /// Ascending by UID.
-    pub lines: Vec<maildir::Line>,
+    pub lines: Vec<maildir::UidlistLine>,
 }
 
 /// The previous server's metadata for one mailbox.
 #[derive(Clone, Debug, Default)]
-pub struct FormerLists {
+pub struct LegacyLists {
     pub uid_validity: Option<u32>,
     pub uid_next: Option<u32>,
     pub guid: Option<[u8; 16]>,
     /// UID, base, stored POP3 UIDL; ascending by UID.
     pub uids: Vec<(u32, Arc<str>, Option<Arc<str>>)>,
     /// Per-message state by base, if more is known than the file names show.
-    pub marks: Vec<(Arc<str>, Marks)>,
+    pub marks: Vec<(Arc<str>, LegacyMessageState)>,
     /// Lines that could not be read: `file:line: what`.
     pub damage: Vec<String>,
 }
 
 /// The latest mailbox status that the previous server's clients can have seen.
 #[derive(Clone, Copy, Debug)]
-pub struct FormerStatus {
+pub struct LegacyStatus {
     pub highest_modseq: u64,
     /// The message count, or `None` if the index is incomplete.
     pub messages: Option<usize>,
@@ -475,7 +478,7 @@ pub struct FormerStatus {
 
 /// The previous server's state for a message, apart from its UID.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Marks {
+pub struct LegacyMessageState {
     pub system: SystemFlags,
     pub keywords: Vec<Keyword>,
     /// The legacy GUID. Copies that the previous server replicated have the same GUID.
@@ -494,7 +497,7 @@ pub struct Marks {
 fn stage_named(
     format: &dyn Format,
     mailbox: MailboxId,
-    new: New,
+    new: NewBody,
     stage: impl FnOnce(&str) -> Result<()>,
 ) -> Result<Arc<str>> {
     let base = format.base(new);
@@ -540,8 +543,7 @@ fn examine(body: &Body, internal_date: i64) -> Result<Examined> {
             count => {
                 let read = octets.get(..count).unwrap_or_default();
                 if offset == 0 && read.starts_with(ENCRYPTED) {
-                    let what =
-                        "it is encrypted by mail_crypt: decrypt the store with the previous \
+                    let what = "it is encrypted by mail_crypt: decrypt the store with the previous \
                          server first";
                     let source = std::io::Error::new(std::io::ErrorKind::Unsupported, what);
                     return Err(Error::new("read message", body.file().path(), source));

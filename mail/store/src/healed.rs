@@ -9,7 +9,7 @@ use std::fmt;
 /// A report of one problem, or of several of the same kind that were found together.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Healed {
-    pub kind: Harm,
+    pub kind: DamageKind,
     pub file: String,
     pub wrong: String,
     pub done: String,
@@ -18,7 +18,7 @@ pub struct Healed {
 
 /// Kinds of damage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Harm {
+pub enum DamageKind {
     Checkpoint,
     /// Node-local data that can be rebuilt.
     Cache,
@@ -43,7 +43,7 @@ pub enum Harm {
     BodyFound,
 }
 
-impl Harm {
+impl DamageKind {
     /// The name used in logs and as the metric label.
     pub fn name(self) -> &'static str {
         match self {
@@ -70,7 +70,7 @@ impl Harm {
 impl Healed {
     /// Creates a report of damage that lost no data.
     pub fn new(
-        kind: Harm,
+        kind: DamageKind,
         file: impl fmt::Display,
         wrong: impl Into<String>,
         done: impl Into<String>,
@@ -80,7 +80,7 @@ impl Healed {
 
     /// Adds a description of the lost data.
     #[must_use]
-    pub fn losing(self, lost: impl Into<String>) -> Self {
+    pub fn with_loss(self, lost: impl Into<String>) -> Self {
         Self { lost: Some(lost.into()), ..self }
     }
 }

@@ -23,12 +23,12 @@ use std::path::{Path, PathBuf};
 
 use nfs_compat::{Error, Fs, Result};
 
-use crate::dovecot::{Kind, Layout, Location, names};
+use crate::dovecot::{Layout, Location, StoreKind, names};
 use crate::stated;
 
 /// Roost's private directory in a home.
-const OURS: &str = ".roost";
-/// The location file in Roost's private directory. See [`stated`].
+const STATE_DIRECTORY: &str = ".roost";
+/// The location file in Roost's private directory. See [`configured_store`].
 pub(crate) const LOCATION: &str = "location";
 
 /// Paths of one account.
@@ -43,10 +43,10 @@ pub struct Home {
 impl Home {
     /// Detects the layout of `home`, which may contain a Maildir, be one itself, or have none yet.
     pub fn recognise(fs: &dyn Fs, home: &Path) -> Result<Self> {
-        let stated = stated::noted(fs, home, &home.join(OURS).join(LOCATION))?;
+        let stated = stated::read_location(fs, home, &home.join(STATE_DIRECTORY).join(LOCATION))?;
         // A Maildir++ is served directly, wherever it is.
         if let Some(at) =
-            stated.as_ref().filter(|at| (at.kind, at.layout) == (Kind::Maildir, Layout::MaildirPlusPlus))
+            stated.as_ref().filter(|at| (at.kind, at.layout) == (StoreKind::Maildir, Layout::MaildirPlusPlus))
         {
             return Ok(Self { home: home.to_owned(), maildir: at.root.clone(), has_maildir: true, stated });
         }
@@ -71,7 +71,7 @@ impl Home {
     }
 
     /// The account's original store, if `mail.location` specified it.
-    pub fn stated(&self) -> Option<&Location> {
+    pub fn configured_store(&self) -> Option<&Location> {
         self.stated.as_ref()
     }
 
@@ -84,7 +84,7 @@ impl Home {
         }
         let what = format!(
             "the store that the account began with is not there: mount its volume, or put it back. If it is gone on purpose, remove {}",
-            self.ours().join(LOCATION).display()
+            self.roost_dir().join(LOCATION).display()
         );
         Err(Error::new("open", &at.root, std::io::Error::other(what)))
     }
@@ -95,7 +95,7 @@ impl Home {
 
     /// Returns the journal directory without detecting the home's layout.
     pub fn journal_in(home: &Path) -> PathBuf {
-        home.join(OURS).join("j")
+        home.join(STATE_DIRECTORY).join("j")
     }
 
     /// True if an owner has ever opened the account.
@@ -107,40 +107,40 @@ impl Home {
     }
 
     pub fn checkpoints(&self) -> PathBuf {
-        self.ours().join("c")
+        self.roost_dir().join("c")
     }
 
     /// The directory through which nodes share the pages of a large account ([`crate::index::packs`]).
     pub fn packs(&self) -> PathBuf {
-        self.ours().join("p")
+        self.roost_dir().join("p")
     }
 
     /// The file that records when the account last passed a full verification.
-    pub fn sound(&self) -> PathBuf {
-        self.ours().join("sound")
+    pub fn last_verified(&self) -> PathBuf {
+        self.roost_dir().join("sound")
     }
 
     /// The file that records the progress of an unfinished verification.
-    pub fn verifying(&self) -> PathBuf {
-        self.ours().join("verifying")
+    pub fn verify_progress(&self) -> PathBuf {
+        self.roost_dir().join("verifying")
     }
 
     /// The directory of legacy message GUIDs ([`Guids`](crate::dovecot::Guids)).
     pub fn guids(&self) -> PathBuf {
-        self.ours().join("guids")
+        self.roost_dir().join("guids")
     }
 
     pub fn hold(&self) -> PathBuf {
-        self.ours().join("hold")
+        self.roost_dir().join("hold")
     }
 
     /// The directory to which unreadable files are moved. They are never deleted.
-    pub fn aside(&self) -> PathBuf {
-        self.ours().join("aside")
+    pub fn quarantine(&self) -> PathBuf {
+        self.roost_dir().join("aside")
     }
 
-    pub fn ours(&self) -> PathBuf {
-        self.home.join(OURS)
+    pub fn roost_dir(&self) -> PathBuf {
+        self.home.join(STATE_DIRECTORY)
     }
 }
 

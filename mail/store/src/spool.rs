@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - A [`Spooled`] is a complete message with a known size, wire size and content id.
-//! - Its file is created on demand ([`Spooled::stable`]) and synced before its path is shared. A dbox store
+//! - Its file is created on demand ([`Spooled::durable_path`]) and synced before its path is shared. A dbox store
 //!   needs neither step, because it copies from memory or from the unsynced file.
 //! - Reads from an unsynced file are verified by checksum, because a failed write is reported only on sync.
 //! - The spool is on the mail volume, so delivery is a hard link and all recipients share one copy.
@@ -31,7 +31,7 @@ pub struct Spooled {
     path: PathBuf,
     /// `None` if another node owns the file.
     removal: Option<Removal>,
-    held: Mutex<Held>,
+    held: Mutex<SpoolState>,
     pub size: u64,
     pub wire_size: u64,
     pub content: ContentId,
@@ -42,11 +42,11 @@ pub struct Spooled {
 }
 
 /// Where a spooled message is currently stored.
-enum Held {
+enum SpoolState {
     /// Only in memory.
     Octets(Arc<Vec<u8>>),
     /// In an unsynced file.
-    Written(Box<dyn File>, Vec<Piece>),
+    Written(Box<dyn File>, Vec<WrittenChunk>),
     Stable,
     /// A write or sync failed. It is never retried (L-FS2).
     Lost(ErrorKind),
@@ -54,13 +54,13 @@ enum Held {
 
 /// The range and checksum of one write.
 #[derive(Clone, Copy)]
-struct Piece {
+struct WrittenChunk {
     offset: u64,
     length: usize,
     checksum: u32,
 }
 
-impl Piece {
+impl WrittenChunk {
     fn write(file: &dyn File, octets: &[u8], offset: u64) -> Result<Self> {
         file.write_at(octets, offset)?;
         Ok(Self { offset, length: octets.len(), checksum: crc32fast::hash(octets) })
@@ -74,40 +74,40 @@ impl Piece {
 impl Spooled {
     /// Returns the path of the synced file. The first caller creates and syncs it, and concurrent callers
     /// wait.
-    pub fn stable(&self) -> Result<&Path> {
-        self.sync(&mut *self.written()?, |file| file.sync())?;
+    pub fn durable_path(&self) -> Result<&Path> {
+        self.sync(&mut *self.ensure_file()?, |file| file.sync())?;
         Ok(&self.path)
     }
 
     /// Hard-links the file to `to` and optionally sets its mtime. Returns true if the link is durable, which
     /// happens when this call syncs the file and the link together.
     pub fn link(&self, to: &Path, modified: Option<SystemTime>) -> Result<bool> {
-        let mut held = self.written()?;
+        let mut held = self.ensure_file()?;
         self.fs.link(&self.path, to)?;
         modified.map_or(Ok(()), |modified| self.fs.set_modified(to, modified))?;
         self.sync(&mut held, |file| self.fs.sync_linked(file, to))
     }
 
     /// Syncs the file using `how`. Returns false if it was already durable.
-    fn sync(&self, held: &mut Held, how: impl FnOnce(&dyn File) -> Result<()>) -> Result<bool> {
-        let Held::Written(file, _) = held else { return Ok(false) };
+    fn sync(&self, held: &mut SpoolState, how: impl FnOnce(&dyn File) -> Result<()>) -> Result<bool> {
+        let SpoolState::Written(file, _) = held else { return Ok(false) };
         let synced = how(&**file);
-        let now = synced.as_ref().map_or_else(|error| Held::Lost(error.kind), |()| Held::Stable);
-        if let (Held::Written(file, _), Some(removal)) = (std::mem::replace(held, now), &self.removal) {
+        let now = synced.as_ref().map_or_else(|error| SpoolState::Lost(error.kind), |()| SpoolState::Stable);
+        if let (SpoolState::Written(file, _), Some(removal)) = (std::mem::replace(held, now), &self.removal) {
             removal.remove(Leftover::File(file));
         }
         synced.map(|()| true)
     }
 
     /// Moves the message from memory to its file, without starting a sync.
-    pub fn leave_memory(&self) -> Result<()> {
-        self.written().map(drop)
+    pub fn spill_to_file(&self) -> Result<()> {
+        self.ensure_file().map(drop)
     }
 
     /// Writes the file and starts a sync without waiting for it. Doing this for many messages before waiting
     /// on any lets the disk sync them together.
     pub fn write(&self) -> Result<()> {
-        if let Held::Written(file, _) = &*self.written()? {
+        if let SpoolState::Written(file, _) = &*self.ensure_file()? {
             file.begin_sync();
         }
         Ok(())
@@ -116,27 +116,27 @@ impl Spooled {
     /// Reads `bytes_max` bytes at `offset`, or fewer at the end of the message.
     pub fn read(&self, offset: u64, bytes_max: usize) -> Result<Vec<u8>> {
         let left = usize::try_from(self.size.saturating_sub(offset)).unwrap_or(usize::MAX).min(bytes_max);
-        let is_wanted = |piece: &&Piece| piece.end() > offset && piece.offset < offset + left as u64;
+        let is_wanted = |piece: &&WrittenChunk| piece.end() > offset && piece.offset < offset + left as u64;
         let unsynced: Vec<_> = match &*lock(&self.held) {
-            Held::Octets(octets) => {
+            SpoolState::Octets(octets) => {
                 let from = usize::try_from(offset).unwrap_or(usize::MAX);
                 return Ok(octets.iter().skip(from).take(left).copied().collect());
             }
-            Held::Written(_, pieces) => pieces.iter().filter(is_wanted).copied().collect(),
-            Held::Stable => Vec::new(),
-            Held::Lost(kind) => return Err(self.lost(*kind)),
+            SpoolState::Written(_, pieces) => pieces.iter().filter(is_wanted).copied().collect(),
+            SpoolState::Stable => Vec::new(),
+            SpoolState::Lost(kind) => return Err(self.write_error(*kind)),
         };
         let file = self.fs.open(&self.path)?;
         let Some(from) = unsynced.first().map(|first| first.offset) else {
             return read_at(&*file, offset, left);
         };
         let mut octets = read_at(&*file, from, unsynced.iter().map(|piece| piece.length).sum())?;
-        let is_as_written = |piece: &Piece| {
+        let is_as_written = |piece: &WrittenChunk| {
             let found = octets.get((piece.offset - from) as usize..(piece.end() - from) as usize);
             found.is_some_and(|found| crc32fast::hash(found) == piece.checksum)
         };
         if !unsynced.iter().all(is_as_written) {
-            return Err(self.lost(ErrorKind::Failed));
+            return Err(self.write_error(ErrorKind::Failed));
         }
         octets.drain(..(offset - from) as usize);
         octets.truncate(left);
@@ -146,32 +146,32 @@ impl Spooled {
     /// Returns the message if it is still in memory.
     pub fn octets(&self) -> Option<Arc<Vec<u8>>> {
         match &*lock(&self.held) {
-            Held::Octets(octets) => Some(Arc::clone(octets)),
-            Held::Written(..) | Held::Stable | Held::Lost(_) => None,
+            SpoolState::Octets(octets) => Some(Arc::clone(octets)),
+            SpoolState::Written(..) | SpoolState::Stable | SpoolState::Lost(_) => None,
         }
     }
 
-    /// True if [`stable`](Self::stable) would not wait for the disk. Never blocks.
-    pub fn is_stable(&self) -> bool {
-        self.held.try_lock().is_ok_and(|held| matches!(&*held, Held::Stable))
+    /// True if [`durable_path`](Self::durable_path) would not wait for the disk. Never blocks.
+    pub fn is_durable(&self) -> bool {
+        self.held.try_lock().is_ok_and(|held| matches!(&*held, SpoolState::Stable))
     }
 
-    fn written(&self) -> Result<MutexGuard<'_, Held>> {
+    fn ensure_file(&self) -> Result<MutexGuard<'_, SpoolState>> {
         let mut held = lock(&self.held);
         match &*held {
-            Held::Octets(octets) => {
+            SpoolState::Octets(octets) => {
                 let written = create(&*self.fs, &self.path).and_then(|file| {
-                    Piece::write(&*file, octets, 0).map(|all| Held::Written(file, vec![all]))
+                    WrittenChunk::write(&*file, octets, 0).map(|all| SpoolState::Written(file, vec![all]))
                 });
-                *held = written.inspect_err(|error| *held = Held::Lost(error.kind))?;
+                *held = written.inspect_err(|error| *held = SpoolState::Lost(error.kind))?;
             }
-            Held::Written(..) | Held::Stable => {}
-            Held::Lost(kind) => return Err(self.lost(*kind)),
+            SpoolState::Written(..) | SpoolState::Stable => {}
+            SpoolState::Lost(kind) => return Err(self.write_error(*kind)),
         }
         Ok(held)
     }
 
-    fn lost(&self, kind: ErrorKind) -> Error {
+    fn write_error(&self, kind: ErrorKind) -> Error {
         let source = std::io::Error::other("an earlier write of this message to the volume failed");
         Error { kind, operation: "store", path: self.path.clone(), source }
     }
@@ -182,7 +182,7 @@ impl Spooled {
     }
 }
 
-fn lock(held: &Mutex<Held>) -> MutexGuard<'_, Held> {
+fn lock(held: &Mutex<SpoolState>) -> MutexGuard<'_, SpoolState> {
     held.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -195,11 +195,14 @@ impl std::fmt::Debug for Spooled {
 impl Drop for Spooled {
     fn drop(&mut self) {
         let Some(removal) = self.removal.take() else { return };
-        match std::mem::replace(self.held.get_mut().unwrap_or_else(PoisonError::into_inner), Held::Stable) {
+        match std::mem::replace(
+            self.held.get_mut().unwrap_or_else(PoisonError::into_inner),
+            SpoolState::Stable,
+        ) {
             // It never had a file.
-            Held::Octets(_) => return,
-            Held::Written(file, _) => removal.remove(Leftover::File(file)),
-            Held::Stable | Held::Lost(_) => {}
+            SpoolState::Octets(_) => return,
+            SpoolState::Written(file, _) => removal.remove(Leftover::File(file)),
+            SpoolState::Stable | SpoolState::Lost(_) => {}
         }
         removal.remove(Leftover::Name(std::mem::take(&mut self.path)));
     }
@@ -318,11 +321,18 @@ impl Spool {
 
     /// Refers to a message in the spool of another node at this site, which keeps the file until it learns
     /// the outcome. Does no I/O: `name` is new to this host, so no cached data for it can be stale (L-FN3).
-    pub fn of_other(&self, node: u8, name: &str, size: u64, wire_size: u64, content: ContentId) -> Spooled {
+    pub fn on_other_node(
+        &self,
+        node: u8,
+        name: &str,
+        size: u64,
+        wire_size: u64,
+        content: ContentId,
+    ) -> Spooled {
         let mut path = self.directory.clone();
         path.set_file_name(node.to_string());
         path.push(name);
-        let (fs, held) = (Arc::clone(&self.fs), Mutex::new(Held::Stable));
+        let (fs, held) = (Arc::clone(&self.fs), Mutex::new(SpoolState::Stable));
         Spooled { fs, removal: None, path, held, size, wire_size, content, received: content, prefix_size: 0 }
     }
 
@@ -348,7 +358,7 @@ pub struct Incoming {
     removal: Removal,
     path: PathBuf,
     file: Option<Box<dyn File>>,
-    written: Vec<Piece>,
+    written: Vec<WrittenChunk>,
     waiting: Vec<u8>,
     measure: Measure,
     /// Measures the client's own octets, if the message has a prefix.
@@ -379,7 +389,7 @@ impl Incoming {
     }
 
     pub fn size(&self) -> u64 {
-        self.written.last().map_or(0, Piece::end) + self.waiting.len() as u64
+        self.written.last().map_or(0, WrittenChunk::end) + self.waiting.len() as u64
     }
 
     /// True if part of the message is already on the volume, so completing it requires I/O.
@@ -395,8 +405,8 @@ impl Incoming {
             Some(file) => file,
             None => self.file.insert(create(&*self.fs, &self.path)?),
         };
-        let offset = self.written.last().map_or(0, Piece::end);
-        self.written.push(Piece::write(&**file, &self.waiting, offset)?);
+        let offset = self.written.last().map_or(0, WrittenChunk::end);
+        self.written.push(WrittenChunk::write(&**file, &self.waiting, offset)?);
         self.waiting.clear();
         Ok(())
     }
@@ -408,8 +418,8 @@ impl Incoming {
             self.flush()?;
         }
         let held = match self.file.take() {
-            Some(file) => Held::Written(file, std::mem::take(&mut self.written)),
-            None => Held::Octets(Arc::new(std::mem::take(&mut self.waiting))),
+            Some(file) => SpoolState::Written(file, std::mem::take(&mut self.written)),
+            None => SpoolState::Octets(Arc::new(std::mem::take(&mut self.waiting))),
         };
         let (size, wire_size, content) = std::mem::take(&mut self.measure).finish();
         let own = self.after_prefix.take().map(|measure| measure.finish());
@@ -432,17 +442,17 @@ impl Incoming {
     /// Completes the message and makes it durable.
     pub fn finish(self) -> Result<Spooled> {
         let spooled = self.complete()?;
-        spooled.stable()?;
+        spooled.durable_path()?;
         Ok(spooled)
     }
 }
 
 /// Creates a spool file, and its directory if the volume was unwritable when the spool was opened.
 fn create(fs: &dyn Fs, path: &Path) -> Result<Box<dyn File>> {
-    match (fs.create_own(path), path.parent()) {
+    match (fs.create_unique(path), path.parent()) {
         (Err(error), Some(directory)) if error.is_not_found() => {
             fs.create_dir_all(directory)?;
-            fs.create_own(path)
+            fs.create_unique(path)
         }
         (created, _) => created,
     }
@@ -461,7 +471,7 @@ impl Drop for Incoming {
 #[derive(Default)]
 pub struct Measure {
     size: u64,
-    wire: wire::Counter,
+    wire: wire::WireSizeCounter,
     hasher: Hasher,
 }
 
@@ -511,12 +521,12 @@ mod tests {
             assert_eq!(message.read(0, 7).unwrap(), b"Subject");
             assert_eq!(message.read(14, 100).unwrap(), b"hi\r\n");
             assert!(message.read(100, 1).unwrap().is_empty());
-            message.stable().unwrap();
+            message.durable_path().unwrap();
         }
     }
 
     #[test]
-    fn a_long_message_that_nobody_has_synced_is_read_only_as_it_was_written() {
+    fn reads_of_an_unsynced_file_detect_corruption() {
         let (_dir, fs, spool, _) = spools();
         let text: Vec<u8> = (0..3 * MEMORY_MAX + 5).map(|at| (at % 251) as u8).collect();
         let mut incoming = spool.begin();
@@ -525,23 +535,23 @@ mod tests {
         for (from, most) in [(0, 1), (149_999, 2), (7, 1 << 20), (text.len() - 1, 9), (text.len(), 9)] {
             assert_eq!(message.read(from as u64, most).unwrap(), text[from..text.len().min(from + most)]);
         }
-        assert!(!message.is_stable());
+        assert!(!message.is_durable());
         fs.open_write(&message.path).unwrap().write_at(&[0; 4096], 200_000).unwrap();
         assert!(message.read(0, 1000).is_ok() && message.read(0, 1 << 20).is_err());
     }
 
     #[test]
-    fn a_message_of_another_node_is_found_by_its_name_and_stays_that_nodes() {
+    fn another_nodes_message_is_found_by_name_and_not_removed() {
         let (_dir, fs, edge, owner) = spools();
         let ours = spooled(&edge);
-        let theirs = owner.of_other(1, ours.name(), ours.size, ours.wire_size, ours.content);
-        assert_eq!(theirs.stable().unwrap(), ours.stable().unwrap());
+        let theirs = owner.on_other_node(1, ours.name(), ours.size, ours.wire_size, ours.content);
+        assert_eq!(theirs.durable_path().unwrap(), ours.durable_path().unwrap());
         drop(theirs);
-        assert!(fs.exists(ours.stable().unwrap()).unwrap());
+        assert!(fs.exists(ours.durable_path().unwrap()).unwrap());
     }
 
     #[test]
-    fn a_short_message_has_a_file_when_somebody_needs_one_and_not_before() {
+    fn a_short_message_gets_its_file_on_demand() {
         let (_dir, fs, spool, _) = spools();
         let mut incoming = spool.begin();
         incoming.write(b"hi").unwrap();
@@ -550,32 +560,32 @@ mod tests {
         assert_eq!(*message.octets().unwrap(), b"hi");
         assert!(!fs.exists(&path).unwrap());
         message.write().unwrap();
-        assert!(fs.exists(&path).unwrap() && !message.is_stable() && message.octets().is_none());
-        assert_eq!(message.stable().unwrap(), path);
-        assert!(message.is_stable());
+        assert!(fs.exists(&path).unwrap() && !message.is_durable() && message.octets().is_none());
+        assert_eq!(message.durable_path().unwrap(), path);
+        assert!(message.is_durable());
         drop(message);
         assert!(!fs.exists(&path).unwrap());
     }
 
     #[test]
-    fn a_message_that_could_not_be_synced_once_is_not_gone_on_with() {
+    fn a_failed_sync_is_not_retried() {
         let sim = SimFs::new(0);
         let spool = Spool::open(Arc::new(SimClient::new(sim.clone())), Path::new("/mail"), 1, 1);
         let mut incoming = spool.begin();
         incoming.write(b"hi").unwrap();
         let message = incoming.complete().unwrap();
         sim.fail_when(ErrorKind::NoSpace, |call| call.operation == Operation::Sync);
-        assert!(message.stable().unwrap_err().is_full());
+        assert!(message.durable_path().unwrap_err().is_full());
         sim.clear_faults();
-        assert!(message.stable().unwrap_err().is_full());
+        assert!(message.durable_path().unwrap_err().is_full());
     }
 
     #[test]
-    fn what_nobody_needs_any_more_is_removed_by_the_remover() {
+    fn the_remover_deletes_dropped_messages() {
         let (_dir, fs, mut spool, _) = spools();
         let remover = spool.remover();
         let (message, begun) = (spooled(&spool), spool.begin());
-        let path = message.stable().unwrap().to_owned();
+        let path = message.durable_path().unwrap().to_owned();
         drop((message, begun, spool));
         assert!(fs.exists(&path).unwrap());
         remover.run();
@@ -583,12 +593,12 @@ mod tests {
     }
 
     #[test]
-    fn what_an_earlier_run_left_goes_when_the_volume_takes_writes_again() {
+    fn old_files_are_swept_once_the_volume_is_writable() {
         let sim = SimFs::new(0);
         let fs: Arc<dyn Fs> = Arc::new(SimClient::new(sim.clone()));
         let open = |run| Spool::open(Arc::clone(&fs), Path::new("/mail"), 1, run);
         let left = spooled(&open(1));
-        let path = left.stable().unwrap().to_owned();
+        let path = left.durable_path().unwrap().to_owned();
         std::mem::forget(left);
         sim.fail_when(ErrorKind::ReadOnly, |call| {
             matches!(call.operation, Operation::Create | Operation::CreateDir | Operation::Unlink)
@@ -599,7 +609,7 @@ mod tests {
         sim.clear_faults();
         let (kept, dropped) = (spooled(&spool), spooled(&spool));
         drop((dropped, spool));
-        let kept_path = kept.stable().unwrap().to_owned();
+        let kept_path = kept.durable_path().unwrap().to_owned();
         std::thread::scope(|scope| {
             scope.spawn(|| remover.run());
             while fs.exists(&path).unwrap() {
@@ -612,7 +622,7 @@ mod tests {
     }
 
     #[test]
-    fn a_spool_whose_directory_could_not_be_made_makes_it_when_it_can() {
+    fn a_missing_spool_directory_is_created_later() {
         let sim = SimFs::new(0);
         sim.fail_when(ErrorKind::NoSpace, |call| call.operation == Operation::CreateDir);
         let spool = Spool::open(Arc::new(SimClient::new(sim.clone())), Path::new("/mail"), 1, 1);

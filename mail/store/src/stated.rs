@@ -16,24 +16,25 @@ use model::AccountId;
 use nfs_compat::publish::publish_new;
 use nfs_compat::{Error, ErrorKind, Fs, Result, publish};
 
-use crate::dovecot::{Kind, Layout, Location};
+use crate::dovecot::{Layout, Location, StoreKind};
 use crate::paths::{Home, LOCATION};
 
 const NOTE_BYTES_MAX: u64 = 16 << 10;
-const KINDS: [(Kind, &str); 3] = [(Kind::Maildir, "maildir"), (Kind::Mdbox, "mdbox"), (Kind::Sdbox, "sdbox")];
+const KINDS: [(StoreKind, &str); 3] =
+    [(StoreKind::Maildir, "maildir"), (StoreKind::Mdbox, "mdbox"), (StoreKind::Sdbox, "sdbox")];
 const LAYOUTS: [(Layout, &str); 3] =
     [(Layout::MaildirPlusPlus, "maildir++"), (Layout::Directories, "fs"), (Layout::Guids, "index")];
 
 /// The `mail.location` setting, expanded for one account.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Stated {
-    pub kind: Kind,
+pub struct ConfiguredLocation {
+    pub kind: StoreKind,
     pub layout: Option<Layout>,
     pub root: PathBuf,
     pub alternative: Option<PathBuf>,
 }
 
-impl Stated {
+impl ConfiguredLocation {
     /// Returns the legacy store at this location, if there is one.
     pub fn find(&self, fs: &dyn Fs) -> Result<Option<Location>> {
         let found = match Location::recognise(fs, &self.root) {
@@ -42,7 +43,7 @@ impl Stated {
         };
         let Some(found) = found else { return Ok(None) };
         // An mdbox without mailboxes or a map is Roost's own.
-        if found.kind == Kind::Mdbox
+        if found.kind == StoreKind::Mdbox
             && !fs.exists(&self.root.join("mailboxes"))?
             && !fs.exists(&self.root.join("storage/dovecot.map.index.log"))?
         {
@@ -57,7 +58,7 @@ impl Stated {
     /// this. `claims` is a directory shared by all accounts.
     pub fn apply(&self, fs: &dyn Fs, home: &Path, account: AccountId, claims: &Path) -> Result<Home> {
         let before = Home::recognise(fs, home)?;
-        let wanted = match before.stated() {
+        let wanted = match before.configured_store() {
             Some(noted) if noted.root == self.root && self.alternative.is_some() => {
                 Some(Location { alternative: self.alternative.clone(), ..noted.clone() })
             }
@@ -69,16 +70,18 @@ impl Stated {
             },
             Some(_) | None => None,
         };
-        let Some(wanted) = wanted.filter(|wanted| before.stated() != Some(wanted)) else { return Ok(before) };
-        fs.create_dir_all(&before.ours())?;
-        publish(fs, &before.ours(), LOCATION, text(home, &wanted).as_bytes())?;
+        let Some(wanted) = wanted.filter(|wanted| before.configured_store() != Some(wanted)) else {
+            return Ok(before);
+        };
+        fs.create_dir_all(&before.roost_dir())?;
+        publish(fs, &before.roost_dir(), LOCATION, text(home, &wanted).as_bytes())?;
         Home::recognise(fs, home)
     }
 
     /// Creates an empty Maildir at this location, if that is its format and it has no store.
     pub fn create(&self, fs: &dyn Fs) -> Result<()> {
-        let is_maildir =
-            self.kind == Kind::Maildir && self.layout.is_none_or(|layout| layout == Layout::MaildirPlusPlus);
+        let is_maildir = self.kind == StoreKind::Maildir
+            && self.layout.is_none_or(|layout| layout == Layout::MaildirPlusPlus);
         if is_maildir && self.find(fs)?.is_none() {
             ["tmp", "new", "cur"].iter().try_for_each(|name| fs.create_dir_all(&self.root.join(name)))?;
         }
@@ -89,7 +92,7 @@ impl Stated {
     pub fn is_unused(&self, fs: &dyn Fs, home: &Home, account: AccountId, claims: &Path) -> Result<bool> {
         let is_usual =
             ["", "Maildir", "mdbox", "sdbox", "mail"].iter().any(|name| home.home().join(name) == self.root);
-        if is_usual || home.stated().is_some() || self.find(fs)?.is_none() {
+        if is_usual || home.configured_store().is_some() || self.find(fs)?.is_none() {
             return Ok(false);
         }
         Ok(self.root.starts_with(home.home()) || claim(fs, claims, &self.root, account)?)
@@ -125,14 +128,13 @@ fn text(home: &Path, at: &Location) -> String {
 
 /// Reads a home's location file, if it has one. A corrupt file is an error, because the mail cannot be found
 /// without it.
-pub(crate) fn noted(fs: &dyn Fs, home: &Path, note: &Path) -> Result<Option<Location>> {
+pub(crate) fn read_location(fs: &dyn Fs, home: &Path, note: &Path) -> Result<Option<Location>> {
     let text = match fs.read(note, NOTE_BYTES_MAX) {
         Err(error) if error.is_not_found() => return Ok(None),
         text => text?,
     };
     let what = "the file is corrupt: copy the location file of another account and edit its paths";
-    let garbled =
-        || Error::new("read the store location from", note, std::io::Error::new(InvalidData, what));
+    let garbled = || Error::new("read the store location from", note, std::io::Error::new(InvalidData, what));
     parse(home, &text).map(Some).ok_or_else(garbled)
 }
 
@@ -152,10 +154,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_store_outside_of_homes_is_the_first_accounts_that_names_it() {
+    fn the_first_account_to_claim_an_external_store_gets_it() {
         let (fs, root) = (SimFs::new(1), PathBuf::from("/var/mail/ada"));
         ["cur", "new", "tmp"].iter().for_each(|part| fs.create_dir_all(&root.join(part)).unwrap());
-        let stated = Stated { kind: Kind::Maildir, layout: None, root: root.clone(), alternative: None };
+        let stated = ConfiguredLocation {
+            kind: StoreKind::Maildir,
+            layout: None,
+            root: root.clone(),
+            alternative: None,
+        };
         let has_it = |home: &str, account| {
             let home =
                 stated.apply(&fs, home.as_ref(), AccountId::from_bytes([account; 16]), "/claims".as_ref());

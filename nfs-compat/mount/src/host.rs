@@ -18,7 +18,9 @@ use fuser::{
     ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyLock, ReplyOpen, ReplyStatfs, ReplyWrite, Request,
     TimeOrNow, WriteFlags,
 };
-use nfs_compat::sim::{Attributes, Change, Lock, Name, NfsClient, OpenFile, ROOT_HANDLE, Rights};
+use nfs_compat::sim::{
+    Attributes, FilePermissions, Lock, NameInDir, NfsClient, OpenFile, ROOT_HANDLE, SetAttributes,
+};
 use nfs_compat::{DirEntry, EntryKind, Fs as _, Result};
 use nix::fcntl::OFlag;
 use nix::libc::{F_RDLCK, F_UNLCK, F_WRLCK};
@@ -26,18 +28,18 @@ use nix::libc::{F_RDLCK, F_UNLCK, F_WRLCK};
 use crate::Server;
 
 /// The TTL of every reply, which disables the kernel's caches.
-const NOT_AT_ALL: Duration = Duration::ZERO;
+const ZERO_TTL: Duration = Duration::ZERO;
 /// Handles are never reused, so one generation is enough.
-const ONCE: Generation = Generation(0);
+const GENERATION: Generation = Generation(0);
 const BLOCK: u32 = 4096;
 const NAME_BYTES_MAX: u32 = 255;
 
-fn has(flags: i32, flag: OFlag) -> bool {
+fn has_flag(flags: i32, flag: OFlag) -> bool {
     flags & flag.bits() != 0
 }
 
 /// A directory that a program has open.
-struct Listing {
+struct OpenDirectory {
     directory: u64,
     /// True until the first read.
     is_new: bool,
@@ -45,7 +47,7 @@ struct Listing {
 }
 
 /// A blocked lock request.
-pub(crate) struct Waiting {
+pub(crate) struct LockWaiter {
     client: NfsClient,
     file: u64,
     lock: Lock,
@@ -54,34 +56,34 @@ pub(crate) struct Waiting {
 }
 
 #[derive(Default)]
-struct Open {
+struct HandleTable {
     last: u64,
     files: BTreeMap<u64, Arc<OpenFile>>,
-    listings: BTreeMap<u64, Listing>,
+    listings: BTreeMap<u64, OpenDirectory>,
     /// Locks taken through each file handle. They are released with the handle.
     locks: BTreeMap<u64, Vec<(u64, Lock)>>,
     /// The directory and name under which the kernel last looked up each file.
     names: BTreeMap<u64, (u64, OsString)>,
 }
 
-pub(crate) struct Host {
+pub(crate) struct FuseHost {
     server: Server,
     client: NfsClient,
-    open: Mutex<Open>,
+    open: Mutex<HandleTable>,
 }
 
-impl Host {
+impl FuseHost {
     pub(crate) fn new(server: Server, client: NfsClient) -> Self {
         Self { server, client, open: Mutex::default() }
     }
 
-    fn open(&self) -> MutexGuard<'_, Open> {
+    fn handles(&self) -> MutexGuard<'_, HandleTable> {
         self.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Reconstructs a file's path from the kernel's most recent lookups.
     fn path(&self, file: u64) -> PathBuf {
-        let open = self.open();
+        let open = self.handles();
         let mut names = Vec::new();
         let mut at = file;
         // Limit the depth, because directory moves can leave a cycle in `names`.
@@ -92,26 +94,26 @@ impl Host {
         names.into_iter().rev().fold(PathBuf::from("/"), |path, name| path.join(name))
     }
 
-    fn found(&self, directory: INodeNo, name: &OsStr) -> Result<Attributes> {
+    fn lookup_child(&self, directory: INodeNo, name: &OsStr) -> Result<Attributes> {
         let path = self.path(directory.0).join(name);
-        let found = self.client.look_up(Name { directory: directory.0, name, path: &path })?;
-        self.open().names.insert(found.metadata.inode, (directory.0, name.to_owned()));
+        let found = self.client.look_up(NameInDir { directory: directory.0, name, path: &path })?;
+        self.handles().names.insert(found.metadata.inode, (directory.0, name.to_owned()));
         Ok(found)
     }
 
-    fn named<T>(
+    fn with_name<T>(
         &self,
         directory: INodeNo,
         name: &OsStr,
-        act: impl FnOnce(Name<'_>) -> Result<T>,
+        act: impl FnOnce(NameInDir<'_>) -> Result<T>,
     ) -> Result<T> {
         self.server.tick();
         let path = self.path(directory.0).join(name);
-        act(Name { directory: directory.0, name, path: &path })
+        act(NameInDir { directory: directory.0, name, path: &path })
     }
 
-    fn keep(&self, file: OpenFile) -> FileHandle {
-        let mut open = self.open();
+    fn register_file(&self, file: OpenFile) -> FileHandle {
+        let mut open = self.handles();
         open.last += 1;
         let handle = open.last;
         open.files.insert(handle, Arc::new(file));
@@ -120,14 +122,15 @@ impl Host {
 
     fn file(&self, handle: FileHandle) -> Result<Arc<OpenFile>, Errno> {
         self.server.tick();
-        self.open().files.get(&handle.0).cloned().ok_or(Errno::EBADF)
+        self.handles().files.get(&handle.0).cloned().ok_or(Errno::EBADF)
     }
 
     fn open_file(&self, file: INodeNo) -> Result<OpenFile> {
         self.server.tick();
         let path = self.path(file.0);
-        let name = self.open().names.get(&file.0).cloned();
-        let named = name.as_ref().map(|(directory, name)| Name { directory: *directory, name, path: &path });
+        let name = self.handles().names.get(&file.0).cloned();
+        let named =
+            name.as_ref().map(|(directory, name)| NameInDir { directory: *directory, name, path: &path });
         self.client.open_file(file.0, named, &path)
     }
 
@@ -135,15 +138,16 @@ impl Host {
         &self,
         directory: INodeNo,
         name: &OsStr,
-        rights: Rights,
+        rights: FilePermissions,
         flags: i32,
     ) -> Result<(OpenFile, Attributes)> {
-        let made =
-            self.named(directory, name, |at| self.client.create_file(at, rights, has(flags, OFlag::O_EXCL)))?;
-        if has(flags, OFlag::O_TRUNC) {
-            made.change_attributes(&Change { length: Some(0), ..Change::default() })?;
+        let made = self.with_name(directory, name, |at| {
+            self.client.create_file(at, rights, has_flag(flags, OFlag::O_EXCL))
+        })?;
+        if has_flag(flags, OFlag::O_TRUNC) {
+            made.change_attributes(&SetAttributes { length: Some(0), ..SetAttributes::default() })?;
         }
-        self.open().names.insert(made.handle(), (directory.0, name.to_owned()));
+        self.handles().names.insert(made.handle(), (directory.0, name.to_owned()));
         let attributes = made.attributes()?;
         Ok((made, attributes))
     }
@@ -151,13 +155,13 @@ impl Host {
     /// Releases a lock and retries the blocked lock requests.
     fn unlock(&self, file: u64, lock: Lock) -> Result<()> {
         let unlocked = self.client.unlock(file, lock, &self.path(file));
-        self.server.take_up_waiting();
+        self.server.retry_waiting();
         unlocked
     }
 
     fn list(&self, handle: FileHandle, from: u64) -> Result<Vec<(u64, DirEntry)>> {
         self.server.tick();
-        let mut open = self.open();
+        let mut open = self.handles();
         let Some(listing) = open.listings.get_mut(&handle.0) else { return Ok(Vec::new()) };
         if from == 0 {
             let (directory, is_new) = (listing.directory, std::mem::take(&mut listing.is_new));
@@ -166,7 +170,7 @@ impl Host {
             for name in ["..", "."] {
                 entries.insert(0, (directory, DirEntry { name: name.into(), kind: EntryKind::Directory }));
             }
-            open = self.open();
+            open = self.handles();
             if let Some(listing) = open.listings.get_mut(&handle.0) {
                 listing.entries = entries;
             }
@@ -177,18 +181,18 @@ impl Host {
 }
 
 /// Retries blocked lock requests, and returns those that are still blocked.
-pub(crate) fn take_up(waiting: Vec<Waiting>) -> Vec<Waiting> {
+pub(crate) fn retry_locks(waiting: Vec<LockWaiter>) -> Vec<LockWaiter> {
     let mut still = Vec::new();
     for waiting in waiting {
         match waiting.client.lock(waiting.file, waiting.lock, &waiting.path) {
-            Err(error) if is_taken(&error) => still.push(waiting),
-            taken => answer(taken, waiting.reply),
+            Err(error) if is_lock_conflict(&error) => still.push(waiting),
+            taken => reply_empty(taken, waiting.reply),
         }
     }
     still
 }
 
-fn is_taken(error: &nfs_compat::Error) -> bool {
+fn is_lock_conflict(error: &nfs_compat::Error) -> bool {
     errno(error) == Errno::EAGAIN
 }
 
@@ -196,12 +200,12 @@ fn errno(error: &nfs_compat::Error) -> Errno {
     Errno::from_i32(error.source.raw_os_error().unwrap_or(0))
 }
 
-fn whole(owner: LockOwner) -> Lock {
+fn whole_file_lock(owner: LockOwner) -> Lock {
     Lock { owner: owner.0, first: 0, last: u64::MAX, is_exclusive: false }
 }
 
-fn rights(mode: u32, owner: Owner) -> Rights {
-    Rights { mode: permissions(mode), uid: owner.uid, gid: owner.gid }
+fn rights(mode: u32, owner: Owner) -> FilePermissions {
+    FilePermissions { mode: permissions(mode), uid: owner.uid, gid: owner.gid }
 }
 
 fn permissions(mode: u32) -> u16 {
@@ -236,21 +240,21 @@ fn attributes(found: &Attributes) -> FileAttr {
     }
 }
 
-fn answer(result: Result<()>, reply: ReplyEmpty) {
+fn reply_empty(result: Result<()>, reply: ReplyEmpty) {
     match result {
         Ok(()) => reply.ok(),
         Err(error) => reply.error(errno(&error)),
     }
 }
 
-fn entry(found: Result<Attributes>, reply: ReplyEntry) {
+fn reply_entry(found: Result<Attributes>, reply: ReplyEntry) {
     match found {
-        Ok(found) => reply.entry(&NOT_AT_ALL, &attributes(&found), ONCE),
+        Ok(found) => reply.entry(&ZERO_TTL, &attributes(&found), GENERATION),
         Err(error) => reply.error(errno(&error)),
     }
 }
 
-impl Filesystem for Host {
+impl Filesystem for FuseHost {
     fn init(&mut self, _request: &Request, config: &mut KernelConfig) -> io::Result<()> {
         // Locks must reach the simulator. Mapping direct-I/O files is optional, because it needs Linux 6.6.
         if let Err(missing) =
@@ -266,13 +270,13 @@ impl Filesystem for Host {
 
     fn lookup(&self, _request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         self.server.tick();
-        entry(self.found(parent, name), reply);
+        reply_entry(self.lookup_child(parent, name), reply);
     }
 
     fn getattr(&self, _request: &Request, file: INodeNo, _handle: Option<FileHandle>, reply: ReplyAttr) {
         self.server.tick();
         match self.client.attributes_of(file.0, &self.path(file.0)) {
-            Ok(found) => reply.attr(&NOT_AT_ALL, &attributes(&found)),
+            Ok(found) => reply.attr(&ZERO_TTL, &attributes(&found)),
             Err(error) => reply.error(errno(&error)),
         }
     }
@@ -301,9 +305,9 @@ impl Filesystem for Host {
             TimeOrNow::SpecificTime(time) => time,
             TimeOrNow::Now => self.server.volume().now(),
         });
-        let change = Change { length, modified, mode: mode.map(permissions), uid, gid };
+        let change = SetAttributes { length, modified, mode: mode.map(permissions), uid, gid };
         match self.client.change_attributes(file.0, &change, &self.path(file.0)) {
-            Ok(found) => reply.attr(&NOT_AT_ALL, &attributes(&found)),
+            Ok(found) => reply.attr(&ZERO_TTL, &attributes(&found)),
             Err(error) => reply.error(errno(&error)),
         }
     }
@@ -318,16 +322,16 @@ impl Filesystem for Host {
         owner: Owner,
         reply: ReplyEntry,
     ) {
-        let made = self.named(parent, name, |at| self.client.create_directory(at, rights(mode, owner)));
-        entry(made.and_then(|()| self.found(parent, name)), reply);
+        let made = self.with_name(parent, name, |at| self.client.create_directory(at, rights(mode, owner)));
+        reply_entry(made.and_then(|()| self.lookup_child(parent, name)), reply);
     }
 
     fn unlink(&self, _request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        answer(self.named(parent, name, |at| self.client.remove_name(at, false)), reply);
+        reply_empty(self.with_name(parent, name, |at| self.client.remove_name(at, false)), reply);
     }
 
     fn rmdir(&self, _request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        answer(self.named(parent, name, |at| self.client.remove_name(at, true)), reply);
+        reply_empty(self.with_name(parent, name, |at| self.client.remove_name(at, true)), reply);
     }
 
     fn rename(
@@ -345,20 +349,20 @@ impl Filesystem for Host {
             // NFS supports no rename flags.
             return reply.error(Errno::EINVAL);
         }
-        let renamed = self.named(parent, name, |from| {
-            self.named(new_parent, new_name, |to| self.client.rename_name(from, to))
+        let renamed = self.with_name(parent, name, |from| {
+            self.with_name(new_parent, new_name, |to| self.client.rename_name(from, to))
         });
-        answer(renamed, reply);
+        reply_empty(renamed, reply);
     }
 
     fn link(&self, _request: &Request, file: INodeNo, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
-        let linked = self.named(parent, name, |at| self.client.link_file(file.0, at));
-        entry(linked.and_then(|()| self.found(parent, name)), reply);
+        let linked = self.with_name(parent, name, |at| self.client.link_file(file.0, at));
+        reply_entry(linked.and_then(|()| self.lookup_child(parent, name)), reply);
     }
 
     fn open(&self, _request: &Request, file: INodeNo, _flags: OpenFlags, _kill: bool, reply: ReplyOpen) {
         match self.open_file(file) {
-            Ok(file) => reply.opened(self.keep(file), FopenFlags::FOPEN_DIRECT_IO),
+            Ok(file) => reply.opened(self.register_file(file), FopenFlags::FOPEN_DIRECT_IO),
             Err(error) => reply.error(errno(&error)),
         }
     }
@@ -377,8 +381,14 @@ impl Filesystem for Host {
     ) {
         match self.create_file(parent, name, rights(mode, owner), flags) {
             Ok((file, found)) => {
-                let handle = self.keep(file);
-                reply.created(&NOT_AT_ALL, &attributes(&found), ONCE, handle, FopenFlags::FOPEN_DIRECT_IO);
+                let handle = self.register_file(file);
+                reply.created(
+                    &ZERO_TTL,
+                    &attributes(&found),
+                    GENERATION,
+                    handle,
+                    FopenFlags::FOPEN_DIRECT_IO,
+                );
             }
             Err(error) => reply.error(errno(&error)),
         }
@@ -422,7 +432,7 @@ impl Filesystem for Host {
             Ok(file) => file,
             Err(error) => return reply.error(error),
         };
-        let at = (!has(flags.0, OFlag::O_APPEND)).then_some(offset);
+        let at = (!has_flag(flags.0, OFlag::O_APPEND)).then_some(offset);
         match file.write_at(bytes, at) {
             Ok(()) => reply.written(u32::try_from(bytes.len()).unwrap_or(u32::MAX)),
             Err(error) => reply.error(errno(&error)),
@@ -443,11 +453,11 @@ impl Filesystem for Host {
         };
         // Closing a file releases all of the process's locks on it.
         let is_locked =
-            self.open().locks.values().flatten().any(|(at, lock)| (*at, lock.owner) == (file.0, owner.0));
-        if is_locked && let Err(error) = self.unlock(file.0, whole(owner)) {
+            self.handles().locks.values().flatten().any(|(at, lock)| (*at, lock.owner) == (file.0, owner.0));
+        if is_locked && let Err(error) = self.unlock(file.0, whole_file_lock(owner)) {
             return reply.error(errno(&error));
         }
-        answer(closed, reply);
+        reply_empty(closed, reply);
     }
 
     fn getlk(
@@ -464,7 +474,7 @@ impl Filesystem for Host {
     ) {
         self.server.tick();
         let lock = Lock { owner: owner.0, first, last, is_exclusive: kind == F_WRLCK };
-        match self.client.in_the_way(file.0, &lock, &self.path(file.0)) {
+        match self.client.conflicting_lock(file.0, &lock, &self.path(file.0)) {
             Ok(None) => reply.locked(first, last, F_UNLCK, 0),
             Ok(Some(held)) => {
                 let kind = if held.is_exclusive { F_WRLCK } else { F_RDLCK };
@@ -490,22 +500,22 @@ impl Filesystem for Host {
         self.server.tick();
         let lock = Lock { owner: owner.0, first, last, is_exclusive: kind == F_WRLCK };
         if kind == F_UNLCK {
-            return answer(self.unlock(file.0, lock), reply);
+            return reply_empty(self.unlock(file.0, lock), reply);
         }
         let path = self.path(file.0);
-        self.open().locks.entry(handle.0).or_default().push((file.0, lock));
+        self.handles().locks.entry(handle.0).or_default().push((file.0, lock));
         match self.client.lock(file.0, lock, &path) {
-            Err(error) if waits && is_taken(&error) => {
+            Err(error) if waits && is_lock_conflict(&error) => {
                 let client = self.client.clone();
-                self.server.wait(Waiting { client, file: file.0, lock, path, reply });
+                self.server.wait(LockWaiter { client, file: file.0, lock, path, reply });
             }
-            taken => answer(taken, reply),
+            taken => reply_empty(taken, reply),
         }
     }
 
     fn fsync(&self, _request: &Request, _file: INodeNo, handle: FileHandle, _data: bool, reply: ReplyEmpty) {
         match self.file(handle) {
-            Ok(file) => answer(file.sync(), reply),
+            Ok(file) => reply_empty(file.sync(), reply),
             Err(error) => reply.error(error),
         }
     }
@@ -520,7 +530,7 @@ impl Filesystem for Host {
         _flush: bool,
         reply: ReplyEmpty,
     ) {
-        let mut open = self.open();
+        let mut open = self.handles();
         let (closed, locks) = (open.files.remove(&handle.0), open.locks.remove(&handle.0));
         drop(open);
         for (file, lock) in locks.into_iter().flatten() {
@@ -533,13 +543,14 @@ impl Filesystem for Host {
 
     fn opendir(&self, _request: &Request, directory: INodeNo, _flags: OpenFlags, reply: ReplyOpen) {
         self.server.tick();
-        if let Err(error) = self.client.ask_about(directory.0, &self.path(directory.0)) {
+        if let Err(error) = self.client.fetch_attributes(directory.0, &self.path(directory.0)) {
             return reply.error(errno(&error));
         }
-        let mut open = self.open();
+        let mut open = self.handles();
         open.last += 1;
         let handle = open.last;
-        open.listings.insert(handle, Listing { directory: directory.0, is_new: true, entries: Vec::new() });
+        open.listings
+            .insert(handle, OpenDirectory { directory: directory.0, is_new: true, entries: Vec::new() });
         drop(open);
         reply.opened(FileHandle(handle), FopenFlags::empty());
     }
@@ -572,7 +583,7 @@ impl Filesystem for Host {
         _flags: OpenFlags,
         reply: ReplyEmpty,
     ) {
-        self.open().listings.remove(&handle.0);
+        self.handles().listings.remove(&handle.0);
         reply.ok();
     }
 
@@ -585,7 +596,7 @@ impl Filesystem for Host {
         reply: ReplyEmpty,
     ) {
         self.server.tick();
-        answer(self.client.sync_directory(directory.0, &self.path(directory.0)), reply);
+        reply_empty(self.client.sync_directory(directory.0, &self.path(directory.0)), reply);
     }
 
     fn statfs(&self, _request: &Request, _file: INodeNo, reply: ReplyStatfs) {

@@ -5,7 +5,7 @@
 //! attributes or pages, so any staleness that a program sees comes from the model.
 //!
 //! Invariants:
-//! - The volume's clock is the system clock plus the offset added by [`Server::later`]. It never goes
+//! - The volume's clock is the system clock plus the offset added by [`Server::advance_clock`]. It never goes
 //!   backwards.
 //! - Dropping a [`Mounted`] unmounts it. The volume's contents last until the last [`Server`] is dropped.
 
@@ -26,7 +26,7 @@ pub const DEVICE: &str = "/dev/fuse";
 /// True if the FUSE device can be opened. Otherwise marks the test as skipped. If the device opens, a failure
 /// to mount fails the test.
 #[expect(clippy::disallowed_methods, reason = "a device, not a file")]
-pub fn is_possible() -> bool {
+pub fn is_available() -> bool {
     let is_possible = std::fs::File::options().read(true).write(true).open(DEVICE).is_ok();
     if !is_possible {
         testkit::skip(&format!("cannot open {DEVICE}"));
@@ -39,7 +39,7 @@ pub fn is_possible() -> bool {
 pub struct Server {
     volume: SimFs,
     ahead: Arc<Mutex<Duration>>,
-    waiting: Arc<Mutex<Vec<host::Waiting>>>,
+    waiting: Arc<Mutex<Vec<host::LockWaiter>>>,
 }
 
 impl Server {
@@ -54,7 +54,7 @@ impl Server {
     }
 
     /// Advances the simulated clock of the server and its clients.
-    pub fn later(&self, time: Duration) {
+    pub fn advance_clock(&self, time: Duration) {
         *self.ahead.lock().unwrap_or_else(PoisonError::into_inner) += time;
     }
 
@@ -68,25 +68,25 @@ impl Server {
             MountOption::DefaultPermissions,
         ];
         config.acl = SessionACL::All;
-        let host = host::Host::new(self.clone(), client.clone());
+        let host = host::FuseHost::new(self.clone(), client.clone());
         let session = fuser::spawn_mount(host, at, &config)?;
         Ok(Mounted { client, _session: session })
     }
 
-    fn waiting(&self) -> MutexGuard<'_, Vec<host::Waiting>> {
+    fn waiting(&self) -> MutexGuard<'_, Vec<host::LockWaiter>> {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Queues a blocked lock request and retries at once, because the lock may have been released since the
     /// first attempt.
-    fn wait(&self, waiting: host::Waiting) {
+    fn wait(&self, waiting: host::LockWaiter) {
         self.waiting().push(waiting);
-        self.take_up_waiting();
+        self.retry_waiting();
     }
 
-    fn take_up_waiting(&self) {
+    fn retry_waiting(&self) {
         let mut waiting = self.waiting();
-        *waiting = host::take_up(std::mem::take(&mut waiting));
+        *waiting = host::retry_locks(std::mem::take(&mut waiting));
     }
 
     #[expect(clippy::disallowed_methods, reason = "programs on the mount run in real time")]

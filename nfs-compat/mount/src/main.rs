@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 use clap::Parser;
-use nfs_compat::sim::{Habit, NfsOptions};
+use nfs_compat::sim::{NfsOptions, ServerQuirk};
 use nfs_mount::{Mounted, Server};
 
 const HELP: &str = "\
@@ -42,7 +42,7 @@ struct Arguments {
 
 fn main() -> Result<()> {
     let arguments = Arguments::parse();
-    let options = NfsOptions::of(&arguments.options).map_err(anyhow::Error::msg)?;
+    let options = NfsOptions::parse(&arguments.options).map_err(anyhow::Error::msg)?;
     let options = NfsOptions { has_been_up_for_long: arguments.up_for_long, ..options };
     let server = Server::new(arguments.seed);
     let mount = |at: &PathBuf| {
@@ -52,41 +52,41 @@ fn main() -> Result<()> {
         })
     };
     let hosts = arguments.hosts.iter().map(mount).collect::<Result<Vec<_>>>()?;
-    say("mounted; `help` lists the commands")?;
+    print_line("mounted; `help` lists the commands")?;
     for line in std::io::stdin().lock().lines() {
         let line = line?;
         let words: Vec<&str> = line.split_whitespace().collect();
         match words.as_slice() {
             [] => {}
             ["end"] => break,
-            ["help"] => say(HELP)?,
-            words => match happen(&server, &hosts, words) {
-                Ok(()) => say("done")?,
-                Err(error) => say(&format!("{error:#}"))?,
+            ["help"] => print_line(HELP)?,
+            words => match run_command(&server, &hosts, words) {
+                Ok(()) => print_line("done")?,
+                Err(error) => print_line(&format!("{error:#}"))?,
             },
         }
     }
     Ok(())
 }
 
-fn say(line: &str) -> Result<()> {
+fn print_line(line: &str) -> Result<()> {
     let mut output = std::io::stdout().lock();
     writeln!(output, "{line}")?;
     output.flush().context("cannot write to standard output")
 }
 
-fn happen(server: &Server, hosts: &[Mounted], words: &[&str]) -> Result<()> {
+fn run_command(server: &Server, hosts: &[Mounted], words: &[&str]) -> Result<()> {
     let host = |number: &str| -> Result<&Mounted> {
         hosts.get(number.parse::<usize>()?).with_context(|| format!("there is no host {number}"))
     };
     let volume = server.volume();
     match words {
-        ["later", seconds] => server.later(Duration::from_secs(seconds.parse()?)),
+        ["later", seconds] => server.advance_clock(Duration::from_secs(seconds.parse()?)),
         ["power-cut", seed] => volume.crash(seed.parse()?),
-        ["async", "on"] => volume.take_up(Habit::SyncsNothing),
-        ["async", "off"] => volume.give_up(Habit::SyncsNothing),
-        ["replies", "lost"] => volume.take_up(Habit::LosesSomeAnswers),
-        ["replies", "kept"] => volume.give_up(Habit::LosesSomeAnswers),
+        ["async", "on"] => volume.enable_quirk(ServerQuirk::SyncsNothing),
+        ["async", "off"] => volume.disable_quirk(ServerQuirk::SyncsNothing),
+        ["replies", "lost"] => volume.enable_quirk(ServerQuirk::LosesSomeAnswers),
+        ["replies", "kept"] => volume.disable_quirk(ServerQuirk::LosesSomeAnswers),
         ["write-back", number] => host(number)?.client().write_back()?,
         ["reboot", number] => host(number)?.client().reboot(),
         _ => bail!("unknown command `{}`; `help` lists the commands", words.join(" ")),

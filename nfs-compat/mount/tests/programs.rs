@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use nfs_compat::sim::{Habit, NfsOptions};
+use nfs_compat::sim::{NfsOptions, ServerQuirk};
 use nfs_compat::{DiskFs, Fs as _};
 use nfs_mount::{Mounted, Server};
 use nix::errno::Errno;
@@ -26,12 +26,12 @@ struct Lab {
 
 impl Lab {
     fn new(options: &str) -> Option<Self> {
-        if !nfs_mount::is_possible() {
+        if !nfs_mount::is_available() {
             return None;
         }
         let server = Server::new(7);
         let places = [0, 1].map(|_| tempfile::tempdir().unwrap());
-        let options = NfsOptions::of(options).unwrap();
+        let options = NfsOptions::parse(options).unwrap();
         let hosts = places.iter().map(|place| server.mount(options, place.path()).unwrap()).collect();
         let lab = Self { server, hosts, places };
         fs::create_dir(lab.a("d")).unwrap();
@@ -48,7 +48,7 @@ impl Lab {
 
     /// Advances the clock by more than a server tick, so that consecutive changes get different timestamps.
     fn pause(&self) {
-        self.server.later(Duration::from_millis(50));
+        self.server.advance_clock(Duration::from_millis(50));
     }
 }
 
@@ -72,7 +72,7 @@ fn shell(directory: &Path, script: &str) -> String {
     run(directory, "sh", &["-ec", script])
 }
 
-fn has(program: &str) -> bool {
+fn is_installed(program: &str) -> bool {
     let found = Command::new(program).arg("--version").output().is_ok();
     if !found {
         testkit::skip(&format!("there is no {program}"));
@@ -81,7 +81,7 @@ fn has(program: &str) -> bool {
 }
 
 #[test]
-fn a_shell_does_on_a_host_what_it_does_anywhere() {
+fn ordinary_shell_commands_work_on_a_mount() {
     for options in ["vers=3", "vers=4.2", "noac"] {
         let Some(lab) = Lab::new(options) else { return };
         let said = shell(
@@ -96,7 +96,7 @@ fn a_shell_does_on_a_host_what_it_does_anywhere() {
 }
 
 #[test]
-fn one_host_goes_by_what_it_knew_while_the_other_has_moved_on() {
+fn a_host_serves_cached_state_after_another_host_changes_it() {
     let Some(lab) = Lab::new("vers=3") else { return };
     let is_there = |name: &str| Command::new("test").arg("-e").arg(lab.b(name)).status().unwrap().success();
     fs::write(lab.a("d/grows"), "x").unwrap();
@@ -118,7 +118,7 @@ fn one_host_goes_by_what_it_knew_while_the_other_has_moved_on() {
     assert_eq!(fs::metadata(lab.b("d/grows")).unwrap().len(), 1, "old for three seconds");
     // Opening revalidates with the server, so the read returns current data.
     assert_eq!(shell(&lab.b("d"), "cat grows"), "longer\n");
-    lab.server.later(Duration::from_secs(31));
+    lab.server.advance_clock(Duration::from_secs(31));
     assert!(is_there("d/new"));
     assert_eq!(list(), ["grows", "new"]);
 }
@@ -133,7 +133,7 @@ fn a_listing_that_opens_its_directory_shows_a_new_name_at_once() {
 }
 
 #[test]
-fn what_is_written_stays_on_its_host_until_the_file_is_closed_or_synced() {
+fn writes_stay_on_their_host_until_flushed() {
     let Some(lab) = Lab::new("vers=4.2") else { return };
     let file = fs::File::create(lab.a("d/f")).unwrap();
     file.write_all_at(b"first", 0).unwrap();
@@ -164,13 +164,13 @@ fn a_removed_file_has_a_silly_name_on_its_own_host_and_is_stale_on_others() {
 
     let held = fs::File::open(lab.b("d/others")).unwrap();
     fs::remove_file(lab.a("d/others")).unwrap();
-    lab.server.later(Duration::from_secs(61));
+    lab.server.advance_clock(Duration::from_secs(61));
     let error = held.read_at(&mut [0; 5], 0).unwrap_err();
     assert_eq!(error.raw_os_error(), Some(Errno::ESTALE as i32));
 }
 
 #[test]
-fn a_host_that_is_asked_to_look_again_does() {
+fn revalidate_refreshes_a_hosts_caches() {
     for options in ["vers=3", "vers=4.2"] {
         let Some(lab) = Lab::new(options) else { return };
         let disk = DiskFs::new();
@@ -189,7 +189,7 @@ fn a_host_that_is_asked_to_look_again_does() {
 }
 
 #[test]
-fn a_lock_keeps_programs_on_other_hosts_out_and_shows_them_what_was_written() {
+fn a_lock_excludes_other_hosts_and_makes_writes_visible() {
     let Some(lab) = Lab::new("vers=4.2") else { return };
     shell(&lab.a("d"), "echo 0 > n");
     // Each of two hosts increments a counter twenty times under a file lock.
@@ -206,10 +206,10 @@ fn a_lock_keeps_programs_on_other_hosts_out_and_shows_them_what_was_written() {
 }
 
 #[test]
-fn a_lost_answer_fools_a_program_and_not_our_filesystem() {
+fn a_lost_reply_fails_a_plain_link_but_disk_fs_recovers() {
     let Some(lab) = Lab::new("vers=3") else { return };
     fs::write(lab.a("d/f"), "x").unwrap();
-    lab.server.volume().take_up(Habit::LosesAnswers);
+    lab.server.volume().enable_quirk(ServerQuirk::LosesAnswers);
     let error = fs::hard_link(lab.a("d/f"), lab.a("d/g")).unwrap_err();
     assert_eq!(error.raw_os_error(), Some(Errno::EEXIST as i32));
     assert_eq!(fs::metadata(lab.a("d/g")).unwrap().nlink(), 2, "though it was made");
@@ -222,27 +222,27 @@ fn a_lost_answer_fools_a_program_and_not_our_filesystem() {
 }
 
 #[test]
-fn a_power_cut_of_the_server_loses_what_was_synced_only_from_an_async_export() {
+fn a_power_cut_loses_synced_data_only_on_an_async_export() {
     let Some(lab) = Lab::new("vers=4.2") else { return };
     let write = |name: &str| shell(&lab.a("d"), &format!("echo bytes > {name}; sync {name} ."));
     write("kept");
     (0..50).for_each(|seed| lab.server.volume().crash(seed));
     assert_eq!(shell(&lab.b("d"), "cat kept"), "bytes\n");
-    lab.server.volume().take_up(Habit::SyncsNothing);
+    lab.server.volume().enable_quirk(ServerQuirk::SyncsNothing);
     let is_lost = (0..100).any(|seed| {
         write("doubtful");
         lab.server.volume().crash(seed);
-        lab.server.later(Duration::from_secs(61));
+        lab.server.advance_clock(Duration::from_secs(61));
         fs::read(lab.b("d/doubtful")).map_or(true, |bytes| bytes != b"bytes\n")
     });
     assert!(is_lost, "an async export loses what it acknowledged");
 }
 
 #[test]
-fn a_database_and_a_repository_are_whole_on_both_hosts() {
+fn sqlite_and_git_data_are_intact_on_the_other_host() {
     for options in ["vers=3", "vers=4.2"] {
         let Some(lab) = Lab::new(options) else { return };
-        if has("sqlite3") {
+        if is_installed("sqlite3") {
             let sql = "create table t (a integer primary key, b text); begin;
                        with recursive n(i) as (select 1 union all select i + 1 from n where i < 2000)
                        insert into t select i, hex(randomblob(50)) from n; commit; vacuum; delete from t where a > 1500;";
@@ -252,7 +252,7 @@ fn a_database_and_a_repository_are_whole_on_both_hosts() {
                 run(&lab.b("d"), "sqlite3", &["db", "pragma integrity_check; select count(*) from t;"]);
             assert_eq!(said, "ok\n1500\n");
         }
-        if has("git") {
+        if is_installed("git") {
             shell(
                 &lab.a("d"),
                 "git init -q r; cd r; git config user.name t; git config user.email t@example.org

@@ -6,12 +6,12 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use super::together::WATCHED_FOR;
+use super::together::WATCH_TIMEOUT;
 use super::{Finding, Severity};
 use crate::{Fs, Result};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Case {
+pub(super) enum StalenessCase {
     /// A file is created after a failed lookup of its name.
     Missing,
     /// Like `Missing`, with revalidation before each check.
@@ -32,9 +32,9 @@ pub(super) enum Case {
 const OLD: &[u8] = b"old";
 const NEW: &[u8] = b"old and new";
 /// A longer delay produces a finding.
-const PROMPT: Duration = Duration::from_secs(1);
+const DELAY_MAX: Duration = Duration::from_secs(1);
 
-impl Case {
+impl StalenessCase {
     pub(super) const ALL: [Self; 8] = [
         Self::Missing,
         Self::MissingAsked,
@@ -46,7 +46,7 @@ impl Case {
         Self::Fresh,
     ];
 
-    pub(super) fn word(self) -> &'static str {
+    pub(super) fn as_str(self) -> &'static str {
         match self {
             Self::Missing => "missing",
             Self::MissingAsked => "missing-asked",
@@ -59,7 +59,7 @@ impl Case {
         }
     }
 
-    pub(super) fn sentence(self) -> &'static str {
+    pub(super) fn description(self) -> &'static str {
         match self {
             Self::Missing => "a name that was missing before",
             Self::MissingAsked => "the same, the server being asked again",
@@ -73,34 +73,38 @@ impl Case {
     }
 
     /// True if an account takeover depends on seeing this change in time.
-    fn counts(self) -> bool {
+    fn affects_takeover(self) -> bool {
         match self {
             Self::MissingAsked | Self::GrownAsked | Self::Reopened | Self::Fresh => true,
             Self::Missing | Self::Grown | Self::Removed | Self::Moved => false,
         }
     }
 
-    fn is_asked(self) -> bool {
+    fn revalidates(self) -> bool {
         matches!(self, Self::MissingAsked | Self::GrownAsked)
     }
 
     fn file(self, theirs: &Path) -> PathBuf {
-        theirs.join(self.word()).join("new/file")
+        theirs.join(self.as_str()).join("new/file")
     }
 
     fn moved(self, theirs: &Path) -> PathBuf {
-        theirs.join(self.word()).join("cur/file:2,S")
+        theirs.join(self.as_str()).join("cur/file:2,S")
     }
 }
 
 /// Creates the initial state of a case.
-pub(super) fn prepare(fs: &dyn Fs, mine: &Path, case: Case) -> Result<()> {
+pub(super) fn prepare(fs: &dyn Fs, mine: &Path, case: StalenessCase) -> Result<()> {
     for directory in ["new", "cur"] {
-        fs.create_dir_all(&mine.join(case.word()).join(directory))?;
+        fs.create_dir_all(&mine.join(case.as_str()).join(directory))?;
     }
     match case {
-        Case::Missing | Case::MissingAsked | Case::Fresh => Ok(()),
-        Case::Grown | Case::GrownAsked | Case::Reopened | Case::Removed | Case::Moved => {
+        StalenessCase::Missing | StalenessCase::MissingAsked | StalenessCase::Fresh => Ok(()),
+        StalenessCase::Grown
+        | StalenessCase::GrownAsked
+        | StalenessCase::Reopened
+        | StalenessCase::Removed
+        | StalenessCase::Moved => {
             let file = fs.create(&case.file(mine))?;
             file.write_at(OLD, 0)?;
             file.sync()
@@ -108,47 +112,47 @@ pub(super) fn prepare(fs: &dyn Fs, mine: &Path, case: Case) -> Result<()> {
     }
 }
 
-pub(super) fn change(fs: &dyn Fs, mine: &Path, case: Case) -> Result<()> {
+pub(super) fn change(fs: &dyn Fs, mine: &Path, case: StalenessCase) -> Result<()> {
     match case {
-        Case::Missing | Case::MissingAsked | Case::Fresh => {
+        StalenessCase::Missing | StalenessCase::MissingAsked | StalenessCase::Fresh => {
             let file = fs.create(&case.file(mine))?;
             file.write_at(NEW, 0)?;
             file.sync()
         }
-        Case::Grown | Case::GrownAsked | Case::Reopened => {
+        StalenessCase::Grown | StalenessCase::GrownAsked | StalenessCase::Reopened => {
             let file = fs.open_write(&case.file(mine))?;
             file.write_at(NEW, 0)?;
             file.sync()
         }
-        Case::Removed => fs.unlink(&case.file(mine)),
-        Case::Moved => fs.rename(&case.file(mine), &case.moved(mine)),
+        StalenessCase::Removed => fs.unlink(&case.file(mine)),
+        StalenessCase::Moved => fs.rename(&case.file(mine), &case.moved(mine)),
     }
 }
 
 /// The watching node's state for one case.
-pub(super) struct Seen {
-    pub(super) case: Case,
+pub(super) struct CaseWatch {
+    pub(super) case: StalenessCase,
     pub(super) at: Option<SystemTime>,
     /// The time of the first check. The delay of `Fresh` is measured from it.
     first: Option<SystemTime>,
 }
 
-impl Seen {
+impl CaseWatch {
     /// Fills this host's caches before the change, as normal use of the volume would.
-    pub(super) fn prime(fs: &dyn Fs, theirs: &Path, case: Case) -> Self {
-        if case != Case::Fresh {
+    pub(super) fn prime(fs: &dyn Fs, theirs: &Path, case: StalenessCase) -> Self {
+        if case != StalenessCase::Fresh {
             // Only the effect on the caches matters.
             let _primed = has_changed(fs, theirs, case);
         }
         Self { case, at: None, first: None }
     }
 
-    pub(super) fn look(&mut self, fs: &dyn Fs, theirs: &Path, now: SystemTime, told: bool) {
-        if self.at.is_some() || (self.case == Case::Fresh && !told) {
+    pub(super) fn poll(&mut self, fs: &dyn Fs, theirs: &Path, now: SystemTime, told: bool) {
+        if self.at.is_some() || (self.case == StalenessCase::Fresh && !told) {
             return;
         }
         self.first.get_or_insert(now);
-        if self.case.is_asked()
+        if self.case.revalidates()
             && let Err(error) = fs.revalidate(&self.case.file(theirs))
         {
             tracing::debug!(%error, "cannot revalidate a path; using the cached view");
@@ -159,9 +163,9 @@ impl Seen {
     }
 
     /// The time until the change became visible, or `None` if it never did.
-    pub(super) fn late(&self, changed_ms: i64, ahead_ms: i64) -> Option<Duration> {
+    pub(super) fn delay(&self, changed_ms: i64, ahead_ms: i64) -> Option<Duration> {
         let seen = self.at?;
-        if self.case == Case::Fresh {
+        if self.case == StalenessCase::Fresh {
             return seen.duration_since(self.first?).ok();
         }
         let late = milliseconds(seen) + ahead_ms - changed_ms;
@@ -169,16 +173,16 @@ impl Seen {
     }
 }
 
-fn has_changed(fs: &dyn Fs, theirs: &Path, case: Case) -> bool {
+fn has_changed(fs: &dyn Fs, theirs: &Path, case: StalenessCase) -> bool {
     let path = case.file(theirs);
     match case {
-        Case::Missing | Case::MissingAsked => fs.exists(&path).unwrap_or(false),
-        Case::Grown | Case::GrownAsked => {
+        StalenessCase::Missing | StalenessCase::MissingAsked => fs.exists(&path).unwrap_or(false),
+        StalenessCase::Grown | StalenessCase::GrownAsked => {
             fs.metadata(&path).is_ok_and(|found| found.length == NEW.len() as u64)
         }
-        Case::Reopened | Case::Fresh => fs.read(&path, 64).is_ok_and(|bytes| bytes == NEW),
-        Case::Removed => matches!(fs.exists(&path), Ok(false)),
-        Case::Moved => {
+        StalenessCase::Reopened | StalenessCase::Fresh => fs.read(&path, 64).is_ok_and(|bytes| bytes == NEW),
+        StalenessCase::Removed => matches!(fs.exists(&path), Ok(false)),
+        StalenessCase::Moved => {
             let has = |path: &Path| {
                 let listed = path.parent().and_then(|directory| fs.read_dir(directory).ok());
                 listed.is_some_and(|names| names.iter().any(|entry| path.ends_with(&entry.name)))
@@ -189,14 +193,14 @@ fn has_changed(fs: &dyn Fs, theirs: &Path, case: Case) -> bool {
 }
 
 /// Returns the finding for a visibility delay, if it warrants one.
-pub(super) fn judge(case: Case, late: Option<Duration>) -> Option<Finding> {
+pub(super) fn evaluate(case: StalenessCase, late: Option<Duration>) -> Option<Finding> {
     let when = match late {
-        Some(late) if late <= PROMPT => return None,
+        Some(late) if late <= DELAY_MAX => return None,
         Some(late) => format!("after {:.1} s", late.as_secs_f64()),
-        None => format!("not within {} s", WATCHED_FOR.as_secs()),
+        None => format!("not within {} s", WATCH_TIMEOUT.as_secs()),
     };
-    let what = format!("this node saw {} {when}", case.sentence());
-    let (severity, change) = match (case.counts(), late) {
+    let what = format!("this node saw {} {when}", case.description());
+    let (severity, change) = match (case.affects_takeover(), late) {
         (true, None) => (
             Severity::Refuse,
             "mount with `vers=4.2`, without `nocto`, and with `acregmax` and `acdirmax` of at most 60",
@@ -219,8 +223,8 @@ pub(super) fn milliseconds(time: SystemTime) -> i64 {
 }
 
 /// Parses a line of the marker file in which a node records the times of its changes.
-pub(super) fn parse(line: &str) -> Option<(Case, i64)> {
+pub(super) fn parse(line: &str) -> Option<(StalenessCase, i64)> {
     let (word, at) = line.split_once(' ')?;
-    let case = Case::ALL.into_iter().find(|case| case.word() == word)?;
+    let case = StalenessCase::ALL.into_iter().find(|case| case.as_str() == word)?;
     at.parse().ok().map(|at| (case, at))
 }

@@ -66,14 +66,14 @@ device nas:/mail mounted on /srv/three with fstype nfs statvers=1.1
 ";
 
     #[test]
-    fn the_kernels_count_is_read_for_the_mount_in_question() {
+    fn opens_are_counted_for_the_given_mount() {
         assert_eq!(opens(STATS, Path::new("/srv/ma il")), Some(430));
         assert_eq!(opens(STATS, Path::new("/srv/three")), None);
         assert_eq!(opens(STATS, Path::new("/srv")), None);
     }
 
     #[test]
-    fn opens_that_the_server_is_not_asked_for_tell_of_write_delegations() {
+    fn opens_without_a_request_indicate_write_delegations() {
         for (asks, found) in [(true, 0), (false, 1)] {
             let (count, mut report) = (Cell::new(0), Report::default());
             let counted = || {

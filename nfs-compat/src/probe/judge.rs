@@ -10,7 +10,7 @@ use super::mount::{Mount, unescaped};
 use super::{Finding, Severity};
 
 /// The longest acceptable attribute cache timeout. Opening an account retries a stale view for 65 seconds.
-const PATIENCE: Duration = Duration::from_secs(60);
+const CACHE_TIMEOUT_MAX: Duration = Duration::from_secs(60);
 
 /// A rule about one mount option or filesystem type.
 struct Rule {
@@ -80,7 +80,7 @@ const NFS: [Rule; 16] = [
         change: "mount with `vers=4.2` if the server supports it",
     },
     Rule {
-        applies: |mount| mount.has("nolock") || locks_here(mount),
+        applies: |mount| mount.has("nolock") || has_local_locks(mount),
         severity: Severity::Warn,
         code: "nolock",
         what: "locks are local to this host, so they do not revalidate its cache: a takeover may be \
@@ -89,9 +89,7 @@ const NFS: [Rule; 16] = [
         change: "mount with `lock` and `local_lock=none`",
     },
     Rule {
-        applies: |mount| {
-            mount.has("noac") || mount.files_at_most().is_zero() || mount.names_at_most().is_zero()
-        },
+        applies: |mount| mount.has("noac") || mount.acregmax().is_zero() || mount.acdirmax().is_zero(),
         severity: Severity::Warn,
         code: "noac",
         what: "without attribute caching every file access costs a request to the server; Roost does \
@@ -109,7 +107,7 @@ const NFS: [Rule; 16] = [
         applies: |mount| {
             !mount.value("lookupcache").is_some_and(|cache| cache.starts_with("pos") || cache == "none")
                 && !mount.has("noac")
-                && !mount.names_at_most().is_zero()
+                && !mount.acdirmax().is_zero()
         },
         severity: Severity::Note,
         code: "negative",
@@ -118,7 +116,7 @@ const NFS: [Rule; 16] = [
         change: "mount with `lookupcache=positive`",
     },
     Rule {
-        applies: |mount| mount.files_at_most().max(mount.names_at_most()) > PATIENCE,
+        applies: |mount| mount.acregmax().max(mount.acdirmax()) > CACHE_TIMEOUT_MAX,
         severity: Severity::Warn,
         code: "actimeo",
         what: "this host may cache attributes for longer than the 65 seconds that an account waits: \
@@ -189,7 +187,7 @@ const ANY: [Rule; 5] = [
 ];
 
 /// Returns all findings for a mount, unsorted.
-pub fn judge(mount: &Mount) -> Vec<Finding> {
+pub fn check_mount(mount: &Mount) -> Vec<Finding> {
     let nfs: &[Rule] = if mount.is_nfs() { &NFS } else { &[] };
     let found = nfs.iter().chain(&ANY).filter(|rule| (rule.applies)(mount));
     let finding = |rule: &Rule| Finding {
@@ -199,7 +197,7 @@ pub fn judge(mount: &Mount) -> Vec<Finding> {
     found.map(finding).collect()
 }
 
-fn locks_here(mount: &Mount) -> bool {
+fn has_local_locks(mount: &Mount) -> bool {
     mount.value("local_lock").is_some_and(|locks| locks != "none")
 }
 
@@ -238,11 +236,14 @@ mod tests {
     /// Builds a mount from a `mountinfo` line in the format of Linux 6.1.
     fn mount(kind: &str, options: &str) -> Mount {
         let line = format!("40 25 0:35 / /srv/mail rw,relatime shared:2 - {kind} nas:/mail rw,{options}");
-        Mount::of(&line, Path::new("/srv/mail")).unwrap()
+        Mount::containing(&line, Path::new("/srv/mail")).unwrap()
     }
 
     fn codes(kind: &str, options: &str) -> Vec<(Severity, &'static str)> {
-        judge(&mount(kind, options)).into_iter().map(|finding| (finding.severity, finding.code)).collect()
+        check_mount(&mount(kind, options))
+            .into_iter()
+            .map(|finding| (finding.severity, finding.code))
+            .collect()
     }
 
     #[test]
@@ -278,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_nfs_is_judged_by_what_it_is() {
+    fn nfs_rules_do_not_apply_to_other_filesystems() {
         use Severity::{Refuse, Warn};
         assert_eq!(codes("ext4", "errors=remount-ro"), []);
         assert_eq!(codes("ext4", "soft,nocto"), []);
@@ -291,7 +292,7 @@ mod tests {
 
     #[test]
     fn a_mount_point_without_its_mount_is_refused() {
-        let root = Mount::of("25 1 8:1 / / rw - ext4 /dev/sda1 rw", Path::new("/")).unwrap();
+        let root = Mount::containing("25 1 8:1 / / rw - ext4 /dev/sda1 rw", Path::new("/")).unwrap();
         let fstab = "# nas:/old /srv/mail nfs\n/dev/sda1 / ext4 defaults 0 1\n\n  nas:/mail\t/srv/ma\\040il nfs4 hard 0 0\n\
                      /dev/sdb none swap sw 0 0";
         let found = unmounted(fstab, &root, Path::new("/srv/ma il/tree")).unwrap();

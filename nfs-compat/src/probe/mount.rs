@@ -22,7 +22,7 @@ pub struct Mount {
 
 impl Mount {
     /// Finds the mount that contains `path`, which must be absolute and free of symbolic links.
-    pub fn of(mountinfo: &str, path: &Path) -> Option<Self> {
+    pub fn containing(mountinfo: &str, path: &Path) -> Option<Self> {
         let above = mountinfo.lines().filter_map(Self::parse).filter(|mount| path.starts_with(&mount.point));
         // On a tie, `max_by_key` returns the last element.
         above.max_by_key(|mount| mount.point.components().count())
@@ -62,12 +62,12 @@ impl Mount {
 
     /// The maximum attribute cache timeout for files. The kernel omits the option if it has the default
     /// value.
-    pub fn files_at_most(&self) -> Duration {
+    pub fn acregmax(&self) -> Duration {
         self.seconds("acregmax").unwrap_or(Duration::from_secs(60))
     }
 
     /// The maximum attribute cache timeout for directories.
-    pub fn names_at_most(&self) -> Duration {
+    pub fn acdirmax(&self) -> Duration {
         self.seconds("acdirmax").unwrap_or(Duration::from_secs(60))
     }
 }
@@ -98,16 +98,16 @@ mod tests {
 garbled";
 
     fn of(path: &str) -> Mount {
-        Mount::of(TABLE, Path::new(path)).unwrap()
+        Mount::containing(TABLE, Path::new(path)).unwrap()
     }
 
     #[test]
-    fn a_path_lies_on_the_longest_mount_point_above_it() {
+    fn a_path_belongs_to_the_longest_matching_mount_point() {
         assert_eq!(of("/srv/mail/example.org").source, "10.77.1.2:/");
         assert_eq!(of("/srv/mail").kind, "nfs4");
         assert_eq!(of("/srv/mailbox").kind, "ext4");
         assert_eq!(of("/").point, Path::new("/"));
-        assert_eq!(Mount::of("", Path::new("/")), None);
+        assert_eq!(Mount::containing("", Path::new("/")), None);
     }
 
     #[test]
@@ -120,18 +120,18 @@ garbled";
         let mount = of("/srv/mail");
         assert!(mount.is_nfs() && mount.has("relatime") && mount.has("hard") && !mount.has("soft"));
         assert_eq!((mount.value("vers"), mount.value("hard"), mount.value("ver")), (Some("4.2"), None, None));
-        assert_eq!(mount.files_at_most(), Duration::from_secs(60));
+        assert_eq!(mount.acregmax(), Duration::from_secs(60));
     }
 
     #[test]
-    fn blanks_and_backslashes_are_read() {
+    fn octal_escapes_are_decoded() {
         let mount = of("/srv/ma il\\/x");
         assert_eq!(
             (mount.source.as_str(), mount.point.as_path()),
             ("server:/an export", Path::new("/srv/ma il\\"))
         );
         assert!(mount.has("ro"));
-        assert_eq!(mount.files_at_most(), Duration::from_secs(7));
+        assert_eq!(mount.acregmax(), Duration::from_secs(7));
         assert_eq!(unescaped("a\\04"), Path::new("a\\04"));
     }
 }

@@ -17,15 +17,20 @@ const ROUNDS: usize = 60;
 const STEADY_FILES: usize = 150;
 
 pub(super) fn run(fs: &dyn Fs, directory: &Path, report: &mut Report) {
-    let raced = replacing(fs, directory, report).and_then(|()| listing(fs, directory, report));
+    let raced = check_replace(fs, directory, report).and_then(|()| check_listing(fs, directory, report));
     if let Err(error) = raced {
         let change = "fix the cause of the error and run `roost doctor` again";
-        report.add(Finding::new(Severity::Warn, "race", format!("a race test did not finish: {error}"), change));
+        report.add(Finding::new(
+            Severity::Warn,
+            "race",
+            format!("a race test did not finish: {error}"),
+            change,
+        ));
     }
 }
 
 /// Runs the rounds of `write` on a thread, and repeats `read` until they finish. `read` runs at least once.
-fn against(write: impl Fn() -> Result<()> + Send + Sync, mut read: impl FnMut() -> Result<()>) -> Result<()> {
+fn race(write: impl Fn() -> Result<()> + Send + Sync, mut read: impl FnMut() -> Result<()>) -> Result<()> {
     let done = AtomicBool::new(false);
     std::thread::scope(|scope| {
         let writer = scope.spawn(|| {
@@ -46,7 +51,7 @@ fn against(write: impl Fn() -> Result<()> + Send + Sync, mut read: impl FnMut() 
     })
 }
 
-fn replacing(fs: &dyn Fs, directory: &Path, report: &mut Report) -> Result<()> {
+fn check_replace(fs: &dyn Fs, directory: &Path, report: &mut Report) -> Result<()> {
     let path = directory.join("replaced");
     publish(fs, directory, "replaced", &[b'a'; 512])?;
     let toggle = AtomicBool::new(false);
@@ -67,7 +72,7 @@ fn replacing(fs: &dyn Fs, directory: &Path, report: &mut Report) -> Result<()> {
         }
         Ok(())
     };
-    against(write, read)?;
+    race(write, read)?;
     for (seen, what) in [
         (missing, "while a file is replaced by a rename, its name is missing for a moment"),
         (mixed, "while a file is replaced by a rename, its name shows a mixture of both files"),
@@ -80,7 +85,7 @@ fn replacing(fs: &dyn Fs, directory: &Path, report: &mut Report) -> Result<()> {
     Ok(())
 }
 
-fn listing(fs: &dyn Fs, directory: &Path, report: &mut Report) -> Result<()> {
+fn check_listing(fs: &dyn Fs, directory: &Path, report: &mut Report) -> Result<()> {
     let listed = directory.join("listed");
     fs.create_dir(&listed)?;
     for number in 0..STEADY_FILES {
@@ -103,7 +108,7 @@ fn listing(fs: &dyn Fs, directory: &Path, report: &mut Report) -> Result<()> {
         odd += u64::from(moving != 1);
         Ok(())
     };
-    against(write, read)?;
+    race(write, read)?;
     if short > 0 {
         let what = format!(
             "{short} of {lists} listings omitted unchanged files while another file was being renamed"

@@ -5,24 +5,24 @@
 //! - Both nodes run the same phases, and announce each one in a marker file with a new name. Markers have
 //!   their own directory, because listing a watched directory would refresh the caches being measured.
 //! - Times are converted to an estimate of the server's clock, so the hosts' clocks may differ.
-//! - This module never sleeps. [`Party::step`] returns the delay before its next call.
+//! - This module never sleeps. [`TwoNodeProbe::step`] returns the delay before its next call.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use super::cases::{self, Case, Seen};
-use super::{Finding, Report, Severity, remove_all, while_others_clear_up};
+use super::cases::{self, CaseWatch, StalenessCase};
+use super::{Finding, Report, Severity, remove_all, retry_not_found};
 use crate::{ErrorKind, File, Fs, Result, publish};
 
 /// The time between checks, which is also the resolution of the measurements.
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long to wait for a change to become visible. By then, an attempt to open an account would have given
 /// up.
-pub(super) const WATCHED_FOR: Duration = Duration::from_secs(70);
+pub(super) const WATCH_TIMEOUT: Duration = Duration::from_secs(70);
 /// Once the nodes have met, the probe is abandoned if the peer makes no progress for this long.
-const SILENT_FOR: Duration = Duration::from_secs(120);
+const PEER_TIMEOUT: Duration = Duration::from_secs(120);
 /// Number of polls between forced refreshes of the marker listing.
-const LOOKS_UNTIL_POKE: u32 = 10;
+const POLLS_PER_REFRESH: u32 = 10;
 /// Number of names that both nodes race to create.
 const CONTESTED: usize = 40;
 /// A slower open means that the server is waiting for a delegation to be returned.
@@ -40,7 +40,7 @@ enum Phase {
 }
 
 impl Phase {
-    fn word(self) -> &'static str {
+    fn as_str(self) -> &'static str {
         match self {
             Self::Here => "here",
             Self::Primed => "primed",
@@ -53,14 +53,14 @@ impl Phase {
 }
 
 /// Tells the caller whether to call `step` again.
-pub enum Step {
+pub enum ProbeStep {
     Again(Duration),
     /// The time until each of the peer's changes became visible here. The findings are in the report.
     Done(Vec<(&'static str, Option<Duration>)>),
 }
 
 /// One node's side of the two-node probe.
-pub struct Party {
+pub struct TwoNodeProbe {
     root: PathBuf,
     base: PathBuf,
     me: String,
@@ -71,21 +71,21 @@ pub struct Party {
     ahead_ms: i64,
     /// A file kept open for writing, so that the peer can time a conflicting open.
     held: Option<Box<dyn File>>,
-    watched: Vec<Seen>,
+    watched: Vec<CaseWatch>,
     /// When the peer made each change, by the server's clock.
-    changed_ms: Vec<(Case, i64)>,
-    won: Won,
+    changed_ms: Vec<(StalenessCase, i64)>,
+    won: WonNames,
     looks: u32,
 }
 
 /// The contested names that this node won.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Won {
+struct WonNames {
     linked: Vec<usize>,
     created: Vec<usize>,
 }
 
-impl Party {
+impl TwoNodeProbe {
     /// `inside` is relative to `root`. Both nodes must use the same `token` and different values of `me`.
     pub fn new(root: &Path, inside: &Path, token: &str, me: &str, now: SystemTime) -> Self {
         Self {
@@ -99,7 +99,7 @@ impl Party {
             held: None,
             watched: Vec::new(),
             changed_ms: Vec::new(),
-            won: Won::default(),
+            won: WonNames::default(),
             looks: 0,
         }
     }
@@ -112,7 +112,7 @@ impl Party {
     /// Creates the files that the peer will watch, and announces this node.
     pub fn begin(&mut self, fs: &dyn Fs, now: SystemTime) -> Result<()> {
         let mine = self.base.join(&self.me);
-        while_others_clear_up(|| {
+        retry_not_found(|| {
             fs.create_dir_all(&self.base)?;
             fs.create_dir(&mine)
         })?;
@@ -122,28 +122,28 @@ impl Party {
         let stamped = held.metadata()?.modified;
         self.ahead_ms = cases::milliseconds(stamped) - cases::milliseconds(now);
         self.held = Some(held);
-        for case in Case::ALL {
+        for case in StalenessCase::ALL {
             cases::prepare(fs, &mine, case)?;
         }
         // A node that is giving up at this moment removes these directories while they are empty.
-        while_others_clear_up(|| {
+        retry_not_found(|| {
             fs.create_dir_all(&self.base.join("contested"))?;
             fs.create_dir_all(&self.marks())?;
-            self.say(fs, Phase::Here, "")
+            self.write_mark(fs, Phase::Here, "")
         })
     }
 
     /// Advances to the next phase if the peer is ready.
-    pub fn step(&mut self, fs: &dyn Fs, now: SystemTime, report: &mut Report) -> Result<Step> {
-        if self.phase != Phase::Here && now.duration_since(self.since).unwrap_or_default() > SILENT_FOR {
+    pub fn step(&mut self, fs: &dyn Fs, now: SystemTime, report: &mut Report) -> Result<ProbeStep> {
+        if self.phase != Phase::Here && now.duration_since(self.since).unwrap_or_default() > PEER_TIMEOUT {
             let what = "the other node has not responded for two minutes, so the two-node test was abandoned";
             let change = "check that `roost doctor` is still running there, and start again with a new token";
             report.add(Finding::new(Severity::Warn, "together", what, change));
-            return Ok(Step::Done(self.seen()));
+            return Ok(ProbeStep::Done(self.results()));
         }
         let phase = self.phase;
         match self.phase {
-            Phase::Here => self.meet(fs, report)?,
+            Phase::Here => self.find_peer(fs, report)?,
             Phase::Primed => self.change(fs, now)?,
             Phase::Changed => self.watch(fs, now)?,
             Phase::Watched => self.race(fs, now, report)?,
@@ -153,19 +153,21 @@ impl Party {
         if self.phase != phase {
             self.since = now;
         }
-        Ok(Step::Again(LOOK))
+        Ok(ProbeStep::Again(POLL_INTERVAL))
     }
 
-    fn meet(&mut self, fs: &dyn Fs, report: &mut Report) -> Result<()> {
-        let here = self.marked(fs, Phase::Here)?;
+    fn find_peer(&mut self, fs: &dyn Fs, report: &mut Report) -> Result<()> {
+        let here = self.nodes_at(fs, Phase::Here)?;
         let others: Vec<&String> = here.iter().filter(|who| **who != self.me).collect();
         match others.as_slice() {
             [] => Ok(()),
             [other] => {
-                self.watched =
-                    Case::ALL.into_iter().map(|case| Seen::prime(fs, &self.base.join(other), case)).collect();
+                self.watched = StalenessCase::ALL
+                    .into_iter()
+                    .map(|case| CaseWatch::prime(fs, &self.base.join(other), case))
+                    .collect();
                 self.other = Some((*other).clone());
-                self.go(fs, Phase::Primed, "")
+                self.enter_phase(fs, Phase::Primed, "")
             }
             [_, _, ..] => {
                 let what = "more than two nodes are using this token, or it was used before";
@@ -178,37 +180,38 @@ impl Party {
     }
 
     fn change(&mut self, fs: &dyn Fs, now: SystemTime) -> Result<()> {
-        if !self.has_said(fs, Phase::Primed)? {
+        if !self.peer_reached(fs, Phase::Primed)? {
             return Ok(());
         }
         let at = cases::milliseconds(now) + self.ahead_ms;
         let mut made = String::new();
-        for case in Case::ALL {
+        for case in StalenessCase::ALL {
             cases::change(fs, &self.base.join(&self.me), case)?;
-            made.push_str(&format!("{} {at}\n", case.word()));
+            made.push_str(&format!("{} {at}\n", case.as_str()));
         }
-        self.go(fs, Phase::Changed, &made)
+        self.enter_phase(fs, Phase::Changed, &made)
     }
 
     fn watch(&mut self, fs: &dyn Fs, now: SystemTime) -> Result<()> {
-        if self.changed_ms.is_empty() && self.has_said(fs, Phase::Changed)? {
-            self.changed_ms = self.heard(fs, Phase::Changed)?.lines().filter_map(cases::parse).collect();
+        if self.changed_ms.is_empty() && self.peer_reached(fs, Phase::Changed)? {
+            self.changed_ms =
+                self.read_peer_mark(fs, Phase::Changed)?.lines().filter_map(cases::parse).collect();
         }
         let Some(other) = &self.other else { return Ok(()) };
         let theirs = self.base.join(other);
         let told = !self.changed_ms.is_empty();
         for seen in &mut self.watched {
-            seen.look(fs, &theirs, now, told);
+            seen.poll(fs, &theirs, now, told);
         }
-        let is_over = now.duration_since(self.since).unwrap_or_default() >= WATCHED_FOR;
+        let is_over = now.duration_since(self.since).unwrap_or_default() >= WATCH_TIMEOUT;
         if told && (is_over || self.watched.iter().all(|seen| seen.at.is_some())) {
-            self.go(fs, Phase::Watched, "")?;
+            self.enter_phase(fs, Phase::Watched, "")?;
         }
         Ok(())
     }
 
     fn race(&mut self, fs: &dyn Fs, now: SystemTime, report: &mut Report) -> Result<()> {
-        if !self.has_said(fs, Phase::Watched)? {
+        if !self.peer_reached(fs, Phase::Watched)? {
             return Ok(());
         }
         let mine = self.base.join(&self.me).join("held");
@@ -225,14 +228,14 @@ impl Party {
                 Err(error) => return Err(error),
             }
         }
-        self.open_theirs(fs, now, report)?;
+        self.open_peer_file(fs, now, report)?;
         let text = |won: &[usize]| won.iter().map(usize::to_string).collect::<Vec<_>>().join(" ");
         let won = format!("linked {}\ncreated {}\n", text(&self.won.linked), text(&self.won.created));
-        self.go(fs, Phase::Raced, &won)
+        self.enter_phase(fs, Phase::Raced, &won)
     }
 
     /// Opens for writing the file that the peer holds open, and times this by the server's clock.
-    fn open_theirs(&self, fs: &dyn Fs, now: SystemTime, report: &mut Report) -> Result<()> {
+    fn open_peer_file(&self, fs: &dyn Fs, now: SystemTime, report: &mut Report) -> Result<()> {
         let Some(other) = &self.other else { return Ok(()) };
         let file = fs.open_write(&self.base.join(other).join("held"))?;
         file.write_at(b"!", 4)?;
@@ -253,10 +256,10 @@ impl Party {
     }
 
     fn compare(&mut self, fs: &dyn Fs, report: &mut Report) -> Result<()> {
-        if !self.has_said(fs, Phase::Raced)? {
+        if !self.peer_reached(fs, Phase::Raced)? {
             return Ok(());
         }
-        let heard = self.heard(fs, Phase::Raced)?;
+        let heard = self.read_peer_mark(fs, Phase::Raced)?;
         let numbers = |kind: &str| -> Vec<usize> {
             let line = heard.lines().find_map(|line| line.strip_prefix(kind));
             line.unwrap_or_default().split_whitespace().filter_map(|number| number.parse().ok()).collect()
@@ -274,7 +277,8 @@ impl Party {
         }
         let created = both(&self.won.created, &numbers("created"));
         if created > 0 {
-            let what = format!("an exclusive create succeeded on both nodes for {created} of {CONTESTED} names");
+            let what =
+                format!("an exclusive create succeeded on both nodes for {created} of {CONTESTED} names");
             let change = "nothing for Roost, whose file names include the node or the epoch; mount with \
              `vers=4.2` for other programs";
             report.add(Finding::new(Severity::Note, "create", what, change));
@@ -285,28 +289,28 @@ impl Party {
     }
 
     /// Finishes the probe. The node with the greater name cleans up once the peer has finished reading.
-    fn end(&mut self, fs: &dyn Fs, report: &mut Report) -> Result<Step> {
+    fn end(&mut self, fs: &dyn Fs, report: &mut Report) -> Result<ProbeStep> {
         self.held = None;
         let Some(other) = self.other.clone() else {
             // More than two nodes used the token, so the probe is abandoned.
-            self.give_up(fs)?;
-            return Ok(Step::Done(Vec::new()));
+            self.abandon(fs)?;
+            return Ok(ProbeStep::Done(Vec::new()));
         };
         if self.me > other {
-            if !self.has_said(fs, Phase::Bye)? {
-                return Ok(Step::Again(LOOK));
+            if !self.peer_reached(fs, Phase::Bye)? {
+                return Ok(ProbeStep::Again(POLL_INTERVAL));
             }
             remove_all(fs, &self.base)?;
-            self.clear_above(fs, &self.base);
+            self.remove_ancestors(fs, &self.base);
         }
-        report.findings.extend(self.late().filter_map(|(case, late)| cases::judge(case, late)));
+        report.findings.extend(self.delays().filter_map(|(case, late)| cases::evaluate(case, late)));
         report.findings.sort_by_key(|finding| finding.severity);
-        Ok(Step::Done(self.seen()))
+        Ok(ProbeStep::Done(self.results()))
     }
 
     /// Abandons the probe and removes this node's files. The last node to leave removes the shared
     /// directories.
-    pub fn give_up(&mut self, fs: &dyn Fs) -> Result<()> {
+    pub fn abandon(&mut self, fs: &dyn Fs) -> Result<()> {
         self.held = None;
         remove_all(fs, &self.base.join(&self.me))?;
         fs.unlink(&self.mark(Phase::Here, &self.me))?;
@@ -318,12 +322,12 @@ impl Party {
                 Ok(()) | Err(_) => {}
             }
         }
-        self.clear_above(fs, &self.marks());
+        self.remove_ancestors(fs, &self.marks());
         Ok(())
     }
 
     /// Removes the empty ancestors of `directory` below the root.
-    fn clear_above(&self, fs: &dyn Fs, directory: &Path) {
+    fn remove_ancestors(&self, fs: &dyn Fs, directory: &Path) {
         for above in directory.ancestors().skip(1).take_while(|above| *above != self.root) {
             if fs.remove_dir(above).is_err() {
                 return;
@@ -331,14 +335,14 @@ impl Party {
         }
     }
 
-    fn seen(&self) -> Vec<(&'static str, Option<Duration>)> {
-        self.late().map(|(case, late)| (case.sentence(), late)).collect()
+    fn results(&self) -> Vec<(&'static str, Option<Duration>)> {
+        self.delays().map(|(case, late)| (case.description(), late)).collect()
     }
 
-    fn late(&self) -> impl Iterator<Item = (Case, Option<Duration>)> {
+    fn delays(&self) -> impl Iterator<Item = (StalenessCase, Option<Duration>)> {
         self.watched.iter().filter_map(|seen| {
             let (case, changed_ms) = self.changed_ms.iter().find(|(case, _)| *case == seen.case)?;
-            Some((*case, seen.late(*changed_ms, self.ahead_ms)))
+            Some((*case, seen.delay(*changed_ms, self.ahead_ms)))
         })
     }
 
@@ -347,24 +351,24 @@ impl Party {
     }
 
     fn mark(&self, phase: Phase, who: &str) -> PathBuf {
-        self.marks().join(format!("{}.{who}", phase.word()))
+        self.marks().join(format!("{}.{who}", phase.as_str()))
     }
 
     /// Enters a phase and publishes its marker.
-    fn go(&mut self, fs: &dyn Fs, phase: Phase, text: &str) -> Result<()> {
+    fn enter_phase(&mut self, fs: &dyn Fs, phase: Phase, text: &str) -> Result<()> {
         self.phase = phase;
-        self.say(fs, phase, text)
+        self.write_mark(fs, phase, text)
     }
 
-    fn say(&self, fs: &dyn Fs, phase: Phase, text: &str) -> Result<()> {
-        publish(fs, &self.marks(), &format!("{}.{}", phase.word(), self.me), text.as_bytes())
+    fn write_mark(&self, fs: &dyn Fs, phase: Phase, text: &str) -> Result<()> {
+        publish(fs, &self.marks(), &format!("{}.{}", phase.as_str(), self.me), text.as_bytes())
     }
 
     /// The nodes that have reached `phase`. This lists the directory, because a failed lookup can stay cached
     /// for a minute.
-    fn marked(&mut self, fs: &dyn Fs, phase: Phase) -> Result<Vec<String>> {
+    fn nodes_at(&mut self, fs: &dyn Fs, phase: Phase) -> Result<Vec<String>> {
         self.looks += 1;
-        if self.looks.is_multiple_of(LOOKS_UNTIL_POKE) {
+        if self.looks.is_multiple_of(POLLS_PER_REFRESH) {
             // NFS 3 can miss a second change within one timestamp tick. A local change forces a fresh
             // listing.
             let poke = self.marks().join(format!("poke-{}.{}", self.looks, self.me));
@@ -373,15 +377,15 @@ impl Party {
         }
         let names =
             fs.read_dir(&self.marks())?.into_iter().map(|entry| entry.name.to_string_lossy().into_owned());
-        let who = |name: String| Some(name.strip_prefix(phase.word())?.strip_prefix('.')?.to_owned());
+        let who = |name: String| Some(name.strip_prefix(phase.as_str())?.strip_prefix('.')?.to_owned());
         Ok(names.filter_map(who).collect())
     }
 
-    fn has_said(&mut self, fs: &dyn Fs, phase: Phase) -> Result<bool> {
-        Ok(self.marked(fs, phase)?.iter().any(|who| Some(who) == self.other.as_ref()))
+    fn peer_reached(&mut self, fs: &dyn Fs, phase: Phase) -> Result<bool> {
+        Ok(self.nodes_at(fs, phase)?.iter().any(|who| Some(who) == self.other.as_ref()))
     }
 
-    fn heard(&self, fs: &dyn Fs, phase: Phase) -> Result<String> {
+    fn read_peer_mark(&self, fs: &dyn Fs, phase: Phase) -> Result<String> {
         let Some(other) = &self.other else { return Ok(String::new()) };
         let bytes = fs.read(&self.mark(phase, other), MARK_BYTES_MAX)?;
         Ok(String::from_utf8_lossy(&bytes).into_owned())

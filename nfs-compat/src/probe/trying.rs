@@ -15,7 +15,7 @@ type Clock<'a> = &'a dyn Fn() -> SystemTime;
 /// A smaller clock offset is reported without a warning.
 const CLOCK_OFFSET_MAX_MS: i64 = 2_000;
 /// A disk without a non-volatile cache cannot sync faster than this.
-const DISK_AT_LEAST: Duration = Duration::from_micros(100);
+const DISK_SYNC_MIN: Duration = Duration::from_micros(100);
 const SYNCS: u64 = 8;
 /// Deliveries are refused below this percentage of free space. The warning starts below `FREE_PERCENT_LOW`.
 const FREE_PERCENT_MIN: u64 = 2;
@@ -50,7 +50,7 @@ pub(super) fn run(fs: &dyn Fs, directory: &Path, now: Clock<'_>, report: &mut Re
             // Report an unwritable volume only once.
             Err(error) if error.is_unwritable() => {
                 if !trial.report.findings.iter().any(|finding| finding.passes) {
-                    trial.report.add(Finding::unwritten(&error));
+                    trial.report.add(Finding::write_failed(&error));
                 }
             }
             Err(error) => trial.refuse(code, format!("a required filesystem call failed: {error}")),
@@ -72,8 +72,8 @@ impl Trial<'_> {
         let path = self.directory.join(name);
         let file = match self.fs.create(&path) {
             Err(error) if error.is_exists() => {
-                let ours = self.fs.create_own(&path)?;
-                self.lost_answer();
+                let ours = self.fs.create_unique(&path)?;
+                self.warn_lost_reply();
                 ours
             }
             created => created?,
@@ -83,7 +83,7 @@ impl Trial<'_> {
         file.metadata().map(|found| found.inode)
     }
 
-    fn lost_answer(&mut self) {
+    fn warn_lost_reply(&mut self) {
         if self.report.findings.iter().all(|finding| finding.code != "replies") {
             self.warn(
                 "replies",
@@ -230,7 +230,7 @@ impl Trial<'_> {
             file.sync()?;
             let ended = (self.now)();
             sync = sync.min(ended.duration_since(begun).unwrap_or_default());
-            question = question.min(self.ask(&*file)?);
+            question = question.min(self.round_trip(&*file)?);
             let modified = self.fs.metadata(&path)?.modified;
             // The server sets the time between the write and the end of the sync, with a resolution of a few
             // milliseconds.
@@ -240,7 +240,7 @@ impl Trial<'_> {
         self.report.measured.sync = Some(sync);
         self.report.measured.clock_ahead_ms = ahead_ms;
         if self.report.mount.as_ref().is_some_and(Mount::is_nfs) {
-            self.judge_sync(sync, question);
+            self.check_sync_time(sync, question);
         }
         if let Some(ahead) = ahead_ms.filter(|ahead| ahead.abs() > CLOCK_OFFSET_MAX_MS) {
             let side = if ahead > 0 { "ahead of" } else { "behind" };
@@ -249,27 +249,31 @@ impl Trial<'_> {
                 "the server's clock is {by:.1} s {side} this host's: message times will not match \
                  log times"
             );
-            self.warn("clock", what, "synchronize both with the same NTP servers (chrony or systemd-timesyncd)");
+            self.warn(
+                "clock",
+                what,
+                "synchronize both with the same NTP servers (chrony or systemd-timesyncd)",
+            );
         }
         Ok(())
     }
 
     /// Times one request that the server can answer without its disk.
-    fn ask(&self, file: &dyn File) -> Result<Duration> {
-        let is_uncached = |mount: &Mount| mount.has("noac") || mount.files_at_most().is_zero();
+    fn round_trip(&self, file: &dyn File) -> Result<Duration> {
+        let is_uncached = |mount: &Mount| mount.has("noac") || mount.acregmax().is_zero();
         let begun = (self.now)();
         if self.report.mount.as_ref().is_some_and(is_uncached) {
             // Use the descriptor, because without caching each path component would cost a request.
             file.metadata()?;
         } else {
-            self.fs.directory(self.directory)?;
+            self.fs.fresh_dir_metadata(self.directory)?;
         }
         Ok((self.now)().duration_since(begun).unwrap_or_default())
     }
 
     /// Detects an `async` export. A write and its sync take at most two round trips, and any further time is
     /// the server's disk.
-    fn judge_sync(&mut self, sync: Duration, question: Duration) {
+    fn check_sync_time(&mut self, sync: Duration, question: Duration) {
         let change = "check that the export is `sync` (`exportfs -v` on the server), and that no layer in \
          between acknowledges writes from volatile memory";
         let took = format!(
@@ -279,7 +283,7 @@ impl Trial<'_> {
         );
         if sync < question / 2 {
             self.warn("async", format!("{took}: syncs do not reach the server"), change);
-        } else if sync < question * 2 + DISK_AT_LEAST {
+        } else if sync < question * 2 + DISK_SYNC_MIN {
             let what = format!(
                 "{took}: the server does not wait for a disk, so either it has a non-volatile \
                  cache, or the export is `async` and a power cut loses acknowledged mail"
@@ -310,7 +314,9 @@ impl Trial<'_> {
         let percent = space.available_bytes.saturating_mul(100) / space.total_bytes.max(1);
         if percent < FREE_PERCENT_LOW {
             let what = if percent < FREE_PERCENT_MIN {
-                format!("{percent} % of the volume is free: deliveries are refused below {FREE_PERCENT_MIN} %")
+                format!(
+                    "{percent} % of the volume is free: deliveries are refused below {FREE_PERCENT_MIN} %"
+                )
             } else {
                 format!("{percent} % of the volume is free")
             };

@@ -18,7 +18,7 @@ use crate::{DirEntry, Error, File, Fs, Metadata, Result, Space};
 
 /// The outdated state in which a host sees a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Old {
+pub enum StaleFileView {
     /// The file appears not to exist.
     Missing,
     /// The file appears to have this length.
@@ -28,8 +28,8 @@ pub enum Old {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Belief {
-    old: Old,
+struct StaleEntry {
+    old: StaleFileView,
     until: Duration,
     is_stubborn: bool,
 }
@@ -38,7 +38,7 @@ struct Belief {
 struct Host {
     /// Monotonic time.
     elapsed: Duration,
-    beliefs: BTreeMap<PathBuf, Belief>,
+    beliefs: BTreeMap<PathBuf, StaleEntry>,
 }
 
 /// The volume as one host sees it. Clones share the same host.
@@ -62,18 +62,18 @@ impl SimClient {
     }
 
     /// Makes the host see `path` as `old` for `during`. If `is_stubborn` is set, revalidation has no effect.
-    pub fn believe(&self, path: &Path, old: Old, during: Duration, is_stubborn: bool) {
+    pub fn inject_stale(&self, path: &Path, old: StaleFileView, during: Duration, is_stubborn: bool) {
         let mut host = self.host();
         let until = host.elapsed + during;
-        host.beliefs.insert(path.to_owned(), Belief { old, until, is_stubborn });
+        host.beliefs.insert(path.to_owned(), StaleEntry { old, until, is_stubborn });
     }
 
     /// Removes all stale entries.
-    pub fn forget(&self) {
+    pub fn clear_stale(&self) {
         self.host().beliefs.clear();
     }
 
-    fn believed(&self, path: &Path) -> Option<Old> {
+    fn stale_view(&self, path: &Path) -> Option<StaleFileView> {
         let mut host = self.host();
         let belief = *host.beliefs.get(path)?;
         if belief.until <= host.elapsed {
@@ -84,7 +84,7 @@ impl SimClient {
     }
 
     /// Drops the stale entry for a path that this host is about to modify, and returns the volume.
-    fn changes(&self, path: &Path) -> &SimFs {
+    fn invalidate(&self, path: &Path) -> &SimFs {
         self.host().beliefs.remove(path);
         &self.volume
     }
@@ -94,45 +94,45 @@ fn missing(operation: &'static str, path: &Path) -> Error {
     Error::new(operation, path, Errno::ENOENT.into())
 }
 
-fn seen(metadata: Metadata, old: Option<Old>) -> Metadata {
+fn stale_metadata(metadata: Metadata, old: Option<StaleFileView>) -> Metadata {
     match old {
-        Some(Old::Shorter(length)) => Metadata { length: metadata.length.min(length), ..metadata },
-        Some(Old::Missing | Old::Blank(_)) | None => metadata,
+        Some(StaleFileView::Shorter(length)) => Metadata { length: metadata.length.min(length), ..metadata },
+        Some(StaleFileView::Missing | StaleFileView::Blank(_)) | None => metadata,
     }
 }
 
 impl Fs for SimClient {
     fn open(&self, path: &Path) -> Result<Box<dyn File>> {
-        let old = self.believed(path);
-        if old == Some(Old::Missing) {
+        let old = self.stale_view(path);
+        if old == Some(StaleFileView::Missing) {
             return Err(missing("open", path));
         }
         let file = self.volume.open(path)?;
         Ok(match old {
-            Some(old) => Box::new(OldFile { file, old }),
+            Some(old) => Box::new(StaleFile { file, old }),
             None => file,
         })
     }
 
     fn open_write(&self, path: &Path) -> Result<Box<dyn File>> {
-        self.changes(path).open_write(path)
+        self.invalidate(path).open_write(path)
     }
 
     fn create(&self, path: &Path) -> Result<Box<dyn File>> {
-        self.changes(path).create(path)
+        self.invalidate(path).create(path)
     }
 
     fn link(&self, from: &Path, to: &Path) -> Result<()> {
-        self.changes(to).link(from, to)
+        self.invalidate(to).link(from, to)
     }
 
     fn rename(&self, from: &Path, to: &Path) -> Result<()> {
-        self.changes(from);
-        self.changes(to).rename(from, to)
+        self.invalidate(from);
+        self.invalidate(to).rename(from, to)
     }
 
     fn unlink(&self, path: &Path) -> Result<()> {
-        self.changes(path).unlink(path)
+        self.invalidate(path).unlink(path)
     }
 
     fn create_dir(&self, path: &Path) -> Result<()> {
@@ -152,15 +152,15 @@ impl Fs for SimClient {
     }
 
     fn metadata(&self, path: &Path) -> Result<Metadata> {
-        let old = self.believed(path);
-        if old == Some(Old::Missing) {
+        let old = self.stale_view(path);
+        if old == Some(StaleFileView::Missing) {
             return Err(missing("look up", path));
         }
-        self.volume.metadata(path).map(|metadata| seen(metadata, old))
+        self.volume.metadata(path).map(|metadata| stale_metadata(metadata, old))
     }
 
-    fn directory(&self, path: &Path) -> Result<Metadata> {
-        self.volume.directory(path)
+    fn fresh_dir_metadata(&self, path: &Path) -> Result<Metadata> {
+        self.volume.fresh_dir_metadata(path)
     }
 
     fn space(&self, path: &Path) -> Result<Space> {
@@ -182,21 +182,21 @@ impl Fs for SimClient {
 }
 
 /// A file that was opened while the host's view of it was stale.
-struct OldFile {
+struct StaleFile {
     file: Box<dyn File>,
-    old: Old,
+    old: StaleFileView,
 }
 
-impl File for OldFile {
+impl File for StaleFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> Result<usize> {
         let left = |length: u64| usize::try_from(length.saturating_sub(offset)).unwrap_or(usize::MAX);
         match self.old {
-            Old::Missing => Ok(0),
-            Old::Shorter(length) => {
+            StaleFileView::Missing => Ok(0),
+            StaleFileView::Shorter(length) => {
                 let most = buffer.len().min(left(length));
                 if most == 0 { Ok(0) } else { self.file.read_at(&mut buffer[..most], offset) }
             }
-            Old::Blank(from) => {
+            StaleFileView::Blank(from) => {
                 let count = self.file.read_at(buffer, offset)?;
                 let kept = count.min(left(from));
                 buffer[kept..count].fill(0);
@@ -222,7 +222,7 @@ impl File for OldFile {
     }
 
     fn metadata(&self) -> Result<Metadata> {
-        self.file.metadata().map(|metadata| seen(metadata, Some(self.old)))
+        self.file.metadata().map(|metadata| stale_metadata(metadata, Some(self.old)))
     }
 
     fn path(&self) -> &Path {
@@ -247,23 +247,23 @@ mod tests {
     }
 
     #[test]
-    fn a_host_goes_by_how_a_file_looked_until_it_looks_again() {
+    fn a_view_is_stale_until_revalidated() {
         let host = host();
         let minute = Duration::from_secs(60);
-        host.believe(Path::new(FILE), Old::Shorter(3), minute, false);
+        host.inject_stale(Path::new(FILE), StaleFileView::Shorter(3), minute, false);
         assert_eq!(read(&host).unwrap(), b"old");
-        host.believe(Path::new(FILE), Old::Blank(3), minute, false);
+        host.inject_stale(Path::new(FILE), StaleFileView::Blank(3), minute, false);
         assert_eq!(read(&host).unwrap(), b"old\0\0\0\0\0\0\0\0");
-        host.believe(Path::new(FILE), Old::Missing, minute, false);
+        host.inject_stale(Path::new(FILE), StaleFileView::Missing, minute, false);
         assert!(read(&host).unwrap_err().is_not_found());
         host.revalidate(Path::new(FILE)).unwrap();
         assert_eq!(read(&host).unwrap(), b"old and new");
     }
 
     #[test]
-    fn a_stubborn_belief_ends_with_its_time() {
+    fn a_view_that_ignores_revalidation_still_expires() {
         let host = host();
-        host.believe(Path::new(FILE), Old::Shorter(3), Duration::from_secs(60), true);
+        host.inject_stale(Path::new(FILE), StaleFileView::Shorter(3), Duration::from_secs(60), true);
         host.revalidate(Path::new(FILE)).unwrap();
         host.set_elapsed(Duration::from_secs(59));
         assert_eq!(read(&host).unwrap(), b"old");
@@ -272,9 +272,9 @@ mod tests {
     }
 
     #[test]
-    fn what_the_host_writes_itself_it_sees() {
+    fn a_host_sees_its_own_writes() {
         let host = host();
-        host.believe(Path::new(FILE), Old::Shorter(3), Duration::from_secs(60), true);
+        host.inject_stale(Path::new(FILE), StaleFileView::Shorter(3), Duration::from_secs(60), true);
         host.open_write(Path::new(FILE)).unwrap().write_at(b"!", 11).unwrap();
         assert_eq!(read(&host).unwrap(), b"old and new!");
     }

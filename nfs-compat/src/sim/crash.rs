@@ -18,10 +18,10 @@ const SECTOR: usize = 512;
 impl World {
     pub(super) fn crash(&mut self, seed: u64) {
         let mut rng = StdRng::seed_from_u64(seed);
-        self.settle_names(&mut rng);
+        self.crash_names(&mut rng);
         for inode in self.inodes.values_mut() {
             match &mut inode.node {
-                Node::File(file) => settle_bytes(file, &mut rng),
+                Node::File(file) => crash_file(file, &mut rng),
                 Node::Directory(names) => names.live.clone_from(&names.durable),
             }
             if rng.random_bool(0.5) {
@@ -36,7 +36,7 @@ impl World {
         self.rng = rng;
     }
 
-    fn settle_names(&mut self, rng: &mut StdRng) {
+    fn crash_names(&mut self, rng: &mut StdRng) {
         let mut stuck: BTreeSet<InodeNumber> = BTreeSet::new();
         // Choose "all" and "none" explicitly, because independent choices rarely produce them.
         let odds = [0.0, 0.5, 0.5, 1.0][rng.random_range(0..4)];
@@ -75,15 +75,15 @@ impl World {
     }
 }
 
-fn settle_bytes(file: &mut FileBytes, rng: &mut StdRng) {
+fn crash_file(file: &mut FileBytes, rng: &mut StdRng) {
     if !file.unsynced.is_empty() {
         match rng.random_range(0..4) {
             0 => {}
-            1 => keep(file, file.unsynced.len(), usize::MAX),
+            1 => keep_prefix(file, file.unsynced.len(), usize::MAX),
             2 => {
                 let whole = rng.random_range(0..file.unsynced.len());
                 let torn = rng.random_range(0..=file.unsynced[whole].range.len());
-                keep(file, whole, torn);
+                keep_prefix(file, whole, torn);
             }
             _ => mix_sectors(file, rng),
         }
@@ -93,7 +93,7 @@ fn settle_bytes(file: &mut FileBytes, rng: &mut StdRng) {
 }
 
 /// Keeps the first `whole` writes and `torn` bytes of the next.
-fn keep(file: &mut FileBytes, whole: usize, torn: usize) {
+fn keep_prefix(file: &mut FileBytes, whole: usize, torn: usize) {
     for (number, written) in file.unsynced.iter().enumerate().take(whole.saturating_add(1)) {
         let mut range = written.range.clone();
         if number == whole {

@@ -62,7 +62,7 @@ pub struct Call<'a> {
 
 /// A way in which the simulated server violates NFS or POSIX guarantees while it is enabled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Habit {
+pub enum ServerQuirk {
     /// A rename removes the old name at once, but adds the new name only after the next call.
     RenamesInTwoSteps,
     /// The reply to every directory operation is lost, and the server executes the retransmission too
@@ -115,7 +115,7 @@ impl Faults {
     }
 
     /// Counts a call and decides its outcome. Until the process is killed, every predicate sees every call.
-    pub(super) fn judge(&mut self, operation: Operation, path: &Path) -> Verdict {
+    pub(super) fn decide(&mut self, operation: Operation, path: &Path) -> Verdict {
         if self.stop_at.is_some_and(|stop| self.calls >= stop) {
             return Verdict::Killed;
         }

@@ -7,7 +7,7 @@
 //!   the pages are dropped.
 //! - Opening a file or directory revalidates it (close-to-open). Repeating a failed lookup does not.
 //! - Writes stay on the host until a sync, a close or a background flush ([`NfsClient::write_back`]).
-//! - The export is `sync`: an acknowledged change is durable, unless a [`Habit`](super::Habit) says
+//! - The export is `sync`: an acknowledged change is durable, unless a [`ServerQuirk`](super::ServerQuirk) says
 //!   otherwise.
 //! - A host sees its own changes.
 //!
@@ -30,13 +30,13 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use nix::errno::Errno;
 use rand::RngExt as _;
 
-pub use handles::{Attributes, Change, Name, OpenFile, ROOT_HANDLE};
+pub use handles::{Attributes, NameInDir, OpenFile, ROOT_HANDLE, SetAttributes};
 pub use locks::Lock;
 pub(super) use locks::Locks;
 pub use options::{LookupCache, NfsOptions, NfsVersion};
 
 use super::fault::Operation;
-use super::world::{Inode, InodeNumber, Node, Rights, Slot, World};
+use super::world::{FilePermissions, Inode, InodeNumber, Node, Slot, World};
 use super::{SimFs, kind, metadata};
 use crate::{DirEntry, EntryKind, Error, ErrorKind, Metadata, Result};
 
@@ -45,28 +45,28 @@ const TICK: Duration = Duration::from_millis(10);
 
 /// The values that a client compares to detect a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Stamp {
+struct ChangeStamp {
     change: u64,
     length: u64,
 }
 
 /// A file's attributes as the server reported them at time `at`.
 #[derive(Clone, Copy)]
-struct Told {
+struct ServerAttributes {
     metadata: Metadata,
-    rights: Rights,
-    stamp: Stamp,
+    rights: FilePermissions,
+    stamp: ChangeStamp,
     at: SystemTime,
 }
 
 #[derive(Clone, Copy)]
-struct Cached {
-    told: Told,
+struct CachedAttributes {
+    told: ServerAttributes,
     timeout: Duration,
 }
 
-impl Cached {
-    fn is_good(&self, now: SystemTime) -> bool {
+impl CachedAttributes {
+    fn is_fresh(&self, now: SystemTime) -> bool {
         now < self.told.at + self.timeout
     }
 }
@@ -75,11 +75,11 @@ impl Cached {
 #[derive(Clone, Copy)]
 struct Dentry {
     inode: Option<InodeNumber>,
-    under: Stamp,
+    under: ChangeStamp,
 }
 
 struct Pages {
-    under: Stamp,
+    under: ChangeStamp,
     bytes: Vec<u8>,
     dirty: Vec<Range<usize>>,
 }
@@ -87,9 +87,9 @@ struct Pages {
 #[derive(Default)]
 struct Host {
     boot: u64,
-    attributes: BTreeMap<InodeNumber, Cached>,
+    attributes: BTreeMap<InodeNumber, CachedAttributes>,
     names: BTreeMap<(InodeNumber, OsString), Dentry>,
-    listings: BTreeMap<InodeNumber, (Stamp, Vec<(InodeNumber, DirEntry)>)>,
+    listings: BTreeMap<InodeNumber, (ChangeStamp, Vec<(InodeNumber, DirEntry)>)>,
     pages: BTreeMap<InodeNumber, Pages>,
     opens: BTreeMap<InodeNumber, u32>,
     /// Silly-rename names of files that were removed while open. The last close removes the name.
@@ -122,7 +122,7 @@ impl NfsClient {
     pub fn reboot(&self) {
         let mut host = self.host();
         *host = Host { boot: host.boot + 1, ..Host::default() };
-        self.forget_locks();
+        self.release_locks();
     }
 
     /// Flushes all dirty pages. A real kernel can do this at any time, even long after the writing process
@@ -156,7 +156,7 @@ impl NfsClient {
         })
     }
 
-    fn stamp(&self, inode: &Inode) -> Stamp {
+    fn stamp(&self, inode: &Inode) -> ChangeStamp {
         let length = match &inode.node {
             Node::File(file) => file.live.len() as u64,
             Node::Directory(_) => 0,
@@ -168,18 +168,18 @@ impl NfsClient {
                 u64::try_from(since.as_millis() / TICK.as_millis()).unwrap_or(u64::MAX)
             }
         };
-        Stamp { change, length }
+        ChangeStamp { change, length }
     }
 
     /// The server's attributes for a file handle. The handle is stale once the file has no links, unless an
     /// NFS 4 host has it open.
-    fn attributes_there(&self, world: &World, number: InodeNumber) -> Result<Told, Errno> {
+    fn server_attributes(&self, world: &World, number: InodeNumber) -> Result<ServerAttributes, Errno> {
         let inode = world.inode(number)?;
         let is_held = self.options.version == NfsVersion::V4 && world.held.contains_key(&number);
         if inode.links == 0 && !is_held {
             return Err(Errno::ESTALE);
         }
-        Ok(Told {
+        Ok(ServerAttributes {
             metadata: metadata(number, inode),
             rights: inode.rights,
             stamp: self.stamp(inode),
@@ -187,10 +187,10 @@ impl NfsClient {
         })
     }
 
-    fn ask(&self, host: &mut Host, number: InodeNumber, path: &Path) -> Result<Cached> {
-        let asked = self.rpc(host, Operation::Metadata, path, |world| self.attributes_there(world, number));
+    fn getattr(&self, host: &mut Host, number: InodeNumber, path: &Path) -> Result<CachedAttributes> {
+        let asked = self.rpc(host, Operation::Metadata, path, |world| self.server_attributes(world, number));
         match asked {
-            Ok(told) => Ok(self.learn(host, number, told)),
+            Ok(told) => Ok(self.cache_attributes(host, number, told)),
             Err(error) => {
                 if error.kind == ErrorKind::Stale {
                     host.attributes.remove(&number);
@@ -202,13 +202,18 @@ impl NfsClient {
     }
 
     /// Caches attributes. The timeout doubles, up to its maximum, each time they expire unchanged.
-    fn learn(&self, host: &mut Host, number: InodeNumber, told: Told) -> Cached {
+    fn cache_attributes(
+        &self,
+        host: &mut Host,
+        number: InodeNumber,
+        told: ServerAttributes,
+    ) -> CachedAttributes {
         let (least, most) = match told.metadata.kind {
             EntryKind::Directory => self.options.directories,
             EntryKind::File | EntryKind::Other => self.options.files,
         };
         let timeout = match host.attributes.get(&number) {
-            Some(before) if before.told.stamp == told.stamp && !before.is_good(told.at) => {
+            Some(before) if before.told.stamp == told.stamp && !before.is_fresh(told.at) => {
                 (before.timeout * 2).min(most)
             }
             Some(before) if before.told.stamp == told.stamp => before.timeout,
@@ -217,17 +222,17 @@ impl NfsClient {
             }
             Some(_) | None => least,
         };
-        let cached = Cached { told, timeout };
+        let cached = CachedAttributes { told, timeout };
         host.attributes.insert(number, cached);
         cached
     }
 
     /// Returns the cached attributes, and fetches them if they are missing or expired.
-    fn attributes(&self, host: &mut Host, number: InodeNumber, path: &Path) -> Result<Cached> {
+    fn attributes(&self, host: &mut Host, number: InodeNumber, path: &Path) -> Result<CachedAttributes> {
         let now = self.volume.now();
         match host.attributes.get(&number) {
-            Some(cached) if cached.is_good(now) => Ok(*cached),
-            Some(_) | None => self.ask(host, number, path),
+            Some(cached) if cached.is_fresh(now) => Ok(*cached),
+            Some(_) | None => self.getattr(host, number, path),
         }
     }
 
@@ -252,10 +257,10 @@ impl NfsClient {
                 return Ok(dentry.inode);
             }
         }
-        self.lookup_there(host, directory, name, path)
+        self.server_lookup(host, directory, name, path)
     }
 
-    fn lookup_there(
+    fn server_lookup(
         &self,
         host: &mut Host,
         directory: InodeNumber,
@@ -263,10 +268,10 @@ impl NfsClient {
         path: &Path,
     ) -> Result<Option<InodeNumber>> {
         let (inode, told) = self.rpc(host, Operation::Metadata, path, |world| {
-            let inode = world.taken(&world.slot_in(directory, name)?)?;
-            Ok((inode, self.attributes_there(world, directory)?))
+            let inode = world.inode_at(&world.slot_in(directory, name)?)?;
+            Ok((inode, self.server_attributes(world, directory)?))
         })?;
-        self.learn(host, directory, told);
+        self.cache_attributes(host, directory, told);
         host.names.insert((directory, name.clone()), Dentry { inode, under: told.stamp });
         Ok(inode)
     }
@@ -284,14 +289,14 @@ impl NfsClient {
         let learnt = self.rpc(host, operation, path, |world| {
             let mut before = Vec::new();
             for (directory, _) in slots {
-                before.push(self.attributes_there(world, *directory)?.stamp);
+                before.push(self.server_attributes(world, *directory)?.stamp);
             }
             act(world)?;
             let mut learnt = Vec::new();
             for ((directory, name), before) in slots.iter().zip(before) {
                 world.sync_names(*directory)?;
                 let inode = world.names(*directory)?.live.get(name).copied();
-                learnt.push((before, inode, self.attributes_there(world, *directory)?));
+                learnt.push((before, inode, self.server_attributes(world, *directory)?));
             }
             Ok(learnt)
         });
@@ -309,7 +314,7 @@ impl NfsClient {
             }
             // A local change invalidates the cached listing even if the stamp is unchanged.
             host.listings.remove(&slot.0);
-            self.learn(host, slot.0, told);
+            self.cache_attributes(host, slot.0, told);
             host.names.insert((*slot).clone(), Dentry { inode, under: told.stamp });
             if let Some(inode) = inode {
                 // A real reply carries the new link count and times. Model that by dropping the cached ones.
@@ -326,10 +331,10 @@ impl NfsClient {
             host.pages.get(&inode).is_some_and(|pages| pages.under == stamp || !pages.dirty.is_empty());
         if !are_good {
             let (bytes, told) = self.rpc(host, Operation::Read, path, |world| {
-                let told = self.attributes_there(world, inode)?;
+                let told = self.server_attributes(world, inode)?;
                 Ok((world.file(inode)?.live.clone(), told))
             })?;
-            self.learn(host, inode, told);
+            self.cache_attributes(host, inode, told);
             host.pages.insert(inode, Pages { under: told.stamp, bytes, dirty: Vec::new() });
         }
         host.pages.get_mut(&inode).ok_or_else(|| Error::new("read", path, Errno::EIO.into()))
@@ -344,16 +349,16 @@ impl NfsClient {
         }
         let (bytes, under) = (pages.bytes.clone(), pages.under);
         let flushed = self.rpc(host, Operation::Sync, path, |world| {
-            let before = self.attributes_there(world, inode)?.stamp;
+            let before = self.server_attributes(world, inode)?.stamp;
             for range in dirty {
                 world.write(inode, &bytes[range.clone()], range.start as u64)?;
             }
             world.sync(inode)?;
-            Ok((before, self.attributes_there(world, inode)?))
+            Ok((before, self.server_attributes(world, inode)?))
         });
         match flushed {
             Ok((before, told)) => {
-                self.learn(host, inode, told);
+                self.cache_attributes(host, inode, told);
                 if before == under {
                     if let Some(pages) = host.pages.get_mut(&inode) {
                         pages.under = told.stamp;
@@ -380,7 +385,7 @@ impl NfsClient {
         anew: bool,
     ) -> Result<Vec<(InodeNumber, DirEntry)>> {
         let known =
-            if anew { self.ask(host, directory, path)? } else { self.attributes(host, directory, path)? };
+            if anew { self.getattr(host, directory, path)? } else { self.attributes(host, directory, path)? };
         let stamp = known.told.stamp;
         if let Some((_, entries)) = host.listings.get(&directory).filter(|(under, _)| *under == stamp) {
             return Ok(entries.clone());
@@ -389,9 +394,9 @@ impl NfsClient {
             let names = world.listed(directory)?;
             let entry = |(name, inode)| Ok((inode, DirEntry { name, kind: kind(world.inode(inode)?) }));
             let entries = names.into_iter().map(entry).collect::<Result<Vec<_>, Errno>>()?;
-            Ok((entries, self.attributes_there(world, directory)?))
+            Ok((entries, self.server_attributes(world, directory)?))
         })?;
-        self.learn(host, directory, told);
+        self.cache_attributes(host, directory, told);
         host.listings.insert(directory, (told.stamp, entries.clone()));
         Ok(entries)
     }

@@ -16,7 +16,7 @@ use crate::ErrorKind;
 
 /// The fault injected at a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Mishap {
+enum StepFault {
     /// The process dies before the call. Unsynced data survives.
     Kill,
     /// The power fails before the call. Unsynced data may be lost or torn.
@@ -27,8 +27,8 @@ enum Mishap {
     Failure,
 }
 
-impl Mishap {
-    fn hits(self, operation: Operation) -> bool {
+impl StepFault {
+    fn applies_to(self, operation: Operation) -> bool {
         use Operation::{
             Allocate, Create, CreateDir, Link, Metadata, Open, Read, ReadDir, Rename, Space, Sync, Write,
         };
@@ -44,44 +44,44 @@ impl Mishap {
 
 /// An injected fault and the call at which it occurs.
 #[derive(Debug)]
-pub struct Step {
+pub struct FaultStep {
     /// The zero-based index of the call within the operation.
     pub call: u64,
-    mishap: Mishap,
+    mishap: StepFault,
 }
 
-impl Step {
+impl FaultStep {
     /// True if the process keeps running after this fault.
-    pub fn is_survived(&self) -> bool {
+    pub fn process_survives(&self) -> bool {
         match self.mishap {
-            Mishap::Kill | Mishap::PowerCut => false,
-            Mishap::NoSpace | Mishap::Failure => true,
+            StepFault::Kill | StepFault::PowerCut => false,
+            StepFault::NoSpace | StepFault::Failure => true,
         }
     }
 
     fn arm(&self, sim: &SimFs) {
         let at = sim.operations() + self.call;
         match self.mishap {
-            Mishap::Kill | Mishap::PowerCut => sim.stop_after(self.call),
-            Mishap::NoSpace => {
+            StepFault::Kill | StepFault::PowerCut => sim.stop_after(self.call),
+            StepFault::NoSpace => {
                 sim.fail_when(ErrorKind::NoSpace, move |call| {
-                    call.index >= at && Mishap::NoSpace.hits(call.operation)
+                    call.index >= at && StepFault::NoSpace.applies_to(call.operation)
                 });
             }
-            Mishap::Failure => sim.fail_when(ErrorKind::Failed, move |call| call.index == at),
+            StepFault::Failure => sim.fail_when(ErrorKind::Failed, move |call| call.index == at),
         }
     }
 
     fn end(&self, sim: &SimFs) {
         match self.mishap {
-            Mishap::Kill => sim.restart(),
-            Mishap::PowerCut => sim.crash(self.call),
-            Mishap::NoSpace | Mishap::Failure => sim.clear_faults(),
+            StepFault::Kill => sim.restart(),
+            StepFault::PowerCut => sim.crash(self.call),
+            StepFault::NoSpace | StepFault::Failure => sim.clear_faults(),
         }
     }
 }
 
-impl Drop for Step {
+impl Drop for FaultStep {
     fn drop(&mut self) {
         if std::thread::panicking() {
             eprintln!("the test failed after injecting {self:?}");
@@ -95,7 +95,7 @@ impl Drop for Step {
 pub fn at_every_step<S, T>(
     mut prepare: impl FnMut() -> (SimFs, S),
     mut operate: impl FnMut(&mut S) -> T,
-    mut judge: impl FnMut(S, T, &Step),
+    mut judge: impl FnMut(S, T, &FaultStep),
 ) -> usize {
     let mut prepare = || {
         let (sim, subject) = prepare();
@@ -112,13 +112,13 @@ pub fn at_every_step<S, T>(
     sim.clear_faults();
     drop(subject);
     let calls: Vec<Operation> = told.try_iter().collect();
-    for mishap in [Mishap::Kill, Mishap::PowerCut, Mishap::NoSpace, Mishap::Failure] {
+    for mishap in [StepFault::Kill, StepFault::PowerCut, StepFault::NoSpace, StepFault::Failure] {
         // Also inject the fault after the last call.
         let steps = (0..).zip(calls.iter().copied().map(Some).chain([None]));
         for (call, _) in
-            steps.filter(|(_, operation)| operation.is_none_or(|operation| mishap.hits(operation)))
+            steps.filter(|(_, operation)| operation.is_none_or(|operation| mishap.applies_to(operation)))
         {
-            let step = Step { call, mishap };
+            let step = FaultStep { call, mishap };
             let (sim, mut subject) = prepare();
             step.arm(&sim);
             let outcome = operate(&mut subject);

@@ -15,7 +15,7 @@ use nix::errno::Errno;
 use rand::RngExt;
 use rand::rngs::StdRng;
 
-use super::fault::{Faults, Habit};
+use super::fault::{Faults, ServerQuirk};
 use super::nfs::Locks;
 
 pub(super) type InodeNumber = u64;
@@ -24,7 +24,7 @@ pub(super) const ROOT: InodeNumber = 1;
 /// The limit on common Linux filesystems.
 const NAME_BYTES_MAX: usize = 255;
 
-/// [`Habit::LosesSomeAnswers`] loses one reply in this many, at random.
+/// [`ServerQuirk::LosesSomeAnswers`] loses one reply in this many, at random.
 const ANSWERS_PER_LOST: u32 = 8;
 
 /// A name in a directory.
@@ -41,7 +41,7 @@ pub(super) struct World {
     pub(super) faults: Faults,
     /// The size of the volume in bytes, or `None` for unlimited.
     pub(super) capacity: Option<u64>,
-    pub(super) habits: BTreeSet<Habit>,
+    pub(super) habits: BTreeSet<ServerQuirk>,
     /// How far each file sync advances the clock.
     pub(super) sync_takes: Duration,
     /// NFS 3 exclusive-create verifiers: the host that created each file, kept until its attributes are set.
@@ -60,7 +60,7 @@ pub(super) struct World {
 
 /// A file's mode and ownership. The volume stores them but does not enforce them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Rights {
+pub struct FilePermissions {
     pub mode: u16,
     pub uid: u32,
     pub gid: u32,
@@ -69,7 +69,7 @@ pub struct Rights {
 #[derive(Clone)]
 pub(super) struct Inode {
     pub(super) node: Node,
-    pub(super) rights: Rights,
+    pub(super) rights: FilePermissions,
     pub(super) links: u64,
     /// NFS 4's change attribute, incremented on every change.
     pub(super) change: u64,
@@ -87,12 +87,12 @@ pub(super) enum Node {
 
 impl Node {
     /// The permissions that [`DiskFs`](crate::DiskFs) gives a new file or directory.
-    pub(super) fn rights(&self) -> Rights {
+    pub(super) fn rights(&self) -> FilePermissions {
         let mode = match self {
             Self::File(_) => 0o600,
             Self::Directory(_) => 0o700,
         };
-        Rights { mode, uid: 0, gid: 0 }
+        FilePermissions { mode, uid: 0, gid: 0 }
     }
 }
 
@@ -102,12 +102,12 @@ pub(super) struct FileBytes {
     pub(super) durable: Vec<u8>,
     /// Bytes preallocated for the file.
     pub(super) reserved: u64,
-    pub(super) unsynced: Vec<Written>,
+    pub(super) unsynced: Vec<UnsyncedWrite>,
 }
 
 /// A range written since the last sync.
 #[derive(Clone, Debug)]
-pub(super) struct Written {
+pub(super) struct UnsyncedWrite {
     pub(super) range: Range<usize>,
     /// True if syncing this range failed. The kernel marked it clean, so no later sync writes it (L-FS2).
     pub(super) given_up: bool,
@@ -140,7 +140,7 @@ impl World {
     pub(super) fn new(rng: StdRng, now: SystemTime) -> Self {
         let root = Inode {
             node: Node::Directory(Names::default()),
-            rights: Rights { mode: 0o755, uid: 0, gid: 0 },
+            rights: FilePermissions { mode: 0o755, uid: 0, gid: 0 },
             links: 1,
             change: 0,
             modified: now,
@@ -203,12 +203,12 @@ impl World {
         }
     }
 
-    pub(super) fn has(&self, habit: Habit) -> bool {
+    pub(super) fn has(&self, habit: ServerQuirk) -> bool {
         self.habits.contains(&habit)
     }
 
     /// Advances a two-step rename. The new name appears at the second call after the rename.
-    pub(super) fn step(&mut self) {
+    pub(super) fn advance_rename(&mut self) {
         match self.halfway.take() {
             Some((to, inode, true)) => {
                 if let Ok(names) = self.names_mut(to.0) {
@@ -223,8 +223,8 @@ impl World {
     /// Executes a directory operation, and executes it again if its reply is lost.
     pub(super) fn change(&mut self, act: impl Fn(&mut Self) -> Result<(), Errno>) -> Result<(), Errno> {
         let answer = act(self);
-        let is_lost = self.has(Habit::LosesAnswers)
-            || (self.has(Habit::LosesSomeAnswers) && self.rng.random_ratio(1, ANSWERS_PER_LOST));
+        let is_lost = self.has(ServerQuirk::LosesAnswers)
+            || (self.has(ServerQuirk::LosesSomeAnswers) && self.rng.random_ratio(1, ANSWERS_PER_LOST));
         if is_lost { act(self) } else { answer }
     }
 
@@ -251,7 +251,7 @@ impl World {
             return Err(Errno::ENAMETOOLONG);
         }
         let names = &self.names(directory)?.live;
-        if self.has(Habit::FoldsCase)
+        if self.has(ServerQuirk::FoldsCase)
             && let Some(there) = names.keys().find(|there| there.eq_ignore_ascii_case(name))
         {
             return Ok((directory, there.clone()));
@@ -259,7 +259,7 @@ impl World {
         Ok((directory, name.to_owned()))
     }
 
-    pub(super) fn taken(&self, slot: &Slot) -> Result<Option<InodeNumber>, Errno> {
+    pub(super) fn inode_at(&self, slot: &Slot) -> Result<Option<InodeNumber>, Errno> {
         Ok(self.names(slot.0)?.live.get(&slot.1).copied())
     }
 
@@ -268,8 +268,13 @@ impl World {
         self.add_at(self.slot(path)?, node, rights)
     }
 
-    pub(super) fn add_at(&mut self, at: Slot, node: Node, rights: Rights) -> Result<InodeNumber, Errno> {
-        if self.taken(&at)?.is_some() {
+    pub(super) fn add_at(
+        &mut self,
+        at: Slot,
+        node: Node,
+        rights: FilePermissions,
+    ) -> Result<InodeNumber, Errno> {
+        if self.inode_at(&at)?.is_some() {
             return Err(Errno::EEXIST);
         }
         let inode = self.next_inode;
@@ -293,7 +298,7 @@ impl World {
         if let Node::Directory(_) = self.inode(inode)?.node {
             return Err(Errno::EPERM);
         }
-        if self.taken(&at)?.is_some() {
+        if self.inode_at(&at)?.is_some() {
             return Err(Errno::EEXIST);
         }
         self.names_mut(at.0)?.live.insert(at.1.clone(), inode);
@@ -308,14 +313,14 @@ impl World {
     }
 
     pub(super) fn rename_at(&mut self, from_slot: Slot, to_slot: Slot) -> Result<(), Errno> {
-        let inode = self.taken(&from_slot)?.ok_or(Errno::ENOENT)?;
-        let replaced = self.taken(&to_slot)?;
+        let inode = self.inode_at(&from_slot)?.ok_or(Errno::ENOENT)?;
+        let replaced = self.inode_at(&to_slot)?;
         // POSIX: renaming one link of a file onto another does nothing.
         if replaced == Some(inode) {
             return Ok(());
         }
         let is_directory = matches!(self.inode(inode)?.node, Node::Directory(_));
-        if is_directory && self.leads_to(inode, to_slot.0) {
+        if is_directory && self.is_ancestor(inode, to_slot.0) {
             return Err(Errno::EINVAL);
         }
         if let Some(replaced) = replaced {
@@ -329,7 +334,7 @@ impl World {
             self.drop_link(replaced)?;
         }
         self.names_mut(from_slot.0)?.live.remove(&from_slot.1);
-        if self.has(Habit::RenamesInTwoSteps) {
+        if self.has(ServerQuirk::RenamesInTwoSteps) {
             self.names_mut(to_slot.0)?.live.remove(&to_slot.1);
             self.halfway = Some((to_slot.clone(), inode, false));
         } else {
@@ -337,7 +342,7 @@ impl World {
         }
         self.touch(from_slot.0)?;
         self.touch(to_slot.0)?;
-        if self.has(Habit::ListsWhileNamesChange) {
+        if self.has(ServerQuirk::ListsWhileNamesChange) {
             self.moved.push((from_slot.clone(), to_slot.clone(), inode));
         }
         self.unsynced_names.push(NameChange::Rename { from: from_slot, to: to_slot, inode });
@@ -365,8 +370,8 @@ impl World {
     }
 
     /// True if `directory` is `from` or one of its descendants.
-    fn leads_to(&self, from: InodeNumber, directory: InodeNumber) -> bool {
-        let below = |names: &Names| names.live.values().any(|inode| self.leads_to(*inode, directory));
+    fn is_ancestor(&self, from: InodeNumber, directory: InodeNumber) -> bool {
+        let below = |names: &Names| names.live.values().any(|inode| self.is_ancestor(*inode, directory));
         from == directory || self.names(from).is_ok_and(below)
     }
 
@@ -376,7 +381,7 @@ impl World {
     }
 
     pub(super) fn remove_at(&mut self, at: Slot, directory: bool) -> Result<(), Errno> {
-        let inode = self.taken(&at)?.ok_or(Errno::ENOENT)?;
+        let inode = self.inode_at(&at)?.ok_or(Errno::ENOENT)?;
         match (&self.inode(inode)?.node, directory) {
             (Node::File(_), false) => {}
             (Node::Directory(names), true) if names.live.is_empty() => {}
@@ -486,12 +491,12 @@ impl World {
             file.live.resize(end, 0);
         }
         file.live[start..end].copy_from_slice(bytes);
-        file.unsynced.push(Written { range: start..end, given_up: false });
+        file.unsynced.push(UnsyncedWrite { range: start..end, given_up: false });
         self.set_modified(inode, now)
     }
 
     pub(super) fn sync(&mut self, inode: InodeNumber) -> Result<(), Errno> {
-        if self.has(Habit::SyncsNothing) {
+        if self.has(ServerQuirk::SyncsNothing) {
             return Ok(());
         }
         self.now += self.sync_takes;
@@ -509,7 +514,7 @@ impl World {
     }
 
     /// Records a failed sync. The next crash decides which of the affected writes survive.
-    pub(super) fn give_up(&mut self, inode: InodeNumber) {
+    pub(super) fn fail_sync(&mut self, inode: InodeNumber) {
         if let Ok(file) = self.file_mut(inode) {
             file.unsynced.iter_mut().for_each(|written| written.given_up = true);
         }
@@ -518,7 +523,7 @@ impl World {
     /// Makes a directory's changes durable, together with the earlier changes that they depend on.
     pub(super) fn sync_names(&mut self, directory: InodeNumber) -> Result<(), Errno> {
         self.names(directory)?;
-        if self.has(Habit::SyncsNothing) {
+        if self.has(ServerQuirk::SyncsNothing) {
             return Ok(());
         }
         let mut wanted: Vec<Slot> = Vec::new();

@@ -7,7 +7,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use nfs_compat::sim::{Habit, LookupCache, NfsClient, NfsOptions, NfsVersion};
+use nfs_compat::sim::{LookupCache, NfsClient, NfsOptions, NfsVersion, ServerQuirk};
 use nfs_compat::{ErrorKind, File, Fs, SimFs, publish};
 
 const BOTH: [NfsVersion; 2] = [NfsVersion::V3, NfsVersion::V4];
@@ -80,7 +80,7 @@ fn names(fs: &dyn Fs, directory: &str) -> Vec<String> {
     names
 }
 
-fn about(seconds: f64, expected: f64) {
+fn assert_about(seconds: f64, expected: f64) {
     assert!((seconds - expected).abs() <= 0.2, "{seconds} s instead of {expected}");
 }
 
@@ -94,7 +94,7 @@ fn a_missing_name_stays_missing_for_thirty_seconds_to_stat_and_to_open() {
             assert!(!look(&lab.b));
             lab.pause();
             write(&lab.a, "/d/new", b"x");
-            about(lab.seen_after(look), 30.0);
+            assert_about(lab.seen_after(look), 30.0);
         }
     }
 }
@@ -111,7 +111,7 @@ fn a_name_that_was_never_looked_for_is_seen_at_once() {
 }
 
 #[test]
-fn what_a_host_changes_itself_it_lists_at_once_also_within_one_tick() {
+fn a_host_lists_its_own_changes_even_within_one_tick() {
     for version in BOTH {
         let lab = Lab::default_of(version);
         for (number, name) in ["/d/a", "/d/b", "/d/c"].into_iter().enumerate() {
@@ -124,7 +124,7 @@ fn what_a_host_changes_itself_it_lists_at_once_also_within_one_tick() {
 }
 
 #[test]
-fn a_listing_that_opens_its_directory_anew_shows_a_new_name_and_has_it_found() {
+fn a_fresh_listing_shows_a_new_name_and_clears_its_negative_lookup() {
     for version in BOTH {
         let lab = Lab::default_of(version);
         assert!(names(&lab.b, "/d").is_empty() && !lab.b.exists(path("/d/new")).unwrap());
@@ -139,14 +139,14 @@ fn a_listing_that_opens_its_directory_anew_shows_a_new_name_and_has_it_found() {
 }
 
 #[test]
-fn a_directory_that_is_asked_for_shows_a_neighbours_change_and_one_that_is_looked_up_does_not() {
+fn opening_a_directory_shows_a_remote_change_but_stat_does_not() {
     for version in BOTH {
         let lab = Lab::default_of(version);
         let before = lab.b.metadata(path("/d")).unwrap().modified;
         lab.pause();
         write(&lab.a, "/d/new", b"x");
         assert_eq!(lab.b.metadata(path("/d")).unwrap().modified, before);
-        assert!(lab.b.directory(path("/d")).unwrap().modified > before);
+        assert!(lab.b.fresh_dir_metadata(path("/d")).unwrap().modified > before);
     }
 }
 
@@ -157,7 +157,7 @@ fn a_directory_that_is_held_open_is_listed_as_it_was_for_thirty_seconds_on_v3() 
         assert!(lab.b.list_held(path("/d")).unwrap().is_empty());
         lab.pause();
         write(&lab.a, "/d/new", b"x");
-        about(lab.seen_after(|b| !b.list_held(path("/d")).unwrap().is_empty()), seconds);
+        assert_about(lab.seen_after(|b| !b.list_held(path("/d")).unwrap().is_empty()), seconds);
     }
 }
 
@@ -178,19 +178,19 @@ fn a_maildir_move_is_seen_at_once_in_both_listings() {
 }
 
 #[test]
-fn the_length_of_a_file_that_grows_is_old_for_three_seconds() {
+fn a_grown_files_length_is_stale_for_three_seconds() {
     for version in BOTH {
         let lab = Lab::default_of(version);
         write(&lab.a, "/d/f", b"x");
         assert_eq!(lab.b.metadata(path("/d/f")).unwrap().length, 1);
         lab.pause();
         rewrite(&lab.a, "/d/f", b"xyz");
-        about(lab.seen_after(|b| b.metadata(path("/d/f")).unwrap().length == 3), 3.0);
+        assert_about(lab.seen_after(|b| b.metadata(path("/d/f")).unwrap().length == 3), 3.0);
     }
 }
 
 #[test]
-fn the_length_of_a_file_that_has_not_changed_for_long_is_old_for_up_to_a_minute() {
+fn a_long_unchanged_files_length_is_stale_for_up_to_a_minute() {
     // The delay depends on when the attributes were last fetched.
     let seconds = |version, asked_for: u64| {
         let lab = Lab::default_of(version);
@@ -222,12 +222,12 @@ fn a_file_that_is_held_open_is_read_as_it_was_for_three_seconds() {
         assert_eq!(&first(&*held), b"old");
         lab.pause();
         rewrite(&lab.a, "/d/f", b"new");
-        about(lab.seen_after(|_| &first(&*held) == b"new"), 3.0);
+        assert_about(lab.seen_after(|_| &first(&*held) == b"new"), 3.0);
     }
 }
 
 #[test]
-fn what_is_rewritten_or_renamed_over_is_read_at_once_by_who_opens_anew() {
+fn reopening_shows_a_rewritten_or_replaced_file_at_once() {
     for version in BOTH {
         let lab = Lab::default_of(version);
         write(&lab.a, "/d/f", b"old");
@@ -280,7 +280,7 @@ fn with_lookupcache_none_or_positive_a_name_that_was_missing_is_found_at_once() 
 }
 
 #[test]
-fn two_rewrites_of_one_length_within_a_tick_stay_unseen_on_v3_though_opened_anew() {
+fn v3_misses_a_same_length_rewrite_within_one_tick() {
     for (version, seen) in [(NfsVersion::V3, b"one"), (NfsVersion::V4, b"two")] {
         let lab = Lab::default_of(version);
         write(&lab.a, "/d/f", b"nil");
@@ -377,7 +377,7 @@ fn a_file_removed_while_open_has_a_silly_name_until_it_is_closed() {
 }
 
 #[test]
-fn what_is_written_stays_on_the_host_until_it_is_synced_or_closed() {
+fn writes_stay_on_the_host_until_sync_or_close() {
     for version in BOTH {
         let lab = Lab::default_of(version);
         let file = lab.a.create(path("/d/f")).unwrap();
@@ -429,7 +429,7 @@ fn a_restarted_server_has_what_was_synced_unless_its_export_is_async() {
         file.sync().unwrap();
         assert_eq!(read(&lab.b, "/d/f"), b"synced and on");
 
-        lab.volume.take_up(Habit::SyncsNothing);
+        lab.volume.enable_quirk(ServerQuirk::SyncsNothing);
         file.write_at(b" and gone", 13).unwrap();
         file.sync().unwrap();
         let lost = (0..200).find(|seed| {
@@ -442,12 +442,12 @@ fn a_restarted_server_has_what_was_synced_unless_its_export_is_async() {
 }
 
 #[test]
-fn an_answer_that_was_lost_is_told_from_a_failure() {
+fn a_lost_reply_is_distinguished_from_a_failure() {
     // L-FS1.
     for version in BOTH {
         let lab = Lab::default_of(version);
         write(&lab.a, "/d/f", b"x");
-        lab.volume.take_up(Habit::LosesAnswers);
+        lab.volume.enable_quirk(ServerQuirk::LosesAnswers);
         lab.a.link(path("/d/f"), path("/d/g")).unwrap();
         lab.a.rename(path("/d/g"), path("/d/h")).unwrap();
         lab.a.unlink(path("/d/f")).unwrap();
@@ -459,7 +459,7 @@ fn an_answer_that_was_lost_is_told_from_a_failure() {
 }
 
 #[test]
-fn asking_again_ends_every_belief() {
+fn revalidate_refreshes_every_cache() {
     for version in BOTH {
         let lab = Lab::default_of(version);
         write(&lab.a, "/d/f", b"x");

@@ -9,7 +9,7 @@ use nfs_compat::sim::{NfsClient, NfsOptions, NfsVersion};
 use nfs_compat::{DiskFs, EntryKind, ErrorKind, Fs, SimFs, publish, publish_new};
 
 /// Runs a test on the real filesystem, the simulated volume and the simulated NFS clients.
-fn everywhere(test: impl Fn(&dyn Fs, &Path)) {
+fn on_every_fs(test: impl Fn(&dyn Fs, &Path)) {
     let directory = tempfile::tempdir().unwrap();
     test(&DiskFs::new(), directory.path());
     for seed in 0..4 {
@@ -38,13 +38,13 @@ fn names(fs: &dyn Fs, directory: &Path) -> Vec<String> {
     names
 }
 
-fn refusal<T>(result: nfs_compat::Result<T>) -> ErrorKind {
+fn error_kind<T>(result: nfs_compat::Result<T>) -> ErrorKind {
     result.err().expect("the call should have failed").kind
 }
 
 #[test]
 fn bytes_are_read_as_they_were_written() {
-    everywhere(|fs, root| {
+    on_every_fs(|fs, root| {
         let file = fs.create(&root.join("f")).unwrap();
         file.write_at(b"world", 6).unwrap();
         file.write_at(b"hello ", 0).unwrap();
@@ -59,8 +59,8 @@ fn bytes_are_read_as_they_were_written() {
 }
 
 #[test]
-fn a_gap_reads_as_noughts() {
-    everywhere(|fs, root| {
+fn a_hole_reads_as_zeros() {
+    on_every_fs(|fs, root| {
         let file = fs.create(&root.join("f")).unwrap();
         file.write_at(b"x", 3).unwrap();
         assert_eq!(fs.read(&root.join("f"), 100).unwrap(), b"\0\0\0x");
@@ -69,45 +69,45 @@ fn a_gap_reads_as_noughts() {
 
 #[test]
 fn create_never_replaces() {
-    everywhere(|fs, root| {
+    on_every_fs(|fs, root| {
         write(fs, &root.join("f"), b"first");
-        assert_eq!(refusal(fs.create(&root.join("f"))), ErrorKind::Exists);
-        assert_eq!(refusal(fs.create_dir(&root.join("f"))), ErrorKind::Exists);
+        assert_eq!(error_kind(fs.create(&root.join("f"))), ErrorKind::Exists);
+        assert_eq!(error_kind(fs.create_dir(&root.join("f"))), ErrorKind::Exists);
         assert_eq!(fs.read(&root.join("f"), 100).unwrap(), b"first");
     });
 }
 
 #[test]
-fn what_is_missing_is_not_found() {
-    everywhere(|fs, root| {
+fn a_missing_path_is_not_found() {
+    on_every_fs(|fs, root| {
         let missing = root.join("missing");
-        assert_eq!(refusal(fs.open(&missing)), ErrorKind::NotFound);
-        assert_eq!(refusal(fs.open_write(&missing)), ErrorKind::NotFound);
-        assert_eq!(refusal(fs.create(&missing.join("f"))), ErrorKind::NotFound);
-        assert_eq!(refusal(fs.unlink(&missing)), ErrorKind::NotFound);
-        assert_eq!(refusal(fs.remove_dir(&missing)), ErrorKind::NotFound);
-        assert_eq!(refusal(fs.rename(&missing, &root.join("to"))), ErrorKind::NotFound);
-        assert_eq!(refusal(fs.link(&missing, &root.join("to"))), ErrorKind::NotFound);
-        assert_eq!(refusal(fs.read_dir(&missing)), ErrorKind::NotFound);
-        assert_eq!(refusal(fs.sync_dir(&missing)), ErrorKind::NotFound);
-        assert_eq!(refusal(fs.metadata(&missing)), ErrorKind::NotFound);
+        assert_eq!(error_kind(fs.open(&missing)), ErrorKind::NotFound);
+        assert_eq!(error_kind(fs.open_write(&missing)), ErrorKind::NotFound);
+        assert_eq!(error_kind(fs.create(&missing.join("f"))), ErrorKind::NotFound);
+        assert_eq!(error_kind(fs.unlink(&missing)), ErrorKind::NotFound);
+        assert_eq!(error_kind(fs.remove_dir(&missing)), ErrorKind::NotFound);
+        assert_eq!(error_kind(fs.rename(&missing, &root.join("to"))), ErrorKind::NotFound);
+        assert_eq!(error_kind(fs.link(&missing, &root.join("to"))), ErrorKind::NotFound);
+        assert_eq!(error_kind(fs.read_dir(&missing)), ErrorKind::NotFound);
+        assert_eq!(error_kind(fs.sync_dir(&missing)), ErrorKind::NotFound);
+        assert_eq!(error_kind(fs.metadata(&missing)), ErrorKind::NotFound);
         assert!(!fs.exists(&missing).unwrap());
     });
 }
 
 #[test]
 fn a_file_is_not_a_directory() {
-    everywhere(|fs, root| {
+    on_every_fs(|fs, root| {
         write(fs, &root.join("f"), b"");
-        assert_eq!(refusal(fs.open(&root.join("f/below"))), ErrorKind::NotADirectory);
-        assert_eq!(refusal(fs.read_dir(&root.join("f"))), ErrorKind::NotADirectory);
-        assert_eq!(refusal(fs.remove_dir(&root.join("f"))), ErrorKind::NotADirectory);
+        assert_eq!(error_kind(fs.open(&root.join("f/below"))), ErrorKind::NotADirectory);
+        assert_eq!(error_kind(fs.read_dir(&root.join("f"))), ErrorKind::NotADirectory);
+        assert_eq!(error_kind(fs.remove_dir(&root.join("f"))), ErrorKind::NotADirectory);
     });
 }
 
 #[test]
 fn a_link_is_a_second_name_of_one_file() {
-    everywhere(|fs, root| {
+    on_every_fs(|fs, root| {
         write(fs, &root.join("a"), b"bytes");
         fs.link(&root.join("a"), &root.join("b")).unwrap();
         let (a, b) = (fs.metadata(&root.join("a")).unwrap(), fs.metadata(&root.join("b")).unwrap());
@@ -119,11 +119,11 @@ fn a_link_is_a_second_name_of_one_file() {
 }
 
 #[test]
-fn link_never_replaces_but_its_own_work_counts_as_done() {
-    everywhere(|fs, root| {
+fn link_never_replaces_and_is_idempotent() {
+    on_every_fs(|fs, root| {
         write(fs, &root.join("a"), b"a");
         write(fs, &root.join("b"), b"b");
-        assert_eq!(refusal(fs.link(&root.join("a"), &root.join("b"))), ErrorKind::Exists);
+        assert_eq!(error_kind(fs.link(&root.join("a"), &root.join("b"))), ErrorKind::Exists);
         assert_eq!(fs.read(&root.join("b"), 100).unwrap(), b"b");
         // L-FS1: a retransmitted request finds the link that the first attempt created.
         fs.link(&root.join("a"), &root.join("c")).unwrap();
@@ -134,7 +134,7 @@ fn link_never_replaces_but_its_own_work_counts_as_done() {
 
 #[test]
 fn rename_replaces() {
-    everywhere(|fs, root| {
+    on_every_fs(|fs, root| {
         write(fs, &root.join("a"), b"new");
         write(fs, &root.join("b"), b"old");
         fs.rename(&root.join("a"), &root.join("b")).unwrap();
@@ -145,14 +145,14 @@ fn rename_replaces() {
 }
 
 #[test]
-fn directories_move_with_what_is_in_them() {
-    everywhere(|fs, root| {
+fn directories_move_with_their_contents() {
+    on_every_fs(|fs, root| {
         fs.create_dir_all(&root.join("a/b/c")).unwrap();
         fs.create_dir_all(&root.join("a/b/c")).unwrap();
         write(fs, &root.join("a/b/c/f"), b"bytes");
         fs.rename(&root.join("a/b"), &root.join("moved")).unwrap();
         assert_eq!(fs.read(&root.join("moved/c/f"), 100).unwrap(), b"bytes");
-        assert_eq!(refusal(fs.remove_dir(&root.join("moved"))), ErrorKind::NotEmpty);
+        assert_eq!(error_kind(fs.remove_dir(&root.join("moved"))), ErrorKind::NotEmpty);
         assert!(fs.rename(&root.join("moved"), &root.join("moved/c/inside")).is_err());
         fs.remove_dir(&root.join("a")).unwrap();
         assert_eq!(names(fs, root), ["moved"]);
@@ -162,7 +162,7 @@ fn directories_move_with_what_is_in_them() {
 
 #[test]
 fn an_open_file_outlives_its_name() {
-    everywhere(|fs, root| {
+    on_every_fs(|fs, root| {
         write(fs, &root.join("f"), b"bytes");
         let file = fs.open(&root.join("f")).unwrap();
         fs.unlink(&root.join("f")).unwrap();
@@ -174,7 +174,7 @@ fn an_open_file_outlives_its_name() {
 
 #[test]
 fn a_file_opened_for_reading_cannot_be_written() {
-    everywhere(|fs, root| {
+    on_every_fs(|fs, root| {
         write(fs, &root.join("f"), b"bytes");
         assert!(fs.open(&root.join("f")).unwrap().write_at(b"x", 0).is_err());
         fs.open_write(&root.join("f")).unwrap().write_at(b"B", 0).unwrap();
@@ -184,7 +184,7 @@ fn a_file_opened_for_reading_cannot_be_written() {
 
 #[test]
 fn times_are_set_by_name_and_by_descriptor() {
-    everywhere(|fs, root| {
+    on_every_fs(|fs, root| {
         let then = UNIX_EPOCH + Duration::from_secs(1_000_000_000);
         let file = fs.create(&root.join("f")).unwrap();
         file.set_modified(then).unwrap();
@@ -199,7 +199,7 @@ fn times_are_set_by_name_and_by_descriptor() {
 
 #[test]
 fn space_can_be_reserved_and_measured() {
-    everywhere(|fs, root| {
+    on_every_fs(|fs, root| {
         let file = fs.create(&root.join("f")).unwrap();
         file.allocate(10_000).unwrap();
         assert_eq!(file.metadata().unwrap().length, 0);
@@ -210,12 +210,12 @@ fn space_can_be_reserved_and_measured() {
 
 #[test]
 fn a_name_that_is_too_long_is_refused() {
-    everywhere(|fs, root| assert_eq!(refusal(fs.create(&root.join("x".repeat(256)))), ErrorKind::Failed));
+    on_every_fs(|fs, root| assert_eq!(error_kind(fs.create(&root.join("x".repeat(256)))), ErrorKind::Failed));
 }
 
 #[test]
-fn a_publication_replaces_and_leaves_nothing_beside_it() {
-    everywhere(|fs, root| {
+fn publish_replaces_and_leaves_no_temporary_file() {
+    on_every_fs(|fs, root| {
         publish(fs, root, "state", b"one").unwrap();
         publish(fs, root, "state", b"two").unwrap();
         assert_eq!(fs.read(&root.join("state"), 100).unwrap(), b"two");
@@ -225,9 +225,9 @@ fn a_publication_replaces_and_leaves_nothing_beside_it() {
 
 #[test]
 fn a_new_publication_never_replaces() {
-    everywhere(|fs, root| {
+    on_every_fs(|fs, root| {
         publish_new(fs, root, "state", b"one").unwrap();
-        assert_eq!(refusal(publish_new(fs, root, "state", b"two")), ErrorKind::Exists);
+        assert_eq!(error_kind(publish_new(fs, root, "state", b"two")), ErrorKind::Exists);
         assert_eq!(fs.read(&root.join("state"), 100).unwrap(), b"one");
         assert_eq!(fs.metadata(&root.join("state")).unwrap().links, 1);
         assert_eq!(names(fs, root), ["state"]);
@@ -235,8 +235,8 @@ fn a_new_publication_never_replaces() {
 }
 
 #[test]
-fn a_temporary_file_left_behind_is_known_and_stepped_over() {
-    everywhere(|fs, root| {
+fn a_leftover_temporary_file_is_recognized_and_ignored() {
+    on_every_fs(|fs, root| {
         write(fs, &root.join(".state.0.new"), b"half");
         publish(fs, root, "state", b"whole").unwrap();
         assert_eq!(names(fs, root), [".state.0.new", "state"]);

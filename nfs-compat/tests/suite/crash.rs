@@ -36,7 +36,7 @@ fn content(fs: &SimFs, name: &str) -> Option<Vec<u8>> {
 }
 
 #[test]
-fn what_was_synced_survives_every_crash() {
+fn synced_data_survives_every_crash() {
     let seen = after_crash(
         |fs| {
             written(fs, "/f", b"synced").sync().unwrap();
@@ -50,7 +50,7 @@ fn what_was_synced_survives_every_crash() {
 }
 
 #[test]
-fn what_was_not_synced_may_vanish_survive_or_tear() {
+fn unsynced_data_may_vanish_survive_or_tear() {
     let new = vec![b'n'; 1500];
     let seen = after_crash(
         |fs| {
@@ -91,7 +91,7 @@ fn a_renamed_file_has_one_name_whatever_happens() {
 }
 
 #[test]
-fn syncing_either_directory_of_a_rename_settles_both_names() {
+fn syncing_either_directory_makes_a_rename_durable() {
     for synced in ["/", "/d"] {
         let seen = after_crash(
             |fs| {
@@ -107,7 +107,7 @@ fn syncing_either_directory_of_a_rename_settles_both_names() {
 }
 
 #[test]
-fn links_and_removals_are_lost_one_by_one() {
+fn links_and_removals_are_lost_independently() {
     let seen = after_crash(
         |fs| {
             written(fs, "/a", b"x").sync().unwrap();
@@ -157,7 +157,7 @@ fn files_opened_before_a_crash_are_gone_after_it() {
 }
 
 #[test]
-fn a_restarted_process_finds_what_it_had_not_synced() {
+fn unsynced_data_survives_a_process_restart() {
     let fs = SimFs::new(0);
     drop(written(&fs, "/f", b"x"));
     fs.restart();
@@ -177,7 +177,7 @@ fn a_killed_process_does_nothing_more_until_the_crash() {
 }
 
 #[test]
-fn a_failed_sync_poisons_its_descriptor_and_no_later_sync_mends_it() {
+fn a_failed_sync_poisons_its_descriptor_and_no_later_sync_saves_the_data() {
     // L-FS2: the kernel marks pages clean even if it failed to write them.
     let seen = after_crash(
         |fs| {
@@ -197,7 +197,7 @@ fn a_failed_sync_poisons_its_descriptor_and_no_later_sync_mends_it() {
 }
 
 #[test]
-fn the_nth_write_fails_for_want_of_space() {
+fn the_nth_write_fails_with_no_space() {
     let fs = SimFs::new(3);
     fs.fail(Operation::Write, 2, ErrorKind::NoSpace);
     let file = written(&fs, "/f", b"one");
@@ -218,7 +218,7 @@ fn a_fault_can_be_for_one_file_only() {
 }
 
 #[test]
-fn a_full_volume_takes_the_beginning_of_a_write_and_room_comes_back_by_removal() {
+fn a_full_volume_truncates_a_write_and_removal_frees_space() {
     let fs = SimFs::new(0);
     fs.full_after(Some(10));
     let file = written(&fs, "/f", b"12345678");
@@ -232,7 +232,7 @@ fn a_full_volume_takes_the_beginning_of_a_write_and_room_comes_back_by_removal()
 }
 
 #[test]
-fn time_moves_when_it_is_told_to() {
+fn the_clock_moves_only_when_set() {
     let fs = SimFs::new(0);
     let before = fs.now();
     drop(written(&fs, "/f", b"x"));
@@ -268,14 +268,14 @@ fn killed_at_each_call(publication: fn(&dyn Fs, &[u8]) -> nfs_compat::Result<()>
 }
 
 #[test]
-fn a_publication_is_there_whole_or_not_at_all_wherever_the_process_dies() {
+fn publish_is_atomic_at_every_crash_point() {
     killed_at_each_call(|fs, bytes| publish(fs, path("/"), "name", bytes), Some(b"old"));
     killed_at_each_call(|fs, bytes| publish(fs, path("/"), "name", bytes), None);
     killed_at_each_call(|fs, bytes| publish_new(fs, path("/"), "name", bytes), None);
 }
 
 #[test]
-fn a_publication_that_fails_leaves_what_was_there_and_nothing_beside_it() {
+fn a_failed_publish_keeps_the_old_file_and_leaves_no_temporary_file() {
     for operation in [Operation::Write, Operation::Sync, Operation::Rename] {
         let fs = SimFs::new(0);
         publish(&fs, path("/"), "name", b"old").unwrap();
@@ -287,7 +287,7 @@ fn a_publication_that_fails_leaves_what_was_there_and_nothing_beside_it() {
 }
 
 #[test]
-fn a_directory_whose_maker_was_stopped_before_its_sync_is_durable_once_it_was_asked_for_again() {
+fn retrying_create_dir_all_makes_an_unsynced_directory_durable() {
     for seed in 0..30 {
         let fs = SimFs::new(seed);
         let path = Path::new("/a/b");

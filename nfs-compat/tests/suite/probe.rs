@@ -5,23 +5,30 @@
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
-use nfs_compat::probe::{Asked, Mount, Party, Report, Severity, Step, examine, try_out};
-use nfs_compat::sim::{Habit, NfsClient, NfsOptions, NfsVersion, Old};
+use nfs_compat::probe::{
+    Mount, ProbeOptions, ProbeStep, Report, Severity, TwoNodeProbe, check_operations, examine,
+};
+use nfs_compat::sim::{NfsClient, NfsOptions, NfsVersion, ServerQuirk, StaleFileView};
 use nfs_compat::{DiskFs, ErrorKind, Fs, SimClient, SimFs, sim::Operation};
 
 const INSIDE: &str = ".ours/probe";
 
-fn tried(fs: &SimFs) -> Report {
-    tried_as(fs, true)
+fn run_probe(fs: &SimFs) -> Report {
+    run_probe_with(fs, true)
 }
 
-fn tried_as(fs: &SimFs, thorough: bool) -> Report {
+fn run_probe_with(fs: &SimFs, thorough: bool) -> Report {
     let mut report = Report::default();
     fs.create_dir_all(Path::new("/mail")).unwrap();
     let now = || fs.now();
-    let asked =
-        Asked { root: Path::new("/mail"), inside: Path::new(INSIDE), name: "here", thorough, now: &now };
-    try_out(fs, &asked, &mut report);
+    let asked = ProbeOptions {
+        root: Path::new("/mail"),
+        inside: Path::new(INSIDE),
+        name: "here",
+        thorough,
+        now: &now,
+    };
+    check_operations(fs, &asked, &mut report);
     report
 }
 
@@ -32,19 +39,19 @@ fn codes(report: &Report) -> Vec<(Severity, &'static str)> {
 }
 
 #[test]
-fn a_volume_that_keeps_the_rules_is_found_to_and_is_left_as_it_was() {
+fn a_conforming_volume_has_no_findings_and_is_left_clean() {
     for seed in 0..4 {
         let fs = SimFs::new(seed);
-        assert_eq!(codes(&tried(&fs)), []);
+        assert_eq!(codes(&run_probe(&fs)), []);
         assert!(fs.read_dir(Path::new("/mail")).unwrap().is_empty());
     }
 }
 
 #[test]
-fn a_local_directory_is_found_fit_and_is_left_as_it_was() {
+fn a_local_directory_passes_and_is_left_clean() {
     let directory = tempfile::tempdir().unwrap();
     std::fs::create_dir_all(directory.path().join(".ours/kept")).unwrap();
-    let asked = Asked {
+    let asked = ProbeOptions {
         root: directory.path(),
         inside: Path::new(INSIDE),
         name: "here",
@@ -61,7 +68,7 @@ fn a_local_directory_is_found_fit_and_is_left_as_it_was() {
 
 #[test]
 fn a_directory_that_is_missing_is_refused() {
-    let asked = Asked {
+    let asked = ProbeOptions {
         root: Path::new("/no/such/directory"),
         inside: Path::new(INSIDE),
         name: "here",
@@ -74,8 +81,8 @@ fn a_directory_that_is_missing_is_refused() {
 #[test]
 fn a_rename_that_leaves_a_moment_without_either_name_is_refused() {
     let fs = SimFs::new(0);
-    fs.take_up(Habit::RenamesInTwoSteps);
-    let report = tried(&fs);
+    fs.enable_quirk(ServerQuirk::RenamesInTwoSteps);
+    let report = run_probe(&fs);
     assert!(codes(&report).contains(&(Severity::Refuse, "rename")), "{report:?}");
     assert!(
         report.findings.iter().any(|finding| finding.what.contains("neither its old name nor its new one"))
@@ -83,40 +90,40 @@ fn a_rename_that_leaves_a_moment_without_either_name_is_refused() {
 }
 
 #[test]
-fn answers_that_are_lost_are_warned_of_and_do_no_other_harm() {
+fn lost_replies_cause_only_a_warning() {
     let fs = SimFs::new(0);
     fs.create_dir_all(Path::new("/mail/.ours/probe")).unwrap();
-    fs.take_up(Habit::LosesAnswers);
-    assert_eq!(codes(&tried_as(&fs, false)), [(Severity::Warn, "replies")]);
+    fs.enable_quirk(ServerQuirk::LosesAnswers);
+    assert_eq!(codes(&run_probe_with(&fs, false)), [(Severity::Warn, "replies")]);
 }
 
 #[test]
-fn names_that_are_not_kept_apart_are_refused() {
+fn a_case_insensitive_volume_is_refused() {
     let fs = SimFs::new(0);
-    fs.take_up(Habit::FoldsCase);
-    assert_eq!(codes(&tried(&fs)), [(Severity::Refuse, "names")]);
+    fs.enable_quirk(ServerQuirk::FoldsCase);
+    assert_eq!(codes(&run_probe(&fs)), [(Severity::Refuse, "names")]);
 }
 
 #[test]
-fn a_volume_that_takes_nothing_is_refused_with_the_error() {
+fn a_read_only_volume_is_refused_with_the_error() {
     let fs = SimFs::new(0);
     fs.fail_when(ErrorKind::ReadOnly, |call| {
         call.operation == Operation::CreateDir && call.path != Path::new("/mail")
     });
-    let report = tried(&fs);
+    let report = run_probe(&fs);
     assert_eq!(codes(&report), [(Severity::Refuse, "write")]);
     assert!(report.findings[0].to_string().contains("cannot create directory"));
 }
 
 #[test]
-fn a_volume_that_is_full_is_not_taken_for_one_that_cannot_do_what_mail_needs() {
+fn a_full_volume_is_reported_as_a_transient_problem() {
     let operations =
         [Operation::Create, Operation::Write, Operation::Link, Operation::Rename, Operation::Sync];
     for operation in operations {
         for kind in [ErrorKind::NoSpace, ErrorKind::OverQuota, ErrorKind::ReadOnly] {
             let fs = SimFs::new(0);
             fs.fail_when(kind, move |call| call.operation == operation);
-            let report = tried(&fs);
+            let report = run_probe(&fs);
             assert_eq!(codes(&report), [(Severity::Refuse, "write")], "{operation:?} {kind:?}");
             assert!(report.findings[0].passes);
         }
@@ -128,28 +135,33 @@ fn a_call_that_fails_does_not_keep_the_other_trials_from_running() {
     let fs = SimFs::new(0);
     fs.fail_when(ErrorKind::NotPermitted, |call| call.operation == Operation::Link);
     fs.fail_when(ErrorKind::Failed, |call| call.operation == Operation::SetModified);
-    assert_eq!(codes(&tried(&fs)), [(Severity::Refuse, "link"), (Severity::Refuse, "times")]);
+    assert_eq!(codes(&run_probe(&fs)), [(Severity::Refuse, "link"), (Severity::Refuse, "times")]);
 }
 
 #[test]
-fn a_volume_that_is_nearly_full_is_warned_of() {
+fn a_nearly_full_volume_gets_a_warning() {
     let fs = SimFs::new(0);
     fs.full_after(Some(1 << 20));
     let ballast = fs.create(Path::new("/ballast")).unwrap();
     ballast.allocate((1 << 20) - 60_000).unwrap();
-    assert!(codes(&tried(&fs)).contains(&(Severity::Warn, "space")));
+    assert!(codes(&run_probe(&fs)).contains(&(Severity::Warn, "space")));
 }
 
 /// Probes a simulated NFS mount with `options`, from a host whose clock is `ahead` of the server's.
-fn tried_over_nfs(volume: &SimFs, options: &str, ahead: Duration) -> Report {
+fn probe_nfs(volume: &SimFs, options: &str, ahead: Duration) -> Report {
     let round_trip = Duration::from_micros(200);
-    let host = NfsClient::mount(volume, NfsOptions { round_trip, ..NfsOptions::of(options).unwrap() });
+    let host = NfsClient::mount(volume, NfsOptions { round_trip, ..NfsOptions::parse(options).unwrap() });
     let line = format!("40 25 0:35 / / rw - nfs4 nas:/mail rw,{options},hard,proto=tcp");
-    let mut report = Report { mount: Mount::of(&line, Path::new("/")), ..Report::default() };
+    let mut report = Report { mount: Mount::containing(&line, Path::new("/")), ..Report::default() };
     let now = || volume.now() + ahead;
-    let asked =
-        Asked { root: Path::new("/"), inside: Path::new(INSIDE), name: "here", thorough: false, now: &now };
-    try_out(&host, &asked, &mut report);
+    let asked = ProbeOptions {
+        root: Path::new("/"),
+        inside: Path::new(INSIDE),
+        name: "here",
+        thorough: false,
+        now: &now,
+    };
+    check_operations(&host, &asked, &mut report);
     report
 }
 
@@ -159,42 +171,46 @@ fn an_export_that_waits_for_its_disk_is_not_called_async_however_it_is_mounted()
         ["vers=3", "vers=4.2", "noac", "sync", "acregmin=0,acregmax=0,acdirmin=0,acdirmax=0", "vers=3,noac"]
     {
         let volume = SimFs::new(2);
-        volume.syncs_take(Duration::from_millis(1));
-        assert_eq!(codes(&tried_over_nfs(&volume, options, Duration::ZERO)), [], "{options}");
+        volume.set_sync_latency(Duration::from_millis(1));
+        assert_eq!(codes(&probe_nfs(&volume, options, Duration::ZERO)), [], "{options}");
     }
 }
 
 #[test]
-fn an_export_that_waits_for_no_disk_may_be_async_and_is_told_of() {
+fn an_export_that_syncs_instantly_is_noted_as_possibly_async() {
     for options in ["vers=3", "vers=4.2", "noac", "sync"] {
         let volume = SimFs::new(2);
-        volume.syncs_take(Duration::from_millis(1));
-        volume.take_up(Habit::SyncsNothing);
-        let report = tried_over_nfs(&volume, options, Duration::ZERO);
+        volume.set_sync_latency(Duration::from_millis(1));
+        volume.enable_quirk(ServerQuirk::SyncsNothing);
+        let report = probe_nfs(&volume, options, Duration::ZERO);
         assert_eq!(codes(&report), [(Severity::Note, "async")], "{options}");
         assert!(report.findings[0].to_string().contains("exportfs -v"), "{report:?}");
     }
 }
 
 #[test]
-fn clocks_that_differ_are_warned_of_with_the_side_that_is_ahead() {
+fn a_clock_offset_gets_a_warning_with_its_direction() {
     let volume = SimFs::new(2);
-    volume.syncs_take(Duration::from_millis(1));
-    let report = tried_over_nfs(&volume, "noac", Duration::from_secs(5));
+    volume.set_sync_latency(Duration::from_millis(1));
+    let report = probe_nfs(&volume, "noac", Duration::from_secs(5));
     assert_eq!(codes(&report), [(Severity::Warn, "clock")]);
     assert!(report.findings[0].what.contains("5.0 s behind"), "{report:?}");
-    assert_eq!(codes(&tried_over_nfs(&volume, "noac", Duration::from_secs(1))), []);
+    assert_eq!(codes(&probe_nfs(&volume, "noac", Duration::from_secs(1))), []);
 }
 
 /// The visibility delay of each change.
-type Seen = Vec<(&'static str, Option<Duration>)>;
+type VisibilityDelays = Vec<(&'static str, Option<Duration>)>;
 
 /// Runs the two-node probe in simulated time, stepping the hosts alternately.
-fn together(hosts: [&dyn Fs; 2], volume: &SimFs, tick: impl Fn(Duration)) -> [(Report, Seen); 2] {
+fn probe_pair(
+    hosts: [&dyn Fs; 2],
+    volume: &SimFs,
+    tick: impl Fn(Duration),
+) -> [(Report, VisibilityDelays); 2] {
     let start = volume.now();
     let root = Path::new("/mail");
     volume.create_dir_all(root).unwrap();
-    let mut parties = ["a", "b"].map(|me| Party::new(root, Path::new(INSIDE), "token", me, start));
+    let mut parties = ["a", "b"].map(|me| TwoNodeProbe::new(root, Path::new(INSIDE), "token", me, start));
     let mut reports = [Report::default(), Report::default()];
     let mut done = [None, None];
     for (party, host) in parties.iter_mut().zip(hosts) {
@@ -207,7 +223,7 @@ fn together(hosts: [&dyn Fs; 2], volume: &SimFs, tick: impl Fn(Duration)) -> [(R
         tick(elapsed);
         for number in 0..2 {
             if done[number].is_none()
-                && let Step::Done(seen) =
+                && let ProbeStep::Done(seen) =
                     parties[number].step(hosts[number], start + elapsed, &mut reports[number]).unwrap()
             {
                 done[number] = Some(seen);
@@ -224,7 +240,7 @@ fn together(hosts: [&dyn Fs; 2], volume: &SimFs, tick: impl Fn(Duration)) -> [(R
 fn two_hosts_that_see_everything_at_once_find_nothing_and_leave_nothing() {
     let volume = SimFs::new(1);
     let hosts = [SimClient::new(volume.clone()), SimClient::new(volume.clone())];
-    for (report, seen) in together([&hosts[0], &hosts[1]], &volume, |_| {}) {
+    for (report, seen) in probe_pair([&hosts[0], &hosts[1]], &volume, |_| {}) {
         assert_eq!(codes(&report), []);
         assert_eq!(seen.len(), 8);
         assert!(
@@ -236,16 +252,16 @@ fn two_hosts_that_see_everything_at_once_find_nothing_and_leave_nothing() {
 }
 
 #[test]
-fn what_a_host_sees_late_is_told_with_its_seconds_and_what_it_never_sees_is_refused() {
+fn a_late_change_is_reported_and_an_invisible_one_is_refused() {
     let volume = SimFs::new(1);
     let hosts = [SimClient::new(volume.clone()), SimClient::new(volume.clone())];
     let of_a = |case: &str| format!("/mail/{INSIDE}/with-token/a/{case}/new/file");
     let (minute, hour) = (Duration::from_secs(30), Duration::from_secs(3600));
     // The host caches a failed lookup for 30 seconds.
-    hosts[1].believe(Path::new(&of_a("missing")), Old::Missing, minute, false);
-    hosts[1].believe(Path::new(&of_a("grown-asked")), Old::Shorter(3), hour, true);
+    hosts[1].inject_stale(Path::new(&of_a("missing")), StaleFileView::Missing, minute, false);
+    hosts[1].inject_stale(Path::new(&of_a("grown-asked")), StaleFileView::Shorter(3), hour, true);
     let [(one, _), (two, seen)] =
-        together([&hosts[0], &hosts[1]], &volume, |elapsed| hosts[1].set_elapsed(elapsed));
+        probe_pair([&hosts[0], &hosts[1]], &volume, |elapsed| hosts[1].set_elapsed(elapsed));
     assert_eq!(codes(&one), []);
     assert_eq!(codes(&two), [(Severity::Refuse, "stale"), (Severity::Note, "stale")]);
     let late = seen.iter().find(|(case, _)| *case == "a name that was missing before").unwrap().1.unwrap();
@@ -254,11 +270,11 @@ fn what_a_host_sees_late_is_told_with_its_seconds_and_what_it_never_sees_is_refu
 }
 
 #[test]
-fn two_linux_hosts_with_their_caches_on_are_late_by_their_timers_and_at_once_when_asked() {
+fn linux_clients_lag_by_their_cache_timeouts_unless_they_revalidate() {
     for version in [NfsVersion::V3, NfsVersion::V4] {
         let volume = SimFs::new(1);
         let hosts = [0, 1].map(|_| NfsClient::mount(&volume, NfsOptions::default_of(version)));
-        for (report, seen) in together([&hosts[0], &hosts[1]], &volume, |_| {}) {
+        for (report, seen) in probe_pair([&hosts[0], &hosts[1]], &volume, |_| {}) {
             assert!(report.refused().next().is_none(), "{report:?}");
             let late = |what: &str| {
                 let (_, late) = seen.iter().find(|(case, _)| *case == what).unwrap();
@@ -280,26 +296,26 @@ fn two_linux_hosts_with_their_caches_on_are_late_by_their_timers_and_at_once_whe
 }
 
 #[test]
-fn a_node_that_waits_in_vain_takes_its_files_away() {
+fn a_node_without_a_peer_removes_its_files_when_it_gives_up() {
     let fs = SimFs::new(0);
     fs.create_dir_all(Path::new("/mail")).unwrap();
-    let mut party = Party::new(Path::new("/mail"), Path::new(INSIDE), "token", "a", fs.now());
+    let mut party = TwoNodeProbe::new(Path::new("/mail"), Path::new(INSIDE), "token", "a", fs.now());
     party.begin(&fs, fs.now()).unwrap();
-    assert!(matches!(party.step(&fs, fs.now(), &mut Report::default()).unwrap(), Step::Again(_)));
+    assert!(matches!(party.step(&fs, fs.now(), &mut Report::default()).unwrap(), ProbeStep::Again(_)));
     assert!(party.is_alone());
-    party.give_up(&fs).unwrap();
+    party.abandon(&fs).unwrap();
     assert!(fs.read_dir(Path::new("/mail")).unwrap().is_empty());
 }
 
 #[test]
-fn nodes_that_begin_while_others_clear_up_find_their_place() {
+fn a_probe_can_start_while_other_nodes_clean_up() {
     let fs = SimFs::new(0);
     fs.create_dir_all(Path::new("/mail")).unwrap();
     let begin_and_give_up = |token: &str, me: &str| {
         for _ in 0..25 {
-            let mut party = Party::new(Path::new("/mail"), Path::new(INSIDE), token, me, fs.now());
+            let mut party = TwoNodeProbe::new(Path::new("/mail"), Path::new(INSIDE), token, me, fs.now());
             party.begin(&fs, fs.now()).unwrap();
-            party.give_up(&fs).unwrap();
+            party.abandon(&fs).unwrap();
         }
     };
     std::thread::scope(|scope| {
@@ -311,8 +327,8 @@ fn nodes_that_begin_while_others_clear_up_find_their_place() {
 }
 
 #[test]
-fn a_node_that_starts_lets_the_directories_be_that_others_have_seen() {
+fn a_startup_probe_keeps_the_shared_parent_directories() {
     let fs = SimFs::new(5);
-    assert_eq!(codes(&tried_as(&fs, false)), []);
+    assert_eq!(codes(&run_probe_with(&fs, false)), []);
     assert!(fs.read_dir(&Path::new("/mail").join(INSIDE)).unwrap().is_empty(), "its own is gone");
 }

@@ -64,23 +64,26 @@ pub async fn delete(services: &Arc<Services>, record: &UserRecord, deletion: Del
     if time_of(services, account.id).await? >= deletion.at_us {
         return Ok(());
     }
-    let late =
-        if deletion.from.is_some() { late_mail(services, record, deletion.at_us).await? } else { Late::None };
+    let late = if deletion.from.is_some() {
+        late_mail(services, record, deletion.at_us).await?
+    } else {
+        LateMail::None
+    };
     let (user, at_us, from) = (record.user.as_str(), deletion.at_us, deletion.from.clone());
     let (fs, notes, of) = (Arc::clone(&services.directory.fs), services.directory.deleted(), record.clone());
-    if late == Late::All {
+    if late == LateMail::All {
         return on_volume(services, move || record_deletion(&*fs, notes, &of, &deletion, 0)).await;
     }
     let alternative = services.directory.alternative.as_ref();
     let alternative = alternative.and_then(|root| services.homes.home_below(root, record).ok());
     services.live.kick(user, DELETED);
     let (closed, shared) = (Arc::clone(&account), Arc::clone(services));
-    let work = services.threads.go_on(move || {
+    let work = services.threads.run_to_completion(move || {
         let uid_validity = closed.greatest_uid_validity()?;
         let (aside, roots) = set_aside(&*fs, &closed, alternative, at_us)?;
         record_deletion(&*fs, notes, &of, &deletion, uid_validity).map_err(|error| error.to_string())?;
         shared.directory.deletions.fetch_add(1, Ordering::AcqRel);
-        if late == Late::Some {
+        if late == LateMail::Some {
             tracing::error!(
                 user = of.user.as_str(),
                 kept_in = ?aside.directories,
@@ -123,29 +126,29 @@ fn set_aside(
 
 /// How much of an account's mail was saved after another site deleted the account.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Late {
+enum LateMail {
     None,
     Some,
     /// The account was created after the deletion and never replicated, for example at a newly added site.
     All,
 }
 
-async fn late_mail(services: &Services, record: &UserRecord, at_us: u64) -> Result<Late, String> {
+async fn late_mail(services: &Services, record: &UserRecord, at_us: u64) -> Result<LateMail, String> {
     let (fs, home) =
         (Arc::clone(&services.directory.fs), services.homes.home(record).map_err(|error| error.to_string())?);
     if !on_volume(services, move || fs.exists(&store::paths::Home::journal_in(&home))).await? {
-        return Ok(Late::None);
+        return Ok(LateMail::None);
     }
     // If the account cannot be opened, assume that it holds newer mail.
     let Some(snapshot) = services.open_replica(record).await.ok().and_then(|account| account.snapshot())
     else {
-        return Ok(Late::Some);
+        return Ok(LateMail::Some);
     };
     let at_s = i64::try_from(at_us / 1_000_000).unwrap_or(i64::MAX);
     on_volume(services, move || Ok(lateness(&snapshot, at_s))).await
 }
 
-fn lateness(snapshot: &Snapshot, at_s: i64) -> Late {
+fn lateness(snapshot: &Snapshot, at_s: i64) -> LateMail {
     let views = snapshot.mailboxes.values().filter_map(|entry| entry.view.as_ref());
     let late = views.flat_map(|view| view.iter()).filter(|message| message.save_date > at_s).count() as u64;
     let is_unreplicated =
@@ -153,9 +156,9 @@ fn lateness(snapshot: &Snapshot, at_s: i64) -> Late {
             shown.seen.iter().all(|(replica, _)| replica.site() == own.rid().site())
         });
     match late {
-        0 if snapshot.unnumbered == 0 => Late::None,
-        late if late == snapshot.messages && is_unreplicated => Late::All,
-        _ => Late::Some,
+        0 if snapshot.unnumbered == 0 => LateMail::None,
+        late if late == snapshot.messages && is_unreplicated => LateMail::All,
+        _ => LateMail::Some,
     }
 }
 
@@ -167,14 +170,14 @@ fn record_deletion(
     uid_validity: u32,
 ) -> nfs_compat::Result<()> {
     for site in &deletion.tell {
-        write_owed(fs, notes.clone(), site, record, deletion.at_us)?;
+        write_unconfirmed(fs, notes.clone(), site, record, deletion.at_us)?;
     }
     let id = crate::users::account_id(&record.account);
     let uid_validity = uid_validity.max(uid_validity_of(fs, &notes, id)?);
     write_note(fs, &notes, &id.to_string(), &[&deletion.at_us.to_string(), &uid_validity.to_string()])
 }
 
-fn write_owed(
+fn write_unconfirmed(
     fs: &dyn Fs,
     notes: PathBuf,
     site: &str,
@@ -187,13 +190,21 @@ fn write_owed(
 }
 
 /// Records that `site` still has to apply the deletion made at `at_us`.
-pub async fn owe(services: &Services, site: String, record: UserRecord, at_us: u64) -> Result<(), String> {
+pub async fn queue_for_site(
+    services: &Services,
+    site: String,
+    record: UserRecord,
+    at_us: u64,
+) -> Result<(), String> {
     let (fs, notes) = (Arc::clone(&services.directory.fs), services.directory.deleted());
-    on_volume(services, move || write_owed(&*fs, notes, &site, &record, at_us)).await
+    on_volume(services, move || write_unconfirmed(&*fs, notes, &site, &record, at_us)).await
 }
 
 /// Lists the deletions that `site` has not confirmed, each with the path of its record.
-pub async fn owed(services: &Services, site: &str) -> Result<Vec<(PathBuf, AccountChange)>, String> {
+pub async fn list_unconfirmed(
+    services: &Services,
+    site: &str,
+) -> Result<Vec<(PathBuf, AccountChange)>, String> {
     let (fs, notes) =
         (Arc::clone(&services.directory.fs), services.directory.deleted().join(format!("owed-{site}")));
     let read = move || {
@@ -211,7 +222,7 @@ pub async fn owed(services: &Services, site: &str) -> Result<Vec<(PathBuf, Accou
 }
 
 /// Removes the record of a deletion that the peer site has confirmed.
-pub async fn settle(services: &Services, note: PathBuf) -> Result<(), String> {
+pub async fn mark_confirmed(services: &Services, note: PathBuf) -> Result<(), String> {
     let fs = Arc::clone(&services.directory.fs);
     // Another node may also have notified the site and removed the record.
     on_volume(services, move || {

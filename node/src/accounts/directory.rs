@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 
-use auth::passdb::{Entry, Storage};
+use auth::passdb::{AccountStorage, PassdbEntry};
 use auth::{Unavailable, UserName};
 use config::{Config, MailLocation};
 use nfs_compat::{Fs, Metadata};
@@ -20,12 +20,12 @@ use tokio::sync::watch;
 
 use super::{list_notes, on_volume, read_note, write_note};
 use crate::asking::Services;
-use crate::users::{Homes, Place, account_id};
-use crate::volume_watch::{SUSPENDED, VolumeWatch};
+use crate::users::{AccountLocation, Homes, account_id};
+use crate::volume_watch::{SUSPENDED, VolumeMonitor};
 
 pub const REFRESH: Duration = Duration::from_secs(3);
 
-pub struct Directory {
+pub struct AccountDirectory {
     pub fs: Arc<dyn Fs>,
     homes: Homes,
     /// `mail.root` without `..` and symbolic links.
@@ -33,7 +33,7 @@ pub struct Directory {
     location: Option<MailLocation>,
     /// `mail.alternative`.
     pub alternative: Option<PathBuf>,
-    watch: Arc<VolumeWatch>,
+    watch: Arc<VolumeMonitor>,
     renamed: RwLock<HashMap<UserName, UserName>>,
     renames: AtomicU64,
     /// Metadata of the `renamed` directory at the last reload. The lock is held during a reload or an update.
@@ -42,9 +42,9 @@ pub struct Directory {
     pub deletions: AtomicU64,
 }
 
-impl Directory {
+impl AccountDirectory {
     /// Loads the renames from the mail volume. Blocking.
-    pub fn open(config: &Config, fs: Arc<dyn Fs>, watch: Arc<VolumeWatch>) -> nfs_compat::Result<Self> {
+    pub fn open(config: &Config, fs: Arc<dyn Fs>, watch: Arc<VolumeMonitor>) -> nfs_compat::Result<Self> {
         let homes = Homes::new(config.mail.root.clone(), config.mail.account_dir.clone());
         let real_root = std::fs::canonicalize(homes.root()).unwrap_or_else(|_| homes.root().to_owned());
         let (location, alternative) = (config.mail.location.clone(), config.mail.alternative.clone());
@@ -59,7 +59,7 @@ impl Directory {
         let (fs, path) = (&*self.fs, store::paths::renamed(self.homes.root()));
         let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
         fs.revalidate(&path)?;
-        let now = match fs.directory(&path) {
+        let now = match fs.fresh_dir_metadata(&path) {
             Err(error) if error.is_not_found() => return Ok(()),
             now => Some(now?),
         };
@@ -100,19 +100,22 @@ impl Directory {
     }
 }
 
-impl Storage for Directory {
+impl AccountStorage for AccountDirectory {
     fn renamed(&self, user: &UserName) -> Option<UserName> {
         self.renamed.read().unwrap_or_else(PoisonError::into_inner).get(user).cloned()
     }
 
-    fn renames(&self) -> u64 {
+    fn rename_version(&self) -> u64 {
         self.renames.load(Ordering::Acquire)
     }
 
-    fn place(&self, entry: &Entry) -> Option<(PathBuf, Option<PathBuf>)> {
+    fn storage_paths(&self, entry: &PassdbEntry) -> Option<(PathBuf, Option<PathBuf>)> {
         let home = self.homes.home_of(&entry.user, &entry.account, entry.home.as_deref()).ok()?;
-        let place = Place { home, mail: entry.mail.clone() };
-        let root = place.stated(self.location.as_ref(), entry.user.as_str()).ok()?.map(|stated| stated.root);
+        let place = AccountLocation { home, mail: entry.mail.clone() };
+        let root = place
+            .configured_store(self.location.as_ref(), entry.user.as_str())
+            .ok()?
+            .map(|stated| stated.root);
         // An explicit default Maildir is equivalent to no location.
         let root = root.filter(|root| *root != place.home && *root != place.home.join("Maildir"));
         // The user database may reach `mail.root` by a different path than the configuration does.
@@ -122,19 +125,21 @@ impl Storage for Directory {
         Some((real(place.home), root.map(real)))
     }
 
-    fn founder(&self, sharers: &[Entry]) -> Result<Option<usize>, Unavailable> {
-        let Some((home, _)) = sharers.first().and_then(|entry| self.place(entry)) else { return Ok(None) };
+    fn journal_owner(&self, sharers: &[PassdbEntry]) -> Result<Option<usize>, Unavailable> {
+        let Some((home, _)) = sharers.first().and_then(|entry| self.storage_paths(entry)) else {
+            return Ok(None);
+        };
         if self.watch.is_suspended() {
             return Err(Unavailable(SUSPENDED.to_owned()));
         }
-        let whose = journal::whose(&*self.fs, &Home::journal_in(&home));
+        let whose = journal::account_of(&*self.fs, &Home::journal_in(&home));
         let whose = whose.map_err(|error| Unavailable(error.to_string()))?;
         Ok(sharers.iter().position(|entry| Some(account_id(&entry.account)) == whose))
     }
 }
 
 /// Polls for renames made by other nodes until shutdown.
-pub async fn follow(services: Arc<Services>, mut ended: watch::Receiver<bool>) {
+pub async fn poll_renames(services: Arc<Services>, mut ended: watch::Receiver<bool>) {
     while tokio::time::timeout(REFRESH, ended.wait_for(|ended| *ended)).await.is_err() {
         let directory = Arc::clone(&services.directory);
         if let Err(why) = on_volume(&services, move || directory.refresh()).await {

@@ -10,7 +10,7 @@ use nfs_compat::{Fs, Result};
 use store::paths::Home;
 
 /// The directories that Roost creates in a home: the journal's first, then the stores.
-pub const OWN: [&str; 6] = [".roost", "Maildir", "mdbox", "sdbox", "mdbox.roost", "sdbox.roost"];
+pub const ROOST_DIRS: [&str; 6] = [".roost", "Maildir", "mdbox", "sdbox", "mdbox.roost", "sdbox.roost"];
 /// The directories at the root of a Maildir or a dbox.
 const STORE: [&str; 5] = ["cur", "new", "tmp", "mailboxes", "storage"];
 /// Name prefixes of a store's other files.
@@ -27,7 +27,7 @@ pub(super) fn names(fs: &dyn Fs, directory: &Path) -> Result<Vec<String>> {
 /// The directories that can hold an account's files, with its home first.
 pub(super) fn roots(home: &Home, alternative: Option<PathBuf>) -> Vec<PathBuf> {
     let stated = home
-        .stated()
+        .configured_store()
         .into_iter()
         .flat_map(|at| std::iter::once(at.root.clone()).chain(at.alternative.clone()));
     std::iter::once(home.home().to_owned()).chain(stated).chain(alternative).collect()
@@ -49,7 +49,7 @@ pub(super) fn of_account(fs: &dyn Fs, roots: &[PathBuf]) -> Result<Vec<PathBuf>>
         names.sort_by_key(|name| name != ".roost");
         for name in names {
             let path = root.join(&name);
-            let is_own = OWN.contains(&name.as_str())
+            let is_own = ROOST_DIRS.contains(&name.as_str())
                 || name == "sieve"
                 || name.starts_with(".dovecot.")
                 || (is_store && STORE_PREFIXES.iter().any(|prefix| name.starts_with(prefix)))

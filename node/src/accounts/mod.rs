@@ -23,7 +23,7 @@ const RENAMED: &str = "this account has another name now: log in again";
 impl Services {
     /// Returns the registry entry of a user's account without opening the account.
     pub async fn unopened(&self, record: &UserRecord) -> Result<Arc<Account>, String> {
-        let place = self.homes.place(record).map_err(|error| error.to_string())?;
+        let place = self.homes.location(record).map_err(|error| error.to_string())?;
         let (id, user) = (account_id(&record.account), record.user.as_str());
         if let Some(before) = self.registry.rename(id, user, &place).await {
             self.live.kick(&before, RENAMED);

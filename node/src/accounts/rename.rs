@@ -25,7 +25,7 @@ pub struct Rename {
 impl Rename {
     /// Fails with the reason if user `to` cannot be given the account of `old`.
     pub async fn check(services: &Services, old: UserRecord, to: UserName) -> Result<Self, String> {
-        let found = services.auth.lookup_or_former(to.as_str()).await.map_err(|error| error.to_string())?;
+        let found = services.auth.lookup_or_removed(to.as_str()).await.map_err(|error| error.to_string())?;
         let new = found.ok_or_else(|| format!("{to} is not a user name"))?;
         if new.account != old.account
             && (new.user != to || services.registry.has_witness(account_id(&new.account)).await?)
@@ -69,7 +69,7 @@ impl Rename {
         // After a crash between the two writes, the old name still maps to the account, so the command can be
         // repeated.
         let accounts = [(to.clone(), old.account.clone()), (old.user.clone(), successor)];
-        let work = services.threads.go_on(move || {
+        let work = services.threads.run_to_completion(move || {
             if let Some((from, into)) = homes {
                 let (fs, parent) = (&*directory.fs, into.parent().unwrap_or(&into));
                 fs.create_dir_all(parent)?;

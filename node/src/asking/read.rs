@@ -8,45 +8,57 @@ use account::MessageView;
 use account::reader::{ReadError, Reader};
 use bytes::Bytes;
 use model::MailboxId;
-use session::{Answer, Read, ReadFailed, Ticket};
+use session::{BackendReply, Read, ReadFailed, Ticket};
 use store::body::Body;
 
-use super::{Asking, Joined, OpenBody, Services, Settled, Working, ready};
+use super::{Backend, BackendFuture, BackendStep, OpenBody, Services, SessionAccount, ready};
 use crate::time;
-use crate::volume_threads::NotDone;
+use crate::volume_threads::NotRun;
 
-impl Asking {
-    pub(super) fn read(&mut self, ticket: Ticket, read: Read) -> Working {
-        let known = |joined: &Joined| joined.account.reader().or_else(|| joined.known.reader.clone());
+impl Backend {
+    pub(super) fn read(&mut self, ticket: Ticket, read: Read) -> BackendFuture {
+        let known = |joined: &SessionAccount| joined.account.reader().or_else(|| joined.known.reader.clone());
         let reader = self.joined.as_ref().and_then(known);
         let Some(reader) = reader else { return ready(ticket, read_without_account(&read)) };
         let services = Arc::clone(&self.services);
         match read {
             Read::Describe { mailbox, messages, fields } => Box::pin(async move {
-                let describe = move |now, messages: &[_]| reader.describe(now, mailbox, messages, fields);
-                (ticket, Settled::Answer(Answer::Described(read_each(&services, messages, describe).await)))
+                let describe = move |now, messages: &[_]| reader.fetch_fields(now, mailbox, messages, fields);
+                (
+                    ticket,
+                    BackendStep::Answer(BackendReply::Described(
+                        read_each(&services, messages, describe).await,
+                    )),
+                )
             }),
             Read::Search { mailbox, messages, query } => Box::pin(async move {
                 let search = move |now, messages: &[_]| reader.search(now, mailbox, messages, &query);
-                (ticket, Settled::Answer(Answer::Found(read_each(&services, messages, search).await)))
+                (
+                    ticket,
+                    BackendStep::Answer(BackendReply::Found(read_each(&services, messages, search).await)),
+                )
             }),
             Read::Place { mailbox, messages, arrangement } => Box::pin(async move {
-                if let Some(known) = reader.known_places(&messages, &arrangement) {
+                if let Some(known) = reader.cached_sort_values(&messages, &arrangement) {
                     let placed = known.into_iter().map(Ok).collect();
-                    return (ticket, Settled::Answer(Answer::Placed(placed)));
+                    return (ticket, BackendStep::Answer(BackendReply::Placed(placed)));
                 }
-                let place = move |now, messages: &[_]| reader.places(now, mailbox, messages, &arrangement);
-                (ticket, Settled::Answer(Answer::Placed(read_each(&services, messages, place).await)))
+                let place =
+                    move |now, messages: &[_]| reader.sort_values(now, mailbox, messages, &arrangement);
+                (
+                    ticket,
+                    BackendStep::Answer(BackendReply::Placed(read_each(&services, messages, place).await)),
+                )
             }),
             Read::Arrange { places, arrangement } => Box::pin(async move {
                 // CPU-bound, with no volume I/O.
-                let arranged = tokio::task::spawn_blocking(move || arrangement.arrange(places)).await;
+                let arranged = tokio::task::spawn_blocking(move || arrangement.sort(places)).await;
                 let arranged = arranged.map_err(|error| ReadFailed::Failed(error.to_string()));
-                (ticket, Settled::Answer(Answer::Arranged(arranged)))
+                (ticket, BackendStep::Answer(BackendReply::Arranged(arranged)))
             }),
             Read::Whole { mailbox, messages } => Box::pin(async move {
-                let whole = services.threads.run(move || reader.whole(mailbox, &messages)).await;
-                (ticket, Settled::Answer(Answer::Octets(whole.map(Bytes::from).map_err(not_read))))
+                let whole = services.threads.run(move || reader.read_concatenated(mailbox, &messages)).await;
+                (ticket, BackendStep::Answer(BackendReply::Octets(whole.map(Bytes::from).map_err(not_read))))
             }),
             Read::Octets { mailbox, message, offset, length } => {
                 let body =
@@ -58,12 +70,12 @@ impl Asking {
                     let begun = body.is_some();
                     let octets = move || read_octets(&reader, mailbox, &message, body, offset, length);
                     let read = if begun {
-                        services.threads.go_on(octets).await
+                        services.threads.run_to_completion(octets).await
                     } else {
                         services.threads.run(octets).await
                     };
                     let (octets, body) = read.unwrap_or_else(|why| (Err(not_read(why)), None));
-                    (ticket, Settled::Octets(octets, body))
+                    (ticket, BackendStep::Octets(octets, body))
                 })
             }
         }
@@ -110,20 +122,20 @@ fn failed(error: ReadError) -> ReadFailed {
     }
 }
 
-fn read_without_account(read: &Read) -> Answer {
+fn read_without_account(read: &Read) -> BackendReply {
     let failed = ReadFailed::Failed("the account is being opened again".into());
     match read {
-        Read::Describe { messages, .. } => Answer::Described(vec![Err(failed); messages.len()]),
-        Read::Search { messages, .. } => Answer::Found(vec![Err(failed); messages.len()]),
-        Read::Place { messages, .. } => Answer::Placed(vec![Err(failed); messages.len()]),
-        Read::Arrange { .. } => Answer::Arranged(Err(failed)),
-        Read::Octets { .. } | Read::Whole { .. } => Answer::Octets(Err(failed)),
+        Read::Describe { messages, .. } => BackendReply::Described(vec![Err(failed); messages.len()]),
+        Read::Search { messages, .. } => BackendReply::Found(vec![Err(failed); messages.len()]),
+        Read::Place { messages, .. } => BackendReply::Placed(vec![Err(failed); messages.len()]),
+        Read::Arrange { .. } => BackendReply::Arranged(Err(failed)),
+        Read::Octets { .. } | Read::Whole { .. } => BackendReply::Octets(Err(failed)),
     }
 }
 
-fn not_read(why: NotDone) -> ReadFailed {
+fn not_read(why: NotRun) -> ReadFailed {
     match why {
-        NotDone::Suspended => ReadFailed::Unavailable(why.to_string()),
-        NotDone::Died => ReadFailed::Failed(why.to_string()),
+        NotRun::Suspended => ReadFailed::Unavailable(why.to_string()),
+        NotRun::Died => ReadFailed::Failed(why.to_string()),
     }
 }

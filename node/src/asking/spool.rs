@@ -7,18 +7,18 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::join_all;
-use session::{Answer, SpoolFailed, Ticket};
+use session::{BackendReply, SpoolFailed, Ticket};
 use store::spool::Spooled;
 
-use super::{Asking, Services, Settled, Working, ready};
+use super::{Backend, BackendFuture, BackendStep, Services, ready};
 
-impl Asking {
-    pub(super) fn spool_prefix(&mut self, fields: &[u8]) -> Option<Working> {
+impl Backend {
+    pub(super) fn spool_prefix(&mut self, fields: &[u8]) -> Option<BackendFuture> {
         self.incoming.as_mut()?.prefix(fields);
         None
     }
 
-    pub(super) async fn spool_write(&mut self, ticket: Ticket, octets: Bytes) -> Option<Working> {
+    pub(super) async fn spool_write(&mut self, ticket: Ticket, octets: Bytes) -> Option<BackendFuture> {
         let mut incoming = self.incoming.take()?;
         let written = if !incoming.would_block(octets.len()) {
             incoming.write(&octets).map_err(|error| self.services.spool_failed(&error)).map(|()| incoming)
@@ -32,43 +32,44 @@ impl Asking {
                 self.incoming = Some(incoming);
                 None
             }
-            Err(failed) => Some(ready(ticket, Answer::Spooled(Err(failed)))),
+            Err(failed) => Some(ready(ticket, BackendReply::Spooled(Err(failed)))),
         }
     }
 
     /// Completes the incoming message. Also moves the complete messages in `earlier` from memory to the
     /// volume.
-    pub(super) fn spool_finish(&mut self, ticket: Ticket, earlier: Vec<Arc<Spooled>>) -> Working {
+    pub(super) fn spool_finish(&mut self, ticket: Ticket, earlier: Vec<Arc<Spooled>>) -> BackendFuture {
         let Some(incoming) = self.incoming.take() else {
             let failed = SpoolFailed::Failed("nothing was begun".into());
-            return ready(ticket, Answer::Spooled(Err(failed)));
+            return ready(ticket, BackendReply::Spooled(Err(failed)));
         };
         if self.services.registry.is_full() {
-            return ready(ticket, Answer::Spooled(Err(SpoolFailed::NoSpace)));
+            return ready(ticket, BackendReply::Spooled(Err(SpoolFailed::NoSpace)));
         }
         let services = Arc::clone(&self.services);
         // Several recipients share one file. Create it now, or their owners would all try to at once.
         let is_shared = self.recipients.len() > 1;
         if !incoming.is_on_volume() && !is_shared && earlier.is_empty() {
             let whole = incoming.complete().map(Arc::new).map_err(|error| services.spool_failed(&error));
-            return ready(ticket, Answer::Spooled(whole));
+            return ready(ticket, BackendReply::Spooled(whole));
         }
         // A delivery is synced at its final location. APPEND syncs now, because it can carry more messages
         // than can be kept open.
         let is_delivery = !self.recipients.is_empty();
         let finish = move || {
             let body = incoming.complete()?;
-            if is_delivery { body.leave_memory() } else { body.stable().map(drop) }?;
+            if is_delivery { body.spill_to_file() } else { body.durable_path().map(drop) }?;
             Ok(Arc::new(body))
         };
         Box::pin(async move {
             // If this is abandoned, the file is removed once the volume responds. It was never in a mailbox.
             let finished = services.on_volume(finish);
-            let earlier = earlier.into_iter().map(|body| services.on_volume(move || body.stable().map(drop)));
+            let earlier =
+                earlier.into_iter().map(|body| services.on_volume(move || body.durable_path().map(drop)));
             // Run concurrently, so that the disk can batch the syncs.
             let (finished, earlier) = futures::join!(finished, join_all(earlier));
             let whole = earlier.into_iter().collect::<Result<(), _>>().and(finished);
-            (ticket, Settled::Answer(Answer::Spooled(whole)))
+            (ticket, BackendStep::Answer(BackendReply::Spooled(whole)))
         })
     }
 }
@@ -85,7 +86,7 @@ impl Services {
     }
 
     fn spool_failed(&self, error: &nfs_compat::Error) -> SpoolFailed {
-        self.registry.doubt_volume();
+        self.registry.report_write_failure();
         if error.is_full() { SpoolFailed::NoSpace } else { SpoolFailed::Failed(error.to_string()) }
     }
 }

@@ -12,27 +12,27 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use locking::{BUCKETS, Locking, NodeId, Placed, Role};
+use locking::{BUCKETS, BucketPlacement, Locking, NodeId, Role};
 use tokio::sync::watch;
 
 use crate::metrics::{ByKind, Metrics};
 use crate::time;
-use plan::{Act, Balancer, Member};
+use plan::{Balancer, BalancerAction, BalancerNode};
 
 /// Interval between rounds while there is work.
-const TURN: Duration = Duration::from_millis(100);
+const ROUND_INTERVAL: Duration = Duration::from_millis(100);
 /// Interval between rounds while the bucket map does not change.
-const LOOK: Duration = Duration::from_secs(1);
+const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Balances buckets whenever this node is the leader, until shutdown.
 pub async fn run(locking: Locking, metrics: Arc<Metrics>, mut ended: watch::Receiver<bool>) {
     tokio::select! {
-        () = turns(&locking, &metrics) => {}
+        () = run_rounds(&locking, &metrics) => {}
         _ = ended.wait_for(|ended| *ended) => {}
     }
 }
 
-async fn turns(locking: &Locking, metrics: &Metrics) {
+async fn run_rounds(locking: &Locking, metrics: &Metrics) {
     let mut map = locking.map_changes();
     let began = time::now();
     let mut balancer: Option<Balancer> = None;
@@ -44,12 +44,12 @@ async fn turns(locking: &Locking, metrics: &Metrics) {
             balancer = leads.then(|| Balancer::new(BUCKETS));
         }
         let acted = match &mut balancer {
-            Some(balancer) => take_turn(balancer, locking, metrics, began).await,
+            Some(balancer) => run_round(balancer, locking, metrics, began).await,
             None => false,
         };
         let pending = balancer.as_ref().map_or(0, Balancer::pending);
         metrics.balancer_pending.set(i64::try_from(pending).unwrap_or(i64::MAX));
-        let wait = if acted || pending > 0 { TURN } else { LOOK };
+        let wait = if acted || pending > 0 { ROUND_INTERVAL } else { IDLE_INTERVAL };
         if !acted
             && pending == 0
             && tokio::time::timeout(wait, map.changed()).await.is_ok_and(|changed| changed.is_err())
@@ -57,7 +57,7 @@ async fn turns(locking: &Locking, metrics: &Metrics) {
             return;
         }
         // Map changes come in bursts, and the planner's rate limits assume this spacing.
-        tokio::time::sleep_until((turn + TURN).into()).await;
+        tokio::time::sleep_until((turn + ROUND_INTERVAL).into()).await;
     }
 }
 
@@ -67,12 +67,12 @@ fn leads(locking: &Locking) -> bool {
 }
 
 /// Plans one round and applies it. Returns whether there were any actions.
-async fn take_turn(balancer: &mut Balancer, locking: &Locking, metrics: &Metrics, began: Instant) -> bool {
-    let members: Vec<Member> = locking
+async fn run_round(balancer: &mut Balancer, locking: &Locking, metrics: &Metrics, began: Instant) -> bool {
+    let members: Vec<BalancerNode> = locking
         .nodes()
         .iter()
         .filter(|node| node.role != Role::Outside || node.session.is_some())
-        .map(|node| Member {
+        .map(|node| BalancerNode {
             node: node.id,
             live: node.session.is_some(),
             // A removed node must be drained too.
@@ -85,10 +85,10 @@ async fn take_turn(balancer: &mut Balancer, locking: &Locking, metrics: &Metrics
     let acted = !acts.is_empty();
     let mut given: BTreeMap<NodeId, usize> = BTreeMap::new();
     for act in acts {
-        if let Act::Assign { buckets, to } = &act {
+        if let BalancerAction::Assign { buckets, to } = &act {
             *given.entry(*to).or_default() += buckets.len();
         }
-        carry_out(act, balancer, locking, metrics, began).await;
+        apply(act, balancer, locking, metrics, began).await;
     }
     for (node, buckets) in given {
         tracing::info!(buckets, %node, "assigning unowned buckets to a node");
@@ -96,12 +96,18 @@ async fn take_turn(balancer: &mut Balancer, locking: &Locking, metrics: &Metrics
     acted
 }
 
-async fn carry_out(act: Act, balancer: &mut Balancer, locking: &Locking, metrics: &Metrics, began: Instant) {
+async fn apply(
+    act: BalancerAction,
+    balancer: &mut Balancer,
+    locking: &Locking,
+    metrics: &Metrics,
+    began: Instant,
+) {
     let count = |kind, count| {
         metrics.balancer_buckets.get_or_create(&ByKind { kind }).inc_by(count);
     };
     match act {
-        Act::Assign { buckets, to } => {
+        BalancerAction::Assign { buckets, to } => {
             let wanted = buckets.len();
             match locking.assign(buckets, to).await {
                 Ok(_) => {
@@ -112,13 +118,13 @@ async fn carry_out(act: Act, balancer: &mut Balancer, locking: &Locking, metrics
                 }
             }
         }
-        Act::Move { bucket, from, to } => match locking.drain(bucket, Some(to)).await {
+        BalancerAction::Move { bucket, from, to } => match locking.drain(bucket, Some(to)).await {
             Ok(()) => {
                 tracing::debug!(bucket, %from, %to, "bucket handover requested");
                 count("moved", 1);
             }
             // The bucket has moved for another reason, so do not penalize this pair of nodes.
-            Err(error) if locking.placed(bucket) != Placed::Owned(from) => {
+            Err(error) if locking.placement(bucket) != BucketPlacement::Owned(from) => {
                 tracing::debug!(bucket, %from, %error, "bucket has already left its source node");
             }
             Err(error) => {
@@ -127,7 +133,7 @@ async fn carry_out(act: Act, balancer: &mut Balancer, locking: &Locking, metrics
                 count("refused", 1);
             }
         },
-        Act::TakeBack { bucket } => {
+        BalancerAction::TakeBack { bucket } => {
             count("taken_back", 1);
             if let Err(error) = locking.drain(bucket, None).await {
                 tracing::debug!(bucket, %error, "cannot cancel a bucket handover");

@@ -18,34 +18,34 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use locking::{Bucket, Load, NodeId, Placed, share};
+use locking::{Bucket, BucketLoad, BucketPlacement, NodeId, fair_share};
 
 /// Maximum handovers per second from one node to another.
 pub const PAIR_MAX: usize = 50;
 /// Maximum handovers per second in the whole site.
 pub const SITE_MAX: usize = 200;
 /// A handover started by the balancer is cancelled after this time.
-pub const MOVE_MAX: Duration = Duration::from_secs(2);
+pub const MOVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for a handover started by an operator or a stopping node. They normally cancel their own.
-pub const OTHERS_MAX: Duration = Duration::from_secs(10);
+pub const EXTERNAL_MOVE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Buckets above its share that a node may keep.
 pub const EXCESS_MIN: usize = 16;
 /// Maximum buckets per assignment, which is one Raft entry. A few entries cover all buckets, and none is
 /// large enough to delay others.
 pub const ASSIGN_MAX: usize = 2048;
 /// How long a new leader waits for absent nodes before it assigns buckets with no known previous owner.
-pub const SETTLE: Duration = Duration::from_secs(10);
+pub const STARTUP_GRACE: Duration = Duration::from_secs(10);
 /// A handover that takes longer lowers its pair's rate.
 const SLOW: Duration = Duration::from_millis(300);
 const SECOND: Duration = Duration::from_secs(1);
 /// Planning rounds per second while there is work.
-const TURNS: usize = 10;
+const ROUNDS_PER_SECOND: usize = 10;
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 
 /// A node, as the balancer sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Member {
+pub struct BalancerNode {
     pub node: NodeId,
     pub live: bool,
     pub draining: bool,
@@ -54,7 +54,7 @@ pub struct Member {
 
 /// A planned action. Actions must be applied in the order returned.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Act {
+pub enum BalancerAction {
     /// Assign unowned buckets.
     Assign { buckets: Vec<Bucket>, to: NodeId },
     /// Ask the owner to hand the bucket over.
@@ -64,7 +64,7 @@ pub enum Act {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Pending {
+struct PendingHandover {
     from: NodeId,
     to: NodeId,
     since: Duration,
@@ -74,7 +74,7 @@ struct Pending {
 
 /// Adaptive rate limit and backoff for handovers from one node to another.
 #[derive(Clone, Debug)]
-struct Pair {
+struct PairLimiter {
     /// Handovers allowed per second.
     rate: usize,
     paused_until: Duration,
@@ -82,7 +82,7 @@ struct Pair {
     begun: VecDeque<Duration>,
 }
 
-impl Pair {
+impl PairLimiter {
     fn new() -> Self {
         Self { rate: PAIR_MAX, paused_until: Duration::ZERO, pause: PAUSE_MIN, begun: VecDeque::new() }
     }
@@ -105,7 +105,7 @@ impl Pair {
 
 /// Backoff for a bucket whose handover failed.
 #[derive(Clone, Copy, Debug)]
-struct Resting {
+struct BucketBackoff {
     until: Duration,
     rest: Duration,
 }
@@ -115,17 +115,17 @@ pub struct Balancer {
     began: Option<Duration>,
     /// Last owner of each bucket.
     owners: Vec<Option<NodeId>>,
-    pending: BTreeMap<Bucket, Pending>,
-    pairs: BTreeMap<(NodeId, NodeId), Pair>,
+    pending: BTreeMap<Bucket, PendingHandover>,
+    pairs: BTreeMap<(NodeId, NodeId), PairLimiter>,
     begun: VecDeque<Duration>,
-    resting: BTreeMap<Bucket, Resting>,
+    resting: BTreeMap<Bucket, BucketBackoff>,
     /// Nodes that crossed the excess threshold and are still above their share.
     giving: BTreeSet<NodeId>,
 }
 
 /// The eligible nodes, and each node's bucket count once pending handovers complete.
 struct Loads<'a> {
-    eligible: Vec<&'a Member>,
+    eligible: Vec<&'a BalancerNode>,
     loads: BTreeMap<NodeId, usize>,
 }
 
@@ -145,8 +145,8 @@ impl Loads<'_> {
     }
 
     /// The node's share of `total` buckets, rounded up.
-    fn share(&self, member: &Member, total: usize) -> usize {
-        share(member.weight, self.eligible.iter().map(|member| member.weight), total)
+    fn share(&self, member: &BalancerNode, total: usize) -> usize {
+        fair_share(member.weight, self.eligible.iter().map(|member| member.weight), total)
     }
 
     fn total(&self) -> usize {
@@ -154,20 +154,21 @@ impl Loads<'_> {
     }
 
     /// The node with the fewest buckets for its weight, among those that satisfy `may`.
-    fn poorest(&self, may: impl Fn(&Member) -> bool) -> Option<&Member> {
-        let by_weight = |member: &Member| (self.of(member.node) << 16) / usize::from(member.weight.max(1));
-        let load = |member: &&Member| (by_weight(member), member.node);
+    fn least_loaded(&self, may: impl Fn(&BalancerNode) -> bool) -> Option<&BalancerNode> {
+        let by_weight =
+            |member: &BalancerNode| (self.of(member.node) << 16) / usize::from(member.weight.max(1));
+        let load = |member: &&BalancerNode| (by_weight(member), member.node);
         self.eligible.iter().copied().filter(|member| may(member)).min_by_key(load)
     }
 }
 
 /// Distributes `buckets` so that each node is filled up to its share. Adjacent buckets stay together, in
 /// groups of at most [`ASSIGN_MAX`].
-pub fn share_out(buckets: &[Bucket], loads: &BTreeMap<NodeId, Load>) -> Vec<(NodeId, Vec<Bucket>)> {
+pub fn distribute(buckets: &[Bucket], loads: &BTreeMap<NodeId, BucketLoad>) -> Vec<(NodeId, Vec<Bucket>)> {
     let total = loads.values().map(|load| load.buckets).sum::<usize>() + buckets.len();
     let (mut left, mut given) = (buckets, Vec::new());
     for (node, load) in loads {
-        let share = share(load.weight, loads.values().map(|load| load.weight), total);
+        let share = fair_share(load.weight, loads.values().map(|load| load.weight), total);
         let (next, rest) = left.split_at(share.saturating_sub(load.buckets).min(left.len()));
         given.extend(next.chunks(ASSIGN_MAX).map(|buckets| (*node, buckets.to_vec())));
         left = rest;
@@ -177,7 +178,7 @@ pub fn share_out(buckets: &[Bucket], loads: &BTreeMap<NodeId, Load>) -> Vec<(Nod
 
 /// Picks the next owner of a bucket by weight, for a node that hands over all its buckets individually.
 /// `others` holds node ids and weights.
-pub fn heir(bucket: Bucket, others: &[(u8, u16)]) -> Option<u8> {
+pub fn pick_successor(bucket: Bucket, others: &[(u8, u16)]) -> Option<u8> {
     let all: u32 = others.iter().map(|(_, weight)| u32::from(*weight)).sum();
     let mut place = u32::from(bucket) % all.max(1);
     let is_it = |(_, weight): &&(u8, u16)| {
@@ -207,48 +208,59 @@ impl Balancer {
     }
 
     /// Plans one round from the current bucket map.
-    pub fn plan(&mut self, now: Duration, map: &[Placed], members: &[Member]) -> Vec<Act> {
+    pub fn plan(
+        &mut self,
+        now: Duration,
+        map: &[BucketPlacement],
+        members: &[BalancerNode],
+    ) -> Vec<BalancerAction> {
         let began = *self.began.get_or_insert(now);
         let able = || members.iter().filter(|member| member.live && member.weight > 0);
-        let mut eligible: Vec<&Member> = able().filter(|member| !member.draining).collect();
+        let mut eligible: Vec<&BalancerNode> = able().filter(|member| !member.draining).collect();
         if eligible.is_empty() {
             eligible = able().collect();
         }
         let mut acts = Vec::new();
         let mut loads = Loads { eligible, loads: BTreeMap::new() };
-        self.look(now, map, &mut loads, &mut acts);
+        self.scan_map(now, map, &mut loads, &mut acts);
         if loads.eligible.is_empty() {
             return acts;
         }
-        let settled = members.iter().all(|member| member.live) || now.saturating_sub(began) >= SETTLE;
-        self.spread(map, settled, &mut loads, &mut acts);
+        let settled = members.iter().all(|member| member.live) || now.saturating_sub(began) >= STARTUP_GRACE;
+        self.assign_free(map, settled, &mut loads, &mut acts);
         self.rebalance(now, map, members, &mut loads, &mut acts);
         acts
     }
 
     /// Updates the pending handovers from the map, cancels overdue ones, and counts each node's buckets.
-    fn look(&mut self, now: Duration, map: &[Placed], loads: &mut Loads<'_>, acts: &mut Vec<Act>) {
+    fn scan_map(
+        &mut self,
+        now: Duration,
+        map: &[BucketPlacement],
+        loads: &mut Loads<'_>,
+        acts: &mut Vec<BalancerAction>,
+    ) {
         for (bucket, placed) in (0..=Bucket::MAX).zip(map) {
             let pending = self.pending.get(&bucket).copied();
             match *placed {
-                Placed::Free => drop(self.pending.remove(&bucket)),
-                Placed::Owned(node) => {
-                    self.remember(bucket, node);
+                BucketPlacement::Free => drop(self.pending.remove(&bucket)),
+                BucketPlacement::Owned(node) => {
+                    self.record_owner(bucket, node);
                     loads.add(node, 1);
                     if let Some(pending) = pending {
                         self.pending.remove(&bucket);
                         self.ended(now, bucket, pending, node);
                     }
                 }
-                Placed::Draining { from, to } => {
-                    self.remember(bucket, from);
+                BucketPlacement::Draining { from, to } => {
+                    self.record_owner(bucket, from);
                     let receives = loads.eligible.iter().any(|member| member.node == to);
                     let known = pending.filter(|pending| pending.to == to);
-                    let others = Pending { from, to, since: now, longest: OTHERS_MAX };
+                    let others = PendingHandover { from, to, since: now, longest: EXTERNAL_MOVE_TIMEOUT };
                     let mut pending = known.unwrap_or(others);
                     loads.add(if receives { to } else { from }, 1);
                     if !receives || now.saturating_sub(pending.since) >= pending.longest {
-                        acts.push(Act::TakeBack { bucket });
+                        acts.push(BalancerAction::TakeBack { bucket });
                         // Restart the timer, so that the cancellation is repeated if it has no effect.
                         pending.since = now;
                     }
@@ -258,35 +270,42 @@ impl Balancer {
         }
     }
 
-    fn remember(&mut self, bucket: Bucket, node: NodeId) {
+    fn record_owner(&mut self, bucket: Bucket, node: NodeId) {
         if let Some(owner) = self.owners.get_mut(usize::from(bucket)) {
             *owner = Some(node);
         }
     }
 
-    fn ended(&mut self, now: Duration, bucket: Bucket, pending: Pending, owner: NodeId) {
-        let pair = self.pairs.entry((pending.from, pending.to)).or_insert_with(Pair::new);
+    fn ended(&mut self, now: Duration, bucket: Bucket, pending: PendingHandover, owner: NodeId) {
+        let pair = self.pairs.entry((pending.from, pending.to)).or_insert_with(PairLimiter::new);
         if owner == pending.to {
             pair.done(now.saturating_sub(pending.since));
             self.resting.remove(&bucket);
         } else if owner == pending.from {
             pair.failed(now);
             let rest = self.resting.get(&bucket).map_or(PAUSE_MIN, |resting| resting.rest * 2).min(PAUSE_MAX);
-            self.resting.insert(bucket, Resting { until: now + rest, rest });
+            self.resting.insert(bucket, BucketBackoff { until: now + rest, rest });
         }
     }
 
     /// Records that a handover was refused before it began.
     pub fn refused(&mut self, now: Duration, bucket: Bucket, from: NodeId, to: NodeId) {
         self.pending.remove(&bucket);
-        self.ended(now, bucket, Pending { from, to, since: now, longest: MOVE_MAX }, from);
+        self.ended(now, bucket, PendingHandover { from, to, since: now, longest: MOVE_TIMEOUT }, from);
     }
 
     /// Assigns unowned buckets, preferring their previous owner.
-    fn spread(&mut self, map: &[Placed], settled: bool, loads: &mut Loads<'_>, acts: &mut Vec<Act>) {
+    fn assign_free(
+        &mut self,
+        map: &[BucketPlacement],
+        settled: bool,
+        loads: &mut Loads<'_>,
+        acts: &mut Vec<BalancerAction>,
+    ) {
         let mut given: BTreeMap<NodeId, Vec<Bucket>> = BTreeMap::new();
         let mut homeless = Vec::new();
-        for (bucket, _) in (0..=Bucket::MAX).zip(map).filter(|(_, placed)| **placed == Placed::Free) {
+        for (bucket, _) in (0..=Bucket::MAX).zip(map).filter(|(_, placed)| **placed == BucketPlacement::Free)
+        {
             let last = self.owners.get(usize::from(bucket)).copied().flatten();
             match last {
                 // The previous owner has restarted, and no other node has warmer caches for these accounts.
@@ -311,9 +330,11 @@ impl Balancer {
             given.entry(member.node).or_default().extend(next);
         }
         for (to, buckets) in given {
-            buckets.iter().for_each(|bucket| self.remember(*bucket, to));
+            buckets.iter().for_each(|bucket| self.record_owner(*bucket, to));
             acts.extend(
-                buckets.chunks(ASSIGN_MAX).map(|buckets| Act::Assign { buckets: buckets.to_vec(), to }),
+                buckets
+                    .chunks(ASSIGN_MAX)
+                    .map(|buckets| BalancerAction::Assign { buckets: buckets.to_vec(), to }),
             );
         }
     }
@@ -322,10 +343,10 @@ impl Balancer {
     fn rebalance(
         &mut self,
         now: Duration,
-        map: &[Placed],
-        members: &[Member],
+        map: &[BucketPlacement],
+        members: &[BalancerNode],
         loads: &mut Loads<'_>,
-        acts: &mut Vec<Act>,
+        acts: &mut Vec<BalancerAction>,
     ) {
         let givers = self.givers(members, loads);
         if givers.is_empty() {
@@ -333,7 +354,7 @@ impl Balancer {
         }
         self.resting.retain(|_, resting| resting.until + PAUSE_MAX > now);
         for (bucket, placed) in (0..=Bucket::MAX).zip(map) {
-            let Placed::Owned(from) = *placed else { continue };
+            let BucketPlacement::Owned(from) = *placed else { continue };
             let Some(keeps) = givers.get(&from) else { continue };
             let rests = self.resting.get(&bucket).is_some_and(|resting| resting.until > now);
             if loads.of(from) <= *keeps || rests {
@@ -343,22 +364,24 @@ impl Balancer {
                 return;
             }
             let total = loads.total();
-            let lacks = |member: &Member| *keeps == 0 || loads.of(member.node) < loads.share(member, total);
-            let receives = |member: &Member| {
+            let lacks =
+                |member: &BalancerNode| *keeps == 0 || loads.of(member.node) < loads.share(member, total);
+            let receives = |member: &BalancerNode| {
                 member.node != from && lacks(member) && self.may_begin(now, Some((from, member.node)))
             };
-            let Some(to) = loads.poorest(receives).map(|member| member.node) else { continue };
+            let Some(to) = loads.least_loaded(receives).map(|member| member.node) else { continue };
             self.begin(now, bucket, from, to);
             loads.remove(from);
             loads.add(to, 1);
-            acts.push(Act::Move { bucket, from, to });
+            acts.push(BalancerAction::Move { bucket, from, to });
         }
     }
 
     /// The nodes that must give up buckets, with the number that each keeps.
-    fn givers(&mut self, members: &[Member], loads: &Loads<'_>) -> BTreeMap<NodeId, usize> {
+    fn givers(&mut self, members: &[BalancerNode], loads: &Loads<'_>) -> BTreeMap<NodeId, usize> {
         let mut givers = BTreeMap::new();
-        let owns_nothing = |member: &Member| !loads.eligible.iter().any(|other| other.node == member.node);
+        let owns_nothing =
+            |member: &BalancerNode| !loads.eligible.iter().any(|other| other.node == member.node);
         for member in members.iter().filter(|member| owns_nothing(member)) {
             if member.live && member.weight > 0 && loads.of(member.node) > 0 {
                 givers.insert(member.node, 0);
@@ -386,22 +409,22 @@ impl Balancer {
             |begun: &VecDeque<Duration>| begun.iter().filter(|at| now.saturating_sub(**at) < SECOND).count();
         let at_once = |begun: &VecDeque<Duration>| begun.iter().filter(|at| **at == now).count();
         let Some(pair) = pair else {
-            return recent(&self.begun) < SITE_MAX && at_once(&self.begun) < SITE_MAX / TURNS;
+            return recent(&self.begun) < SITE_MAX && at_once(&self.begun) < SITE_MAX / ROUNDS_PER_SECOND;
         };
         self.pairs.get(&pair).is_none_or(|of| {
-            let at_once_max = of.rate.div_ceil(TURNS);
+            let at_once_max = of.rate.div_ceil(ROUNDS_PER_SECOND);
             now >= of.paused_until && recent(&of.begun) < of.rate && at_once(&of.begun) < at_once_max
         })
     }
 
     fn begin(&mut self, now: Duration, bucket: Bucket, from: NodeId, to: NodeId) {
-        let pair = self.pairs.entry((from, to)).or_insert_with(Pair::new);
+        let pair = self.pairs.entry((from, to)).or_insert_with(PairLimiter::new);
         for begun in [&mut pair.begun, &mut self.begun] {
             while begun.front().is_some_and(|at| now.saturating_sub(*at) >= SECOND) {
                 begun.pop_front();
             }
             begun.push_back(now);
         }
-        self.pending.insert(bucket, Pending { from, to, since: now, longest: MOVE_MAX });
+        self.pending.insert(bucket, PendingHandover { from, to, since: now, longest: MOVE_TIMEOUT });
     }
 }

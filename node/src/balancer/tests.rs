@@ -3,18 +3,21 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use locking::{Bucket, Load, NodeId, Placed, WEIGHT};
+use locking::{Bucket, BucketLoad, BucketPlacement, DEFAULT_WEIGHT, NodeId};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
-use super::plan::{ASSIGN_MAX, Act, Balancer, EXCESS_MIN, Member, PAIR_MAX, SITE_MAX, heir, share_out};
+use super::plan::{
+    ASSIGN_MAX, Balancer, BalancerAction, BalancerNode, EXCESS_MIN, PAIR_MAX, SITE_MAX, distribute,
+    pick_successor,
+};
 
-const TURN: Duration = Duration::from_millis(100);
+const ROUND_INTERVAL: Duration = Duration::from_millis(100);
 const BUCKETS: usize = 512;
 
 /// How an owner responds to a handover request.
 #[derive(Clone, Copy)]
-enum Manners {
+enum HandoverBehaviour {
     /// Completes after this many rounds.
     HandsOver(u32),
     /// Makes no progress until the handover is cancelled.
@@ -24,25 +27,29 @@ enum Manners {
 struct World {
     random: StdRng,
     now: Duration,
-    map: Vec<Placed>,
-    members: BTreeMap<NodeId, Member>,
+    map: Vec<BucketPlacement>,
+    members: BTreeMap<NodeId, BalancerNode>,
     balancer: Balancer,
     /// Start time, source and target of recent handovers.
     begun: Vec<(Duration, NodeId, NodeId)>,
     /// Source, start time and behaviour of each handover in progress.
-    handing: BTreeMap<Bucket, (NodeId, Duration, Manners)>,
+    handing: BTreeMap<Bucket, (NodeId, Duration, HandoverBehaviour)>,
     /// One in this many handovers hangs. 0 means none.
     hangs_one_in: u32,
 }
 
 impl World {
     fn new(seed: u64, nodes: u8) -> Self {
-        let member =
-            |id| (NodeId(id), Member { node: NodeId(id), live: true, draining: false, weight: WEIGHT });
+        let member = |id| {
+            (
+                NodeId(id),
+                BalancerNode { node: NodeId(id), live: true, draining: false, weight: DEFAULT_WEIGHT },
+            )
+        };
         Self {
             random: StdRng::seed_from_u64(seed),
             now: Duration::ZERO,
-            map: vec![Placed::Free; BUCKETS],
+            map: vec![BucketPlacement::Free; BUCKETS],
             members: (1..=nodes).map(member).collect(),
             balancer: Balancer::new(BUCKETS),
             begun: Vec::new(),
@@ -52,67 +59,72 @@ impl World {
     }
 
     fn may_own(&self, node: NodeId) -> bool {
-        let eligible = |member: &Member| member.live && !member.draining;
+        let eligible = |member: &BalancerNode| member.live && !member.draining;
         let any = self.members.values().any(eligible);
         self.members.get(&node).is_some_and(|member| if any { eligible(member) } else { member.live })
     }
 
-    fn turn(&mut self) -> usize {
-        let members: Vec<Member> = self.members.values().copied().collect();
+    fn round(&mut self) -> usize {
+        let members: Vec<BalancerNode> = self.members.values().copied().collect();
         let acts = self.balancer.plan(self.now, &self.map, &members);
         let count = acts.len();
         for act in acts {
-            self.carry_out(act);
+            self.apply(act);
         }
         self.check_limits();
-        self.now += TURN;
-        self.owners_go_on();
+        self.now += ROUND_INTERVAL;
+        self.advance_handovers();
         count
     }
 
-    fn carry_out(&mut self, act: Act) {
+    fn apply(&mut self, act: BalancerAction) {
         match act {
-            Act::Assign { buckets, to } => {
+            BalancerAction::Assign { buckets, to } => {
                 assert!(self.may_own(to), "{to} is given {} buckets", buckets.len());
                 for bucket in buckets {
                     let place = &mut self.map[usize::from(bucket)];
-                    assert_eq!(*place, Placed::Free, "only what nobody holds is assigned");
-                    *place = Placed::Owned(to);
+                    assert_eq!(*place, BucketPlacement::Free, "only what nobody holds is assigned");
+                    *place = BucketPlacement::Owned(to);
                 }
             }
-            Act::Move { bucket, from, to } => {
+            BalancerAction::Move { bucket, from, to } => {
                 assert!(self.may_own(to) && from != to, "bucket {bucket} goes from {from} to {to}");
-                assert_eq!(self.map[usize::from(bucket)], Placed::Owned(from));
-                self.map[usize::from(bucket)] = Placed::Draining { from, to };
+                assert_eq!(self.map[usize::from(bucket)], BucketPlacement::Owned(from));
+                self.map[usize::from(bucket)] = BucketPlacement::Draining { from, to };
                 self.begun.push((self.now, from, to));
                 let hangs = self.hangs_one_in > 0 && self.random.random_ratio(1, self.hangs_one_in);
-                let manners =
-                    if hangs { Manners::Hangs } else { Manners::HandsOver(self.random.random_range(0..5)) };
+                let manners = if hangs {
+                    HandoverBehaviour::Hangs
+                } else {
+                    HandoverBehaviour::HandsOver(self.random.random_range(0..5))
+                };
                 self.handing.insert(bucket, (from, self.now, manners));
             }
-            Act::TakeBack { bucket } => {
-                let Placed::Draining { from, .. } = self.map[usize::from(bucket)] else {
+            BalancerAction::TakeBack { bucket } => {
+                let BucketPlacement::Draining { from, .. } = self.map[usize::from(bucket)] else {
                     panic!("only what is under way is taken back")
                 };
-                self.map[usize::from(bucket)] = Placed::Owned(from);
+                self.map[usize::from(bucket)] = BucketPlacement::Owned(from);
                 self.handing.remove(&bucket);
             }
         }
     }
 
-    fn owners_go_on(&mut self) {
+    fn advance_handovers(&mut self) {
         let now = self.now;
         self.handing.retain(|bucket, (owner, since, manners)| {
             let place = &mut self.map[usize::from(*bucket)];
-            let Placed::Draining { from, to } = *place else { return false };
+            let BucketPlacement::Draining { from, to } = *place else { return false };
             assert_eq!(from, *owner);
             match manners {
-                Manners::HandsOver(turns) if now.saturating_sub(*since) >= TURN * *turns => {
+                HandoverBehaviour::HandsOver(turns)
+                    if now.saturating_sub(*since) >= ROUND_INTERVAL * *turns =>
+                {
                     let lives = self.members.get(&to).is_some_and(|member| member.live);
-                    *place = if lives { Placed::Owned(to) } else { Placed::Free };
+                    *place = if lives { BucketPlacement::Owned(to) } else { BucketPlacement::Free };
                     false
                 }
-                Manners::HandsOver(_) | Manners::Hangs => true,
+                HandoverBehaviour::HandsOver(_) | HandoverBehaviour::Hangs => true,
             }
         });
     }
@@ -130,22 +142,24 @@ impl World {
     }
 
     fn set_live(&mut self, node: NodeId, live: bool) {
-        let new = Member { node, live, draining: false, weight: WEIGHT };
+        let new = BalancerNode { node, live, draining: false, weight: DEFAULT_WEIGHT };
         let member = self.members.entry(node).or_insert(new);
         member.live = live;
         if !live {
             for place in &mut self.map {
                 match *place {
-                    Placed::Owned(owner) | Placed::Draining { from: owner, .. } if owner == node => {
-                        *place = Placed::Free
+                    BucketPlacement::Owned(owner) | BucketPlacement::Draining { from: owner, .. }
+                        if owner == node =>
+                    {
+                        *place = BucketPlacement::Free
                     }
-                    Placed::Owned(_) | Placed::Draining { .. } | Placed::Free => {}
+                    BucketPlacement::Owned(_) | BucketPlacement::Draining { .. } | BucketPlacement::Free => {}
                 }
             }
         }
     }
 
-    fn something_happens(&mut self, nodes: u8) {
+    fn random_event(&mut self, nodes: u8) {
         let node = NodeId(self.random.random_range(1..=nodes));
         let weight = self.random.random_range(1..=1000);
         match self.random.random_range(0..7) {
@@ -160,14 +174,14 @@ impl World {
     }
 
     fn owned(&self, node: NodeId) -> usize {
-        self.map.iter().filter(|placed| **placed == Placed::Owned(node)).count()
+        self.map.iter().filter(|placed| **placed == BucketPlacement::Owned(node)).count()
     }
 
     /// Runs until the planner stays idle. Returns the number of rounds.
     fn settle(&mut self, within: u32) -> u32 {
         let mut quiet = 0;
         for turn in 0..within {
-            let acts = self.turn();
+            let acts = self.round();
             quiet = if acts == 0 && self.handing.is_empty() { quiet + 1 } else { 0 };
             // Longer than any pause.
             if quiet > 700 {
@@ -178,7 +192,7 @@ impl World {
     }
 
     fn check_settled(&self) {
-        let eligible: Vec<&Member> =
+        let eligible: Vec<&BalancerNode> =
             self.members.values().filter(|member| self.may_own(member.node)).collect();
         if eligible.is_empty() {
             return;
@@ -202,29 +216,32 @@ impl World {
 fn at_the_start_all_buckets_are_spread_in_a_few_entries() {
     for nodes in [2, 3, 5, 100, 255] {
         let mut world = World::new(1, nodes);
-        let acts = world.turn();
+        let acts = world.round();
         assert!(acts <= usize::from(nodes), "{acts} entries for {nodes} nodes");
         world.check_settled();
-        assert_eq!(world.turn(), 0, "and that is all");
+        assert_eq!(world.round(), 0, "and that is all");
     }
 }
 
 #[test]
-fn what_was_asked_for_first_stays_where_it_is() {
+fn already_owned_buckets_keep_their_owner() {
     let mut world = World::new(2, 3);
-    world.map[7] = Placed::Owned(NodeId(3));
-    world.map[9] = Placed::Owned(NodeId(3));
-    world.turn();
-    assert_eq!((world.map[7], world.map[9]), (Placed::Owned(NodeId(3)), Placed::Owned(NodeId(3))));
+    world.map[7] = BucketPlacement::Owned(NodeId(3));
+    world.map[9] = BucketPlacement::Owned(NodeId(3));
+    world.round();
+    assert_eq!(
+        (world.map[7], world.map[9]),
+        (BucketPlacement::Owned(NodeId(3)), BucketPlacement::Owned(NodeId(3)))
+    );
 }
 
 #[test]
 fn a_leader_waits_for_nodes_that_are_still_starting_but_not_for_ever() {
     let mut world = World::new(3, 3);
     world.set_live(NodeId(3), false);
-    assert_eq!(world.turn(), 0, "nobody has owned anything, and one may come");
+    assert_eq!(world.round(), 0, "nobody has owned anything, and one may come");
     world.set_live(NodeId(3), true);
-    world.turn();
+    world.round();
     assert!(world.owned(NodeId(3)) > BUCKETS / 4);
     let mut world = World::new(3, 3);
     world.set_live(NodeId(3), false);
@@ -233,35 +250,35 @@ fn a_leader_waits_for_nodes_that_are_still_starting_but_not_for_ever() {
 }
 
 #[test]
-fn what_a_dead_node_owned_goes_to_the_others_at_once_and_back_to_it_if_it_is_there_again() {
+fn buckets_of_a_dead_node_are_reassigned_at_once_unless_it_has_restarted() {
     let mut world = World::new(4, 3);
-    world.turn();
+    world.round();
     let before = world.map.clone();
     world.set_live(NodeId(2), false);
     world.set_live(NodeId(2), true);
-    assert_eq!(world.turn(), 1);
+    assert_eq!(world.round(), 1);
     assert_eq!(world.map, before, "a restart that nobody saw as an absence");
     world.set_live(NodeId(2), false);
-    assert!(world.turn() <= 2, "an entry for each other");
+    assert!(world.round() <= 2, "an entry for each other");
     world.check_settled();
 }
 
 #[test]
-fn a_node_that_is_emptied_owns_nothing_in_the_end() {
+fn a_drained_node_ends_with_no_buckets() {
     let mut world = World::new(5, 3);
-    world.turn();
+    world.round();
     world.members.get_mut(&NodeId(1)).unwrap().draining = true;
     world.settle(5000);
     assert_eq!(world.owned(NodeId(1)), 0);
 }
 
 #[test]
-fn what_is_given_away_together_makes_the_others_even() {
-    let load = |buckets| Load { buckets, weight: WEIGHT };
+fn bulk_transfer_evens_out_the_receiving_nodes() {
+    let load = |buckets| BucketLoad { buckets, weight: DEFAULT_WEIGHT };
     let loads = |of: [usize; 3]| (1..).map(NodeId).zip(of.map(load)).collect::<BTreeMap<_, _>>();
     for of in [[0, 0, 0], [100, 7, 100], [21_845, 21_846, 0], [5000, 0, 0]] {
         let buckets: Vec<Bucket> = (1000..6000).collect();
-        let given = share_out(&buckets, &loads(of));
+        let given = distribute(&buckets, &loads(of));
         let mut together: Vec<Bucket> = given.iter().flat_map(|(_, buckets)| buckets.clone()).collect();
         together.sort_unstable();
         assert_eq!(together, buckets, "each once");
@@ -273,25 +290,28 @@ fn what_is_given_away_together_makes_the_others_even() {
             assert!(gets == 0 || before + gets <= most, "{node} has {before} and gets {gets}");
         }
     }
-    assert_eq!(share_out(&[1, 2], &BTreeMap::new()), [], "there is nobody");
+    assert_eq!(distribute(&[1, 2], &BTreeMap::new()), [], "there is nobody");
 }
 
 #[test]
-fn a_node_that_comes_is_filled_up_and_nothing_goes_to_and_fro() {
+fn a_new_node_is_filled_without_moves_between_the_others() {
     let mut world = World::new(6, 3);
-    world.turn();
+    world.round();
     let before = world.map.clone();
     world.set_live(NodeId(4), true);
     world.settle(10_000);
     world.check_settled();
     let moved: Vec<_> = before.iter().zip(&world.map).filter(|(before, after)| before != after).collect();
-    assert!(moved.iter().all(|(_, after)| **after == Placed::Owned(NodeId(4))), "only the new one gets any");
+    assert!(
+        moved.iter().all(|(_, after)| **after == BucketPlacement::Owned(NodeId(4))),
+        "only the new one gets any"
+    );
 }
 
 #[test]
-fn an_owner_that_hangs_is_asked_less_and_less() {
+fn handovers_from_a_hanging_owner_back_off() {
     let mut world = World::new(7, 2);
-    world.turn();
+    world.round();
     world.hangs_one_in = 1;
     world.members.get_mut(&NodeId(1)).unwrap().draining = true;
     let mut begun = Vec::new();
@@ -299,8 +319,8 @@ fn an_owner_that_hangs_is_asked_less_and_less() {
         let before = world.now;
         let mut count = 0;
         while world.now < before + Duration::from_secs(30) {
-            world.turn();
-            count += world.begun.iter().filter(|(at, _, _)| *at + TURN == world.now).count();
+            world.round();
+            count += world.begun.iter().filter(|(at, _, _)| *at + ROUND_INTERVAL == world.now).count();
         }
         begun.push(count);
     }
@@ -311,16 +331,16 @@ fn an_owner_that_hangs_is_asked_less_and_less() {
 }
 
 #[test]
-fn whatever_happens_it_converges_within_its_limits() {
+fn random_faults_converge_within_the_rate_limits() {
     for seed in testkit::seeds(12) {
         let mut world = World::new(seed, 3);
         let nodes = world.random.random_range(2..=9);
         world.hangs_one_in = [0, 20, 3][seed as usize % 3];
         for _ in 0..400 {
             if world.random.random_ratio(1, 20) {
-                world.something_happens(nodes);
+                world.random_event(nodes);
             }
-            world.turn();
+            world.round();
         }
         world.hangs_one_in = 0;
         world.settle(40_000);
@@ -329,17 +349,17 @@ fn whatever_happens_it_converges_within_its_limits() {
 }
 
 #[test]
-fn a_second_has_no_more_hand_overs_however_often_is_looked() {
+fn the_rate_limit_holds_however_often_the_planner_runs() {
     let mut world = World::new(8, 2);
-    world.turn();
+    world.round();
     world.members.get_mut(&NodeId(1)).unwrap().draining = true;
-    let members: Vec<Member> = world.members.values().copied().collect();
+    let members: Vec<BalancerNode> = world.members.values().copied().collect();
     let mut begun = 0;
     for _ in 0..99 {
         world.now += Duration::from_millis(10);
         for act in world.balancer.plan(world.now, &world.map, &members) {
-            let Act::Move { bucket, from, to } = act else { panic!("{act:?}") };
-            world.map[usize::from(bucket)] = Placed::Draining { from, to };
+            let BalancerAction::Move { bucket, from, to } = act else { panic!("{act:?}") };
+            world.map[usize::from(bucket)] = BucketPlacement::Draining { from, to };
             begun += 1;
         }
     }
@@ -350,9 +370,9 @@ fn a_second_has_no_more_hand_overs_however_often_is_looked() {
 fn a_node_of_twice_the_weight_owns_twice_as_many() {
     let mut world = World::new(9, 3);
     world.members.get_mut(&NodeId(2)).unwrap().weight = 200;
-    world.turn();
+    world.round();
     assert_eq!([1, 2, 3].map(|node| world.owned(NodeId(node))), [128, 256, 128]);
-    assert_eq!(world.turn(), 0, "and that is all");
+    assert_eq!(world.round(), 0, "and that is all");
 
     // Node 2 is replaced by a smaller machine, and then node 1 is drained.
     world.members.get_mut(&NodeId(2)).unwrap().weight = 50;
@@ -366,40 +386,40 @@ fn a_node_of_twice_the_weight_owns_twice_as_many() {
 }
 
 #[test]
-fn a_node_that_takes_nothing_is_given_nothing_and_asked_for_nothing() {
+fn no_moves_are_planned_to_or_from_a_node_of_weight_zero() {
     let mut world = World::new(11, 3);
-    world.turn();
+    world.round();
     let before = world.owned(NodeId(2));
     world.members.get_mut(&NodeId(2)).unwrap().weight = 0;
-    assert_eq!(world.turn(), 0, "it gives up by itself what it has");
+    assert_eq!(world.round(), 0, "it gives up by itself what it has");
     assert_eq!(world.owned(NodeId(2)), before);
 
     world
         .map
         .iter_mut()
-        .filter(|placed| **placed == Placed::Owned(NodeId(2)))
-        .for_each(|placed| *placed = Placed::Free);
-    world.turn();
+        .filter(|placed| **placed == BucketPlacement::Owned(NodeId(2)))
+        .for_each(|placed| *placed = BucketPlacement::Free);
+    world.round();
     assert_eq!([1, 2, 3].map(|node| world.owned(NodeId(node))), [256, 0, 256]);
 
     // If the file server fails, every node has weight 0 and no bucket moves.
     world.members.values_mut().for_each(|member| member.weight = 0);
-    assert_eq!(world.turn(), 0);
+    assert_eq!(world.round(), 0);
 }
 
 #[test]
-fn what_a_node_gives_away_by_itself_goes_to_the_others_by_their_weights() {
-    let load = |buckets, weight| Load { buckets, weight };
+fn a_node_distributes_its_own_buckets_by_weight() {
+    let load = |buckets, weight| BucketLoad { buckets, weight };
     let loads = BTreeMap::from([(NodeId(1), load(100, 100)), (NodeId(3), load(0, 300))]);
     let buckets: Vec<Bucket> = (0..700).collect();
     let got = |node| -> usize {
-        let given = share_out(&buckets, &loads);
+        let given = distribute(&buckets, &loads);
         given.iter().filter(|(to, _)| *to == NodeId(node)).map(|(_, buckets)| buckets.len()).sum()
     };
     assert_eq!((got(1), got(3)), (100, 600));
 
     let others = [(1, 100), (3, 300)];
-    let heirs = |node| (0..4000).filter(|bucket| heir(*bucket, &others) == Some(node)).count();
+    let heirs = |node| (0..4000).filter(|bucket| pick_successor(*bucket, &others) == Some(node)).count();
     assert_eq!((heirs(1), heirs(3)), (1000, 3000));
-    assert_eq!(heir(7, &[]), None);
+    assert_eq!(pick_successor(7, &[]), None);
 }

@@ -1,14 +1,14 @@
 //! Determines which accounts a command targets, so that it can be forwarded to their owners.
 
-use super::choose::{Chosen, Place, Whom, choose_in, find_former, find_in};
+use super::choose::{SelectedUsers, UserPosition, UserSelector, find_former, find_user_in, resolve_users_in};
 use super::exit::Failure;
 use super::found::UserAndQuery;
 use super::replication::ReplicationCommand;
 use super::{Command, cluster};
-use crate::serve::Running;
+use crate::serve::NodeContext;
 
 /// The accounts that a command targets.
-pub(crate) enum About<'a> {
+pub(crate) enum CommandTarget<'a> {
     /// No account: the command concerns this node or the site.
     Nobody,
     User(&'a str),
@@ -16,16 +16,16 @@ pub(crate) enum About<'a> {
     Former(&'a str),
     /// Users selected by `-A`, `-u`, or a USER among the positional arguments in `words`.
     Chosen {
-        whom: &'a Whom,
+        whom: &'a UserSelector,
         words: &'a [String],
-        place: Place,
-        shape: Shape,
+        place: UserPosition,
+        shape: OutputShape,
     },
 }
 
 /// The output format of a command that runs for several users.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Shape {
+pub(crate) enum OutputShape {
     /// A JSON object with one entry per user, even without `--json`.
     Map,
     /// A JSON object with one entry per user if `--json` is given, and text otherwise.
@@ -34,7 +34,7 @@ pub(crate) enum Shape {
     ListIfJson,
 }
 
-impl Shape {
+impl OutputShape {
     /// The brackets that enclose the merged JSON output, or `None` for text.
     pub(crate) fn brackets(self, json: bool) -> Option<(char, char)> {
         match self {
@@ -46,59 +46,59 @@ impl Shape {
     }
 }
 
-impl<'a> About<'a> {
-    pub(crate) fn query(which: &'a UserAndQuery, shape: Shape) -> Self {
-        About::Chosen { whom: &which.whom, words: &which.words, place: Place::First, shape }
+impl<'a> CommandTarget<'a> {
+    pub(crate) fn query(which: &'a UserAndQuery, shape: OutputShape) -> Self {
+        CommandTarget::Chosen { whom: &which.whom, words: &which.words, place: UserPosition::First, shape }
     }
 
     /// Looks up the targeted users. Returns `None` if the command targets no account.
-    pub(crate) async fn find(&self, running: &Running) -> Result<Option<Chosen>, Failure> {
+    pub(crate) async fn resolve(&self, running: &NodeContext) -> Result<Option<SelectedUsers>, Failure> {
         match self {
             Self::Nobody => Ok(None),
             Self::User(user) => {
-                let users = vec![find_in(running, user).await?];
-                Ok(Some(Chosen { users, many: false, rest: Vec::new() }))
+                let users = vec![find_user_in(running, user).await?];
+                Ok(Some(SelectedUsers { users, many: false, rest: Vec::new() }))
             }
             Self::Former(user) => {
                 let users = vec![find_former(running, user).await?];
-                Ok(Some(Chosen { users, many: false, rest: Vec::new() }))
+                Ok(Some(SelectedUsers { users, many: false, rest: Vec::new() }))
             }
             Self::Chosen { whom, words, place, .. } => {
-                choose_in(running, whom, words, *place).await.map(Some)
+                resolve_users_in(running, whom, words, *place).await.map(Some)
             }
         }
     }
 }
 
 impl Command {
-    pub(crate) fn about(&self) -> About<'_> {
+    pub(crate) fn target(&self) -> CommandTarget<'_> {
         match self {
-            Self::Mailbox(command) => command.about(),
-            Self::Acl(command) => command.about(),
-            Self::Quota(command) => command.about(),
-            Self::Sieve(command) => command.about(),
-            Self::Fetch(args) => args.about(),
-            Self::Search(args) => args.about(),
-            Self::Expunge(args) => args.about(),
-            Self::Undelete(args) => args.about(),
-            Self::Move(args) => args.about(),
-            Self::Flags(command) => command.about(),
-            Self::Save(args) => args.about(),
-            Self::Adopt(args) => About::User(&args.user),
-            Self::Release(args) => About::User(&args.user),
-            Self::Altmove(args) => args.about(),
-            Self::Purge(args) => args.about(),
-            Self::Dump(args) => args.about(),
-            Self::Dsync(command) => command.about(),
-            Self::Verify(args) => args.about(),
-            Self::Journal(command) => command.about(),
-            Self::Account(command) => command.about(),
-            Self::Index(command) => command.about(),
-            Self::Explain(args) => args.about(),
-            Self::Uid(command) => command.about(),
-            Self::Replication(ReplicationCommand::Retry(args)) => About::User(&args.user),
-            Self::Replication(ReplicationCommand::Conflicts(args)) => About::User(&args.user),
-            Self::Replication(ReplicationCommand::Home(args)) => args.about(),
+            Self::Mailbox(command) => command.target(),
+            Self::Acl(command) => command.target(),
+            Self::Quota(command) => command.target(),
+            Self::Sieve(command) => command.target(),
+            Self::Fetch(args) => args.target(),
+            Self::Search(args) => args.target(),
+            Self::Expunge(args) => args.target(),
+            Self::Undelete(args) => args.target(),
+            Self::Move(args) => args.target(),
+            Self::Flags(command) => command.target(),
+            Self::Save(args) => args.target(),
+            Self::Adopt(args) => CommandTarget::User(&args.user),
+            Self::Release(args) => CommandTarget::User(&args.user),
+            Self::Altmove(args) => args.target(),
+            Self::Purge(args) => args.target(),
+            Self::Dump(args) => args.target(),
+            Self::Dsync(command) => command.target(),
+            Self::Verify(args) => args.target(),
+            Self::Journal(command) => command.target(),
+            Self::Account(command) => command.target(),
+            Self::Index(command) => command.target(),
+            Self::Explain(args) => args.target(),
+            Self::Uid(command) => command.target(),
+            Self::Replication(ReplicationCommand::Retry(args)) => CommandTarget::User(&args.user),
+            Self::Replication(ReplicationCommand::Conflicts(args)) => CommandTarget::User(&args.user),
+            Self::Replication(ReplicationCommand::Home(args)) => args.target(),
             Self::Demo(_)
             | Self::Serve(_)
             | Self::Config(_)
@@ -118,12 +118,12 @@ impl Command {
                 | ReplicationCommand::Demote(_),
             )
             | Self::Completions(_)
-            | Self::Man(_) => About::Nobody,
+            | Self::Man(_) => CommandTarget::Nobody,
         }
     }
 
     /// Whether the receiving node fans this command out to the site's other nodes.
-    pub(crate) fn has_parts(&self) -> bool {
+    pub(crate) fn fans_out(&self) -> bool {
         match self {
             Self::Who(_) | Self::Kick(_) => true,
             Self::Replication(command) => {

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use account::Request;
-use account::loss::Missing;
+use account::loss::LossReport;
 use account::restore::Restore;
 use auth::UserRecord;
 use clap::{Args, Subcommand};
@@ -17,13 +17,13 @@ use futures::FutureExt;
 use model::MailboxName;
 use serde_json::{Value, json};
 
-use super::about::{About, Shape};
-use super::choose::{Place, Whom, choose, find, open};
-use super::each::{Said, each};
+use super::about::{CommandTarget, OutputShape};
+use super::choose::{UserPosition, UserSelector, find_user, open, resolve_users};
+use super::each::{UserOutcome, for_each_user};
 use super::exit::{Exit, Failure};
 use super::output::Context;
-use super::verify::lost;
-use crate::registry::losses::{Lack, Wanted};
+use super::verify::missing_body_counts;
+use crate::registry::losses::{LossAction, LossStatus};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum AccountCommand {
@@ -67,7 +67,7 @@ pub(crate) enum AccountCommand {
 #[derive(Debug, Args)]
 pub(crate) struct RestoredArgs {
     #[command(flatten)]
-    whom: Whom,
+    whom: UserSelector,
     #[arg(value_name = "USER", required_unless_present_any = ["all", "pattern"])]
     user: Option<String>,
 }
@@ -85,17 +85,17 @@ pub(crate) struct AcceptArgs {
 }
 
 impl AccountCommand {
-    pub(crate) fn about(&self) -> About<'_> {
+    pub(crate) fn target(&self) -> CommandTarget<'_> {
         match self {
-            Self::List => About::Nobody,
-            Self::Delete(args) => About::Former(&args.user),
-            Self::Rename(args) => About::Former(&args.user),
-            Self::AcceptLoss(args) => About::User(&args.user),
-            Self::Restored(args) => About::Chosen {
+            Self::List => CommandTarget::Nobody,
+            Self::Delete(args) => CommandTarget::Former(&args.user),
+            Self::Rename(args) => CommandTarget::Former(&args.user),
+            Self::AcceptLoss(args) => CommandTarget::User(&args.user),
+            Self::Restored(args) => CommandTarget::Chosen {
                 whom: &args.whom,
                 words: args.user.as_slice(),
-                place: Place::First,
-                shape: Shape::MapIfJson,
+                place: UserPosition::First,
+                shape: OutputShape::MapIfJson,
             },
         }
     }
@@ -113,38 +113,38 @@ pub(crate) async fn run(context: &Context, command: &AccountCommand) -> Result<E
 
 async fn restored(context: &Context, args: &RestoredArgs) -> Result<Exit, Failure> {
     let words: Vec<String> = args.user.iter().cloned().collect();
-    let chosen = choose(context, &args.whom, &words, Place::First).await?;
+    let chosen = resolve_users(context, &args.whom, &words, UserPosition::First).await?;
     let many = chosen.many;
     let turn = |record: UserRecord| {
         async move {
             let text =
                 format!("{}: UIDs go on above all that were given since the backup\n", record.user.as_str());
             let one = open(context, record, many).await?;
-            one.account.losses(Wanted::PutBack).await.map_err(Failure::try_again)?;
-            Ok(Some(Said { text, value: json!({ "put_back": true }), exit: Exit::Ok }))
+            one.account.losses(LossAction::PutBack).await.map_err(Failure::try_again)?;
+            Ok(Some(UserOutcome { text, value: json!({ "put_back": true }), exit: Exit::Ok }))
         }
         .boxed()
     };
-    each(context, chosen, "restored", turn).await
+    for_each_user(context, chosen, "restored", turn).await
 }
 
 async fn accept_loss(context: &Context, args: &AcceptArgs) -> Result<Exit, Failure> {
-    let record = find(context, &args.user).await?;
+    let record = find_user(context, &args.user).await?;
     let (services, user) = (&context.running.services, record.user.as_str().to_owned());
     services.homes.home(&record).map_err(|error| Failure::new(Exit::Config, error.to_string()))?;
     let failed = |why: String| Failure::try_again(format!("{user}: {why}"));
     let account = services.unopened(&record).await.map_err(failed)?;
     let Some(lack) =
-        account.losses(if args.yes { Wanted::GoOn } else { Wanted::Look }).await.map_err(failed)?
+        account.losses(if args.yes { LossAction::GoOn } else { LossAction::Look }).await.map_err(failed)?
     else {
-        return give_up_lost(context, record, args.yes).await;
+        return accept_missing_bodies(context, record, args.yes).await;
     };
-    let mut text = sentences(&user, &lack);
+    let mut text = describe_loss(&user, &lack);
     let mut value = json!({ "user": user, "missing": value(&lack.missing), "accepted": lack.gone_on });
     if lack.gone_on {
         let one = open(context, record, false).await?;
         // Rescan, so that message files without a journal record are added as messages.
-        let snapshot = one.account.ask(Request::Observe { mailbox: None }).await?.snapshot;
+        let snapshot = one.account.request(Request::Observe { mailbox: None }).await?.snapshot;
         let (messages, mailboxes) = (snapshot.messages, snapshot.mailboxes.len());
         text.push_str(&format!("{user}: goes on with {messages} messages in {mailboxes} mailboxes\n"));
         value["messages"] = json!(messages);
@@ -153,19 +153,19 @@ async fn accept_loss(context: &Context, args: &AcceptArgs) -> Result<Exit, Failu
         context.out.print(text).await?;
         return Err(failed(format!("nothing was changed: repeat the command in {} s", seconds(wait))));
     }
-    context.say(text, value).await
+    context.respond(text, value).await
 }
 
 /// Handles missing message files in an account whose journal is intact.
-async fn give_up_lost(context: &Context, record: UserRecord, yes: bool) -> Result<Exit, Failure> {
+async fn accept_missing_bodies(context: &Context, record: UserRecord, yes: bool) -> Result<Exit, Failure> {
     let user = record.user.as_str().to_owned();
     let one = open(context, record, false).await?;
-    one.account.ask(Request::Observe { mailbox: None }).await?;
-    let spoilt = lost(&one, Restore::Spoilt { accept: yes }).await?;
-    let lost = lost(&one, if yes { Restore::GiveUpLost } else { Restore::Lost }).await?;
+    one.account.request(Request::Observe { mailbox: None }).await?;
+    let spoilt = missing_body_counts(&one, Restore::Spoilt { accept: yes }).await?;
+    let lost = missing_body_counts(&one, if yes { Restore::GiveUpLost } else { Restore::Lost }).await?;
     if lost.is_empty() && spoilt.is_empty() {
         let text = format!("{user}: nothing is missing, and nothing was changed\n");
-        return context.say(text, json!({ "user": user, "missing": null, "accepted": false })).await;
+        return context.respond(text, json!({ "user": user, "missing": null, "accepted": false })).await;
     }
     let what = if yes { "are removed, at all sites" } else { "would be removed, at all sites" };
     let line = |(name, count): (&MailboxName, &u64)| {
@@ -179,7 +179,7 @@ async fn give_up_lost(context: &Context, record: UserRecord, yes: bool) -> Resul
     let before: BTreeMap<_, _> = spoilt.iter().map(|(name, count)| (name.as_str(), count)).collect();
     let value =
         json!({ "user": user, "missing": null, "without_files": by_name, "spoilt": before, "accepted": yes });
-    context.say(lost.iter().map(line).chain(former).collect::<String>(), value).await
+    context.respond(lost.iter().map(line).chain(former).collect::<String>(), value).await
 }
 
 /// Whole seconds, rounded up.
@@ -188,8 +188,9 @@ fn seconds(wait: Duration) -> u64 {
 }
 
 /// Describes the lost and the remaining data.
-fn sentences(user: &str, lack: &Lack) -> String {
-    let Missing { witness, found, proven_lsn, mailboxes, messages, without_bytes, unnamed } = &lack.missing;
+fn describe_loss(user: &str, lack: &LossStatus) -> String {
+    let LossReport { witness, found, proven_lsn, mailboxes, messages, without_bytes, unnamed } =
+        &lack.missing;
     let counts = witness.map_or_else(
         || "nobody remembers how far the journal counted".to_owned(),
         |witness| {
@@ -218,8 +219,8 @@ fn sentences(user: &str, lack: &Lack) -> String {
     text
 }
 
-fn value(missing: &Missing) -> Value {
-    let Missing { witness, found, proven_lsn, mailboxes, messages, without_bytes, unnamed } = missing;
+fn value(missing: &LossReport) -> Value {
+    let LossReport { witness, found, proven_lsn, mailboxes, messages, without_bytes, unnamed } = missing;
     let witness = witness.map(|witness| {
         json!({
             "epoch": witness.epoch.to_string(), "segment": witness.segment, "file": witness.segment_name(),

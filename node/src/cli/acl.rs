@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 
 use account::Request;
-use account::access::{Change, Grant};
+use account::access::{Grant, RightsUpdate};
 use clap::{Args, Subcommand};
-use model::rights::{Identifier, Right, Rights, Whom};
+use model::rights::{AclSubject, Identifier, Right, Rights};
 use model::{MailboxId, MailboxName};
 use serde_json::{Value, json};
 
-use super::about::About;
-use super::choose::{One, find, open};
+use super::about::CommandTarget;
+use super::choose::{SelectedAccount, find_user, open};
 use super::exit::{Exit, Failure};
 use super::output::Context;
 use super::table::table;
@@ -76,39 +76,39 @@ pub(crate) struct RightsArgs {
 }
 
 impl AclCommand {
-    pub(crate) fn about(&self) -> About<'_> {
+    pub(crate) fn target(&self) -> CommandTarget<'_> {
         let at = match self {
             Self::Get(at) => at,
             Self::Set(args) | Self::Add(args) | Self::Remove(args) => &args.at,
             Self::Delete(args) => &args.at,
             Self::Rights(args) => &args.at,
         };
-        About::User(&at.user)
+        CommandTarget::User(&at.user)
     }
 }
 
 pub(crate) async fn run(context: &Context, command: AclCommand) -> Result<Exit, Failure> {
     match command {
         AclCommand::Get(at) => get(context, &at).await,
-        AclCommand::Set(args) => change(context, &args, Change::Replace).await,
-        AclCommand::Add(args) => change(context, &args, Change::Add).await,
-        AclCommand::Remove(args) => change(context, &args, Change::Remove).await,
+        AclCommand::Set(args) => change(context, &args, RightsUpdate::Replace).await,
+        AclCommand::Add(args) => change(context, &args, RightsUpdate::Add).await,
+        AclCommand::Remove(args) => change(context, &args, RightsUpdate::Remove).await,
         AclCommand::Delete(args) => delete(context, &args).await,
         AclCommand::Rights(args) => rights(context, &args).await,
     }
 }
 
 /// The mailbox that an ACL command operates on, with its open account.
-struct Place {
-    one: One,
+struct AclMailbox {
+    one: SelectedAccount,
     name: MailboxName,
 }
 
-impl Place {
+impl AclMailbox {
     async fn find(context: &Context, at: &MailboxArgs) -> Result<Self, Failure> {
         let name = MailboxName::new(&at.mailbox);
         let name = name.map_err(|error| Failure::usage(format!("{}: {error}", at.mailbox)))?;
-        Ok(Self { one: open(context, find(context, &at.user).await?, false).await?, name })
+        Ok(Self { one: open(context, find_user(context, &at.user).await?, false).await?, name })
     }
 
     fn owner(&self) -> &str {
@@ -122,11 +122,11 @@ impl Place {
     }
 
     /// The mailbox's ACL entries, by identifier.
-    fn entries(&self) -> Result<BTreeMap<Whom, Entry>, Failure> {
+    fn entries(&self) -> Result<BTreeMap<AclSubject, EntryRights>, Failure> {
         let (mailbox, snapshot) = (self.mailbox()?, self.one.snapshot()?);
-        let mut entries: BTreeMap<Whom, Entry> = BTreeMap::new();
+        let mut entries: BTreeMap<AclSubject, EntryRights> = BTreeMap::new();
         for (identifier, rights) in snapshot.access.get(mailbox).into_iter().flat_map(|list| list.iter()) {
-            let Identifier { whom, takes_away } = Identifier::listed(identifier);
+            let Identifier { whom, takes_away } = Identifier::of_stored(identifier);
             *entries.entry(whom).or_default().side(takes_away) = rights;
         }
         Ok(entries)
@@ -136,7 +136,7 @@ impl Place {
     fn identifier(&self, id: &str) -> Result<Identifier, Failure> {
         let identifier = Identifier::of_dovecot(id, self.owner());
         let identifier = identifier.map_err(|error| Failure::usage(error.to_string()))?;
-        if identifier.whom == Whom::Owner {
+        if identifier.whom == AclSubject::Owner {
             let message = format!("{} owns the mailbox and always has all rights", self.owner());
             return Err(Failure::new(Exit::Data, message));
         }
@@ -148,8 +148,8 @@ impl Place {
     async fn change(
         &self,
         context: &Context,
-        whom: &Whom,
-        change: Change,
+        whom: &AclSubject,
+        change: RightsUpdate,
         sides: [Option<Rights>; 2],
     ) -> Result<Exit, Failure> {
         let grant = |(rights, takes_away): (Option<Rights>, bool)| {
@@ -157,50 +157,56 @@ impl Place {
             rights.map(|rights| Grant { identifier, change, rights })
         };
         let grants = sides.into_iter().zip([false, true]).filter_map(grant).collect();
-        let done = self.one.account.ask(Request::Grant { mailbox: self.name.clone(), grants }).await?;
+        let done = self.one.account.request(Request::Grant { mailbox: self.name.clone(), grants }).await?;
         let view = done.snapshot.by_name(&self.name).and_then(|entry| entry.view.as_ref());
-        if let (Whom::User(to), Some(view)) = (whom, view) {
-            let on = done.snapshot.access.shows(view.id, to);
-            self.one.services.announce(self.one.account.user.clone(), self.name.clone(), to.clone(), on);
+        if let (AclSubject::User(to), Some(view)) = (whom, view) {
+            let on = done.snapshot.access.is_visible_to(view.id, to);
+            self.one.services.announce_share(
+                self.one.account.user.clone(),
+                self.name.clone(),
+                to.clone(),
+                on,
+            );
         }
         let entry = self.entries()?.remove(whom).unwrap_or_default();
-        let words = entry.words().join(" ");
+        let words = entry.names().join(" ");
         let words = if words.is_empty() { "not in the list any more" } else { &words };
-        context.say(format!("{}: {words}\n", whom.dovecot()), entry.json(whom)).await
+        context.respond(format!("{}: {words}\n", whom.dovecot()), entry.json(whom)).await
     }
 }
 
 /// The granted and the negative (`taken`) rights of one identifier.
 #[derive(Clone, Copy, Debug, Default)]
-struct Entry {
+struct EntryRights {
     granted: Rights,
     taken: Rights,
 }
 
-impl Entry {
+impl EntryRights {
     fn side(&mut self, takes_away: bool) -> &mut Rights {
         if takes_away { &mut self.taken } else { &mut self.granted }
     }
 
     /// The names of the rights, as `doveadm` prints them.
-    fn words(&self) -> Vec<String> {
+    fn names(&self) -> Vec<String> {
         let taken = self.taken.iter().map(|right| format!("-{}", right.dovecot()));
-        words(self.granted).map(str::to_owned).chain(taken).collect()
+        right_names(self.granted).map(str::to_owned).chain(taken).collect()
     }
 
-    fn json(&self, whom: &Whom) -> Value {
-        let [rights, taken] = [self.granted, self.taken].map(|rights| words(rights).collect::<Vec<_>>());
+    fn json(&self, whom: &AclSubject) -> Value {
+        let [rights, taken] =
+            [self.granted, self.taken].map(|rights| right_names(rights).collect::<Vec<_>>());
         json!({ "id": whom.dovecot(), "rights": rights, "taken_away": taken })
     }
 }
 
-fn words(rights: Rights) -> impl Iterator<Item = &'static str> {
+fn right_names(rights: Rights) -> impl Iterator<Item = &'static str> {
     rights.iter().map(Right::dovecot)
 }
 
 /// Parses a right's name, a single letter, or a group of letters that starts with `l`. Other groups are
 /// refused, because typos such as `wirte` also consist of valid letters.
-fn rights_of(word: &str) -> Result<Rights, Failure> {
+fn parse_rights(word: &str) -> Result<Rights, Failure> {
     match Right::of_dovecot(word) {
         Some(right) => Ok(right.into()),
         None if word == ALL => Ok(Rights::ALL),
@@ -212,26 +218,26 @@ fn rights_of(word: &str) -> Result<Rights, Failure> {
 }
 
 async fn get(context: &Context, at: &MailboxArgs) -> Result<Exit, Failure> {
-    let place = Place::find(context, at).await?;
-    let owner = (Whom::Owner, Entry { granted: Rights::ALL, taken: Rights::NONE });
-    let entries: Vec<(Whom, Entry)> = std::iter::once(owner).chain(place.entries()?).collect();
+    let place = AclMailbox::find(context, at).await?;
+    let owner = (AclSubject::Owner, EntryRights { granted: Rights::ALL, taken: Rights::NONE });
+    let entries: Vec<(AclSubject, EntryRights)> = std::iter::once(owner).chain(place.entries()?).collect();
     let rows: Vec<_> =
-        entries.iter().map(|(whom, entry)| [whom.dovecot(), entry.words().join(" ")]).collect();
+        entries.iter().map(|(whom, entry)| [whom.dovecot(), entry.names().join(" ")]).collect();
     let value = entries.iter().map(|(whom, entry)| entry.json(whom)).collect();
-    context.say(table(["ID", "RIGHTS"], &rows), value).await
+    context.respond(table(["ID", "RIGHTS"], &rows), value).await
 }
 
-async fn change(context: &Context, args: &ChangeArgs, change: Change) -> Result<Exit, Failure> {
-    let place = Place::find(context, &args.at).await?;
+async fn change(context: &Context, args: &ChangeArgs, change: RightsUpdate) -> Result<Exit, Failure> {
+    let place = AclMailbox::find(context, &args.at).await?;
     let Identifier { whom, takes_away } = place.identifier(&args.id)?;
-    let mut entry = Entry::default();
+    let mut entry = EntryRights::default();
     for word in &args.rights {
         let (is_taken, word) = word.strip_prefix('-').map_or((false, word.as_str()), |word| (true, word));
         if is_taken && takes_away {
             return Err(Failure::usage("write `-` before ID or before rights, not before both"));
         }
         let side = entry.side(is_taken || takes_away);
-        *side = *side | rights_of(word)?;
+        *side = *side | parse_rights(word)?;
     }
     // A negative identifier leaves the granted rights unchanged.
     let granted = (!takes_away).then_some(entry.granted);
@@ -239,17 +245,17 @@ async fn change(context: &Context, args: &ChangeArgs, change: Change) -> Result<
 }
 
 async fn delete(context: &Context, args: &DeleteArgs) -> Result<Exit, Failure> {
-    let place = Place::find(context, &args.at).await?;
+    let place = AclMailbox::find(context, &args.at).await?;
     let Identifier { whom, takes_away } = place.identifier(&args.id)?;
     let granted = (!takes_away).then_some(Rights::NONE);
-    place.change(context, &whom, Change::Replace, [granted, Some(Rights::NONE)]).await
+    place.change(context, &whom, RightsUpdate::Replace, [granted, Some(Rights::NONE)]).await
 }
 
 async fn rights(context: &Context, args: &RightsArgs) -> Result<Exit, Failure> {
-    let place = Place::find(context, &args.at).await?;
+    let place = AclMailbox::find(context, &args.at).await?;
     let mailbox = place.mailbox()?;
     let whom = match args.who.as_deref() {
-        None => Whom::Owner,
+        None => AclSubject::Owner,
         Some(who) => {
             let who = who.strip_prefix("user=").unwrap_or(who);
             let identifier = Identifier::of_dovecot(&format!("user={who}"), place.owner());
@@ -257,17 +263,19 @@ async fn rights(context: &Context, args: &RightsArgs) -> Result<Exit, Failure> {
         }
     };
     let rights = match whom {
-        Whom::User(user) => {
-            let who = place.one.services.who(user).await;
+        AclSubject::User(user) => {
+            let who = place.one.services.acl_identity(user).await;
             let mut who = who.map_err(|unavailable| Failure::try_again(unavailable.to_string()))?;
             who.groups.extend(args.groups.iter().cloned());
             let snapshot = place.one.snapshot()?;
             snapshot.access.get(mailbox).map_or(Rights::NONE, |list| list.rights_of(&who))
         }
         // Only `Owner` can occur here, because the identifier was parsed from a user name.
-        Whom::Owner | Whom::Anyone | Whom::Authenticated | Whom::Group(_) => Rights::ALL,
+        AclSubject::Owner | AclSubject::Anyone | AclSubject::Authenticated | AclSubject::Group(_) => {
+            Rights::ALL
+        }
     };
-    let words: Vec<_> = words(rights).collect();
+    let words: Vec<_> = right_names(rights).collect();
     let text = if words.is_empty() { "none".to_owned() } else { words.join(" ") };
-    context.say(format!("{text}\n"), json!(words)).await
+    context.respond(format!("{text}\n"), json!(words)).await
 }

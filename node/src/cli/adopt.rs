@@ -11,19 +11,19 @@ use auth::UserRecord;
 use clap::Args;
 use nfs_compat::{DiskFs, EntryKind, Fs};
 use serde_json::json;
-use store::dovecot::{self, FormerStore, Kind, Location, MaildirQuota};
+use store::dovecot::{self, LegacyStore, Location, MaildirQuota, StoreKind};
 use store::paths::Home;
-use store::stated::Stated;
+use store::stated::ConfiguredLocation;
 
 use super::Globals;
-use super::choose::{find, open};
+use super::choose::{find_user, open};
 use super::dsync::{self, DsyncCommand};
-use super::exit::{Exit, Failure, say};
+use super::exit::{Exit, Failure, print_line};
 use super::output::Context;
-use super::paths::{from_root, plain};
+use super::paths::{absolute_argument, normalize};
 use super::table::table;
 use crate::time;
-use crate::users::Place;
+use crate::users::AccountLocation;
 
 const PROGRESS_EVERY: Duration = Duration::from_millis(200);
 
@@ -46,8 +46,9 @@ pub(crate) struct AdoptArgs {
 impl AdoptArgs {
     /// The arguments to send to the node. The path is made absolute, because the node has a different working
     /// directory.
-    pub(crate) fn words(&self) -> Result<Vec<String>, Failure> {
-        let mut words = vec!["adopt".to_owned(), format!("--user={}", self.user), from_root(&self.path)?];
+    pub(crate) fn to_arguments(&self) -> Result<Vec<String>, Failure> {
+        let mut words =
+            vec!["adopt".to_owned(), format!("--user={}", self.user), absolute_argument(&self.path)?];
         words.extend(self.dry_run.then(|| "--dry-run".to_owned()));
         Ok(words)
     }
@@ -55,14 +56,14 @@ impl AdoptArgs {
 
 pub(crate) async fn run(context: &Context, args: &AdoptArgs) -> Result<Exit, Failure> {
     let services = &context.running.services;
-    let record = find(context, &args.user).await?;
-    let place = services.homes.place(&record).map_err(|error| Failure::usage(error.to_string()))?;
-    let stated = place.stated(context.running.config.mail.location.as_ref(), record.user.as_str());
+    let record = find_user(context, &args.user).await?;
+    let place = services.homes.location(&record).map_err(|error| Failure::usage(error.to_string()))?;
+    let stated = place.configured_store(context.running.config.mail.location.as_ref(), record.user.as_str());
     let home = place.home;
     let stated = stated.map_err(|error| Failure::usage(error.to_string()))?;
     let (fs, path, place) = (Arc::clone(&context.running.fs), args.path.clone(), home.clone());
-    let read = services.threads.run_command(move || look(&*fs, &place, &path, stated)).await?;
-    let Found { kind, store, quota, is_served, is_in_place } = read?;
+    let read = services.threads.run_command(move || inspect_store(&*fs, &place, &path, stated)).await?;
+    let InspectedStore { kind, store, quota, is_served, is_in_place } = read?;
     let Some(kind) = kind else { return mbox(context, args, &store).await };
     if !args.dry_run && !is_served {
         if !is_in_place {
@@ -74,20 +75,20 @@ pub(crate) async fn run(context: &Context, args: &AdoptArgs) -> Result<Exit, Fai
             return Err(Failure::usage(message));
         }
         let total = store.mailboxes.iter().map(|mailbox| mailbox.messages.len() as u64).sum();
-        take_over(context, record.clone(), total).await?;
+        open_with_progress(context, record.clone(), total).await?;
     }
     if !args.dry_run {
         // Rescan to resume an adoption that a read error interrupted, even if the account is already open.
-        open(context, record, false).await?.account.ask(Request::Observe { mailbox: None }).await?;
+        open(context, record, false).await?.account.request(Request::Observe { mailbox: None }).await?;
     }
     let (text, value) = describe(name(kind), &store, quota, args.dry_run, is_served);
-    context.say(text, value).await
+    context.respond(text, value).await
 }
 
 /// Performs a dry run without a server. The user database is not consulted: the store or its parent directory
 /// is assumed to be the home.
-pub(crate) fn dry_run_alone(args: &AdoptArgs, globals: &Globals) -> Result<Exit, Failure> {
-    let (fs, path) = (DiskFs::new(), PathBuf::from(from_root(&args.path)?));
+pub(crate) fn dry_run_offline(args: &AdoptArgs, globals: &Globals) -> Result<Exit, Failure> {
+    let (fs, path) = (DiskFs::new(), PathBuf::from(absolute_argument(&args.path)?));
     let home = if fs.exists(&Home::journal_in(&path)).unwrap_or(false) {
         &path
     } else {
@@ -95,17 +96,19 @@ pub(crate) fn dry_run_alone(args: &AdoptArgs, globals: &Globals) -> Result<Exit,
     };
     let location =
         crate::serve::load_config(&globals.config_file()).ok().and_then(|config| config.mail.location);
-    let stated =
-        Place { home: home.to_owned(), mail: None }.stated(location.as_ref(), &args.user).ok().flatten();
-    let Found { kind, store, quota, is_served, .. } = look(&fs, home, &path, stated)?;
+    let stated = AccountLocation { home: home.to_owned(), mail: None }
+        .configured_store(location.as_ref(), &args.user)
+        .ok()
+        .flatten();
+    let InspectedStore { kind, store, quota, is_served, .. } = inspect_store(&fs, home, &path, stated)?;
     let (text, value) = describe(kind.map_or("mbox", name), &store, quota, true, is_served);
-    say(if globals.json { format!("{value:#}") } else { text.trim_end().to_owned() });
+    print_line(if globals.json { format!("{value:#}") } else { text.trim_end().to_owned() });
     Ok(Exit::Ok)
 }
 
 fn describe(
     format: &str,
-    store: &FormerStore,
+    store: &LegacyStore,
     quota: Option<MaildirQuota>,
     dry_run: bool,
     is_served: bool,
@@ -126,7 +129,7 @@ fn describe(
 }
 
 /// Opens the account, which adopts the store, and reports progress.
-async fn take_over(context: &Context, record: UserRecord, total: u64) -> Result<(), Failure> {
+async fn open_with_progress(context: &Context, record: UserRecord, total: u64) -> Result<(), Failure> {
     let (account, user) = (context.running.services.unopened(&record).await, record.user.as_str());
     let account = account.map_err(|why| Failure::try_again(format!("{user}: {why}")))?;
     let mut opening = pin!(open(context, record, false));
@@ -140,19 +143,19 @@ async fn take_over(context: &Context, record: UserRecord, total: u64) -> Result<
 }
 
 /// Copies an mbox into the account, because mbox cannot be served in place.
-async fn mbox(context: &Context, args: &AdoptArgs, store: &FormerStore) -> Result<Exit, Failure> {
+async fn mbox(context: &Context, args: &AdoptArgs, store: &LegacyStore) -> Result<Exit, Failure> {
     if args.dry_run {
         let said = format!("This mbox would be copied into the account:\n{}", text(store));
-        return context.say(said, json("mbox", store, true, false)).await;
+        return context.respond(said, json("mbox", store, true, false)).await;
     }
-    dsync::run(context, &DsyncCommand::of_store(&args.user, &args.path)?).await
+    dsync::run(context, &DsyncCommand::for_store(&args.user, &args.path)?).await
 }
 
 /// The result of inspecting a store before adoption.
-struct Found {
+struct InspectedStore {
     /// `None` for an mbox.
-    kind: Option<Kind>,
-    store: FormerStore,
+    kind: Option<StoreKind>,
+    store: LegacyStore,
     quota: Option<MaildirQuota>,
     /// Whether the account has a journal of its own.
     is_served: bool,
@@ -160,7 +163,12 @@ struct Found {
     is_in_place: bool,
 }
 
-fn look(fs: &dyn Fs, home: &Path, path: &Path, stated: Option<Stated>) -> Result<Found, Failure> {
+fn inspect_store(
+    fs: &dyn Fs,
+    home: &Path,
+    path: &Path,
+    stated: Option<ConfiguredLocation>,
+) -> Result<InspectedStore, Failure> {
     let failed = |error: nfs_compat::Error| Failure::try_again(error.to_string());
     let nothing = || Failure::usage(format!("{} is not a Maildir, mdbox, sdbox or mbox", path.display()));
     let is_file = match fs.metadata(path) {
@@ -174,8 +182,9 @@ fn look(fs: &dyn Fs, home: &Path, path: &Path, stated: Option<Stated>) -> Result
         None => Location::recognise(fs, path).map_err(failed)?,
     };
     let Some(mut found) = found else {
-        let store = dovecot::read_mbox(fs, path, &time::of_local).map_err(failed)?.ok_or_else(nothing)?;
-        return Ok(Found { kind: None, store, quota: None, is_served: false, is_in_place: false });
+        let store =
+            dovecot::read_mbox(fs, path, &time::local_to_unix).map_err(failed)?.ok_or_else(nothing)?;
+        return Ok(InspectedStore { kind: None, store, quota: None, is_served: false, is_in_place: false });
     };
     let attachments = path.with_file_name("attachments");
     found.attachments = fs.exists(&attachments).map_err(failed)?.then_some(attachments);
@@ -187,25 +196,31 @@ fn look(fs: &dyn Fs, home: &Path, path: &Path, stated: Option<Stated>) -> Result
     let is_served = fs.exists(&Home::recognise(fs, home).map_err(failed)?.journal()).map_err(failed)?;
     let is_own =
         ["", "Maildir", "mdbox", "sdbox", "mail"].iter().any(|name| is_same(fs, &home.join(name), path));
-    Ok(Found { kind: Some(found.kind), store, quota, is_served, is_in_place: is_own || stated.is_some() })
+    Ok(InspectedStore {
+        kind: Some(found.kind),
+        store,
+        quota,
+        is_served,
+        is_in_place: is_own || stated.is_some(),
+    })
 }
 
 /// Whether two paths refer to the same directory, possibly through links. The ctime is compared too, because
 /// inode numbers repeat across volumes.
 fn is_same(fs: &dyn Fs, one: &Path, other: &Path) -> bool {
     let identity = |path| fs.metadata(path).ok().map(|found| (found.inode, found.changed));
-    plain(one) == plain(other) || identity(one).is_some_and(|found| Some(found) == identity(other))
+    normalize(one) == normalize(other) || identity(one).is_some_and(|found| Some(found) == identity(other))
 }
 
-fn name(kind: Kind) -> &'static str {
+fn name(kind: StoreKind) -> &'static str {
     match kind {
-        Kind::Mdbox => "mdbox",
-        Kind::Sdbox => "sdbox",
-        Kind::Maildir => "Maildir",
+        StoreKind::Mdbox => "mdbox",
+        StoreKind::Sdbox => "sdbox",
+        StoreKind::Maildir => "Maildir",
     }
 }
 
-fn text(store: &FormerStore) -> String {
+fn text(store: &LegacyStore) -> String {
     let rows: Vec<_> = store
         .mailboxes
         .iter()
@@ -223,7 +238,7 @@ fn text(store: &FormerStore) -> String {
     text
 }
 
-fn json(format: &str, store: &FormerStore, dry_run: bool, is_served: bool) -> serde_json::Value {
+fn json(format: &str, store: &LegacyStore, dry_run: bool, is_served: bool) -> serde_json::Value {
     let mailboxes = store.mailboxes.iter().map(|mailbox| {
         json!({
             "name": mailbox.name.as_str(),

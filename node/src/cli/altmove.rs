@@ -7,11 +7,11 @@ use auth::UserRecord;
 use clap::Args;
 use futures::FutureExt as _;
 use serde_json::json;
-use store::format::dbox::altmove::{Move, Moved, Way, recognise_volume};
+use store::format::dbox::altmove::{AltMove, AltMoveDirection, AltMoveProgress, recognise_volume};
 
-use super::about::{About, Shape};
-use super::choose::{Place, Whom, choose, open};
-use super::each::{Said, each};
+use super::about::{CommandTarget, OutputShape};
+use super::choose::{UserPosition, UserSelector, open, resolve_users};
+use super::each::{UserOutcome, for_each_user};
 use super::exit::{Exit, Failure};
 use super::output::Context;
 use super::when;
@@ -30,7 +30,7 @@ const FILES_AT_A_TIME: u32 = 16;
                             roost altmove [OPTIONS] -A <--before <WHEN>|--reverse>")]
 pub(crate) struct AltmoveArgs {
     #[command(flatten)]
-    whom: Whom,
+    whom: UserSelector,
     #[arg(value_name = "USER", required_unless_present_any = ["all", "pattern"])]
     user: Option<String>,
     /// Move mail saved before this time (a date, or an age such as "90d")
@@ -42,24 +42,33 @@ pub(crate) struct AltmoveArgs {
 }
 
 impl AltmoveArgs {
-    pub(crate) fn about(&self) -> About<'_> {
+    pub(crate) fn target(&self) -> CommandTarget<'_> {
         let words = self.user.as_slice();
-        About::Chosen { whom: &self.whom, words, place: Place::First, shape: Shape::MapIfJson }
+        CommandTarget::Chosen {
+            whom: &self.whom,
+            words,
+            place: UserPosition::First,
+            shape: OutputShape::MapIfJson,
+        }
     }
 }
 
 pub(crate) async fn run(context: &Context, args: &AltmoveArgs) -> Result<Exit, Failure> {
-    let chosen = choose(context, &args.whom, args.user.as_slice(), Place::First).await?;
+    let chosen = resolve_users(context, &args.whom, args.user.as_slice(), UserPosition::First).await?;
     let before = args.before.as_ref().map(|typed| {
-        when::parse(typed, time::unix_s()).ok_or_else(|| Failure::usage(format!("invalid time {typed}; use a date such as 2026-02-01 or an age such as 90d")))
+        when::parse(typed, time::unix_s()).ok_or_else(|| {
+            Failure::usage(format!(
+                "invalid time {typed}; use a date such as 2026-02-01 or an age such as 90d"
+            ))
+        })
     });
     let (before, many) = (before.transpose()?, chosen.many);
     let turn = |record: UserRecord| {
         async move {
             let user = record.user.as_str().to_owned();
-            let way = way(context, &record, before).await?;
-            match carry_out(context, record, way, many).await? {
-                Some(moved) => Ok(Some(said(&user, &moved, args.reverse))),
+            let way = move_direction(context, &record, before).await?;
+            match move_files(context, record, way, many).await? {
+                Some(moved) => Ok(Some(summarize(&user, &moved, args.reverse))),
                 None if many => Ok(None),
                 None => {
                     let why = "only an mdbox or sdbox that Roost writes has an alternative storage";
@@ -69,13 +78,17 @@ pub(crate) async fn run(context: &Context, args: &AltmoveArgs) -> Result<Exit, F
         }
         .boxed()
     };
-    each(context, chosen, "altmove", turn).await
+    for_each_user(context, chosen, "altmove", turn).await
 }
 
 /// Moves go to the alternative storage if `before` is given, and back otherwise. Moving back needs no path,
 /// because each store records where its files are.
-async fn way(context: &Context, record: &UserRecord, before: Option<i64>) -> Result<Way, Failure> {
-    let Some(before_unix_s) = before else { return Ok(Way::Back) };
+async fn move_direction(
+    context: &Context,
+    record: &UserRecord,
+    before: Option<i64>,
+) -> Result<AltMoveDirection, Failure> {
+    let Some(before_unix_s) = before else { return Ok(AltMoveDirection::Back) };
     let (config, services) = (&context.running.config, &context.running.services);
     // Stores record this path, so it must not depend on the working directory.
     let Some(Ok(alternative)) = config.mail.alternative.as_ref().map(std::path::absolute) else {
@@ -87,16 +100,16 @@ async fn way(context: &Context, record: &UserRecord, before: Option<i64>) -> Res
         (Arc::clone(&context.running.fs), config.mail.root.clone(), config.cluster.site.clone());
     let recognise = move || recognise_volume(&*fs, &root, &alternative, &site);
     services.threads.run_command(recognise).await?.map_err(failed)?;
-    Ok(Way::Out { home, before_unix_s })
+    Ok(AltMoveDirection::Out { home, before_unix_s })
 }
 
 /// Moves one account's files. Returns `None` for a Maildir account.
-async fn carry_out(
+async fn move_files(
     context: &Context,
     record: UserRecord,
-    way: Way,
+    way: AltMoveDirection,
     many: bool,
-) -> Result<Option<Moved>, Failure> {
+) -> Result<Option<AltMoveProgress>, Failure> {
     let threads = &context.running.services.threads;
     let one = open(context, record, many).await?;
     // Marks the account as in use for the duration of the move.
@@ -106,17 +119,17 @@ async fn carry_out(
     let reader = one.reader()?;
     let plan = move || altmove::plan(&snapshot, &reader, &way, Now { unix_us: time::unix_us() });
     let Some(mut moving) = threads.run_command(plan).await?.map_err(failed)? else { return Ok(None) };
-    let total = moving.left();
-    while moving.left() > 0 {
-        moving = threads.run_command(move || some_more(moving)).await?.map_err(failed)?;
+    let total = moving.remaining();
+    while moving.remaining() > 0 {
+        moving = threads.run_command(move || move_batch(moving)).await?.map_err(failed)?;
         if !many {
-            context.out.progress(total - moving.left(), total, "files", "altmove").await?;
+            context.out.progress(total - moving.remaining(), total, "files", "altmove").await?;
         }
     }
     Ok(Some(moving.moved().clone()))
 }
 
-fn some_more(mut moving: Move) -> nfs_compat::Result<Move> {
+fn move_batch(mut moving: AltMove) -> nfs_compat::Result<AltMove> {
     for _ in 0..FILES_AT_A_TIME {
         moving.step()?;
     }
@@ -127,7 +140,11 @@ fn failed(error: nfs_compat::Error) -> Failure {
     Failure::new(Exit::Disk, error.to_string())
 }
 
-fn said(user: &str, Moved { files, bytes, damaged }: &Moved, is_back: bool) -> Said {
+fn summarize(
+    user: &str,
+    AltMoveProgress { files, bytes, damaged }: &AltMoveProgress,
+    is_back: bool,
+) -> UserOutcome {
     let way = if is_back { "back from" } else { "to" };
     let mut text = format!("{user}: {files} files of {bytes} bytes moved {way} the alternative storage\n");
     let damaged: Vec<_> = damaged.iter().map(|file| file.display().to_string()).collect();
@@ -137,5 +154,5 @@ fn said(user: &str, Moved { files, bytes, damaged }: &Moved, is_back: bool) -> S
         ));
     }
     let exit = if damaged.is_empty() { Exit::Ok } else { Exit::Data };
-    Said { text, value: json!({ "files": files, "bytes": bytes, "damaged": damaged }), exit }
+    UserOutcome { text, value: json!({ "files": files, "bytes": bytes, "damaged": damaged }), exit }
 }

@@ -2,19 +2,19 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 
-use auth::{Facts, Outcome, Password};
+use auth::{LoginContext, LoginOutcome, Password};
 use clap::{Args, Subcommand};
 use serde_json::json;
 
 use super::exit::{Exit, Failure};
 use super::lock;
 use super::output::Context;
-use crate::router::Owner;
+use crate::router::OwnerNode;
 use crate::time;
 use crate::users::account_id;
 
 /// The address that failed test logins are charged to. No real client has it, so a test never delays one.
-const NOWHERE: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
+const TEST_ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum AuthCommand {
@@ -31,7 +31,7 @@ pub(crate) struct TestArgs {
 }
 
 /// Builds the arguments of `auth test`, including the password.
-pub(crate) fn words(user: &str, password: String, json: bool) -> Vec<String> {
+pub(crate) fn test_arguments(user: &str, password: String, json: bool) -> Vec<String> {
     let mut words = vec!["auth".to_owned(), "test".to_owned()];
     words.extend(json.then(|| "--json".to_owned()));
     words.extend(["--".to_owned(), user.to_owned(), password]);
@@ -41,28 +41,28 @@ pub(crate) fn words(user: &str, password: String, json: bool) -> Vec<String> {
 pub(crate) async fn test(context: &Context, args: &TestArgs) -> Result<Exit, Failure> {
     let Some(password) = &args.password else { return Err(Failure::usage("no password was given")) };
     let services = &context.running.services;
-    let facts = Facts { service: "auth-test", remote: NOWHERE, tls: true };
+    let facts = LoginContext { service: "auth-test", remote: TEST_ADDRESS, tls: true };
     let password = Password::new(password.as_str());
     let checked = services.auth.login(&args.user, &password, &facts, time::now()).await;
     let record = match checked.outcome {
-        Outcome::Ok(record) => record,
-        Outcome::BadCredentials => {
-            let why = services.auth.explain_failure(&args.user, NOWHERE).await;
+        LoginOutcome::Ok(record) => record,
+        LoginOutcome::BadCredentials => {
+            let why = services.auth.explain_failure(&args.user, TEST_ADDRESS).await;
             let why = why.map_err(|unavailable| Failure::try_again(unavailable.to_string()))?;
             return Err(Failure::new(Exit::NotPermitted, why));
         }
-        Outcome::Disabled => return Err(Failure::new(Exit::NotPermitted, "this user may not log in")),
-        Outcome::PlaintextForbidden => {
+        LoginOutcome::Disabled => return Err(Failure::new(Exit::NotPermitted, "this user may not log in")),
+        LoginOutcome::PlaintextForbidden => {
             return Err(Failure::new(Exit::NotPermitted, "plaintext passwords are not allowed here"));
         }
-        Outcome::TemporaryFailure(reason) => return Err(Failure::try_again(reason)),
+        LoginOutcome::TemporaryFailure(reason) => return Err(Failure::try_again(reason)),
     };
     let home = services.homes.home(&record).map_err(|error| Failure::new(Exit::Config, error.to_string()))?;
     let user = record.user.as_str();
     let owner = match services.router.owner(account_id(&record.account)) {
-        Owner::Here => Some(context.running.config.node.id),
-        Owner::Node(node) => Some(node),
-        Owner::Nobody => None,
+        OwnerNode::Here => Some(context.running.config.node.id),
+        OwnerNode::Node(node) => Some(node),
+        OwnerNode::Nobody => None,
     };
     let lives = owner.map_or_else(
         || "no node owns the account now".to_owned(),
@@ -70,5 +70,5 @@ pub(crate) async fn test(context: &Context, args: &TestArgs) -> Result<Exit, Fai
     );
     let text = format!("{user} may log in; home {}; {lives}\n", home.display());
     let home = home.to_string_lossy();
-    context.say(text, json!({ "user": user, "home": home, "extra": record.extra, "owner": owner })).await
+    context.respond(text, json!({ "user": user, "home": home, "extra": record.extra, "owner": owner })).await
 }

@@ -13,11 +13,11 @@ use super::output::Context;
 use super::wildcard;
 use crate::asking::Services;
 use crate::registry::Account;
-use crate::serve::Running;
+use crate::serve::NodeContext;
 
 /// Options that select users instead of USER.
 #[derive(Clone, Debug, Default, Args)]
-pub(crate) struct Whom {
+pub(crate) struct UserSelector {
     /// Select all users instead of USER
     #[arg(short = 'A', long = "all", display_order = 800)]
     all: bool,
@@ -27,7 +27,7 @@ pub(crate) struct Whom {
 }
 
 /// The selected users and the remaining positional arguments.
-pub(crate) struct Chosen {
+pub(crate) struct SelectedUsers {
     pub(crate) users: Vec<UserRecord>,
     /// True for `-A` or a wildcard pattern, even if only one user matches. The output then names each user.
     pub(crate) many: bool,
@@ -36,21 +36,21 @@ pub(crate) struct Chosen {
 
 /// Where USER may appear among the positional arguments.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Place {
+pub(crate) enum UserPosition {
     First,
     FirstOrLast,
 }
 
 /// One user's open account.
 #[derive(Clone)]
-pub(crate) struct One {
+pub(crate) struct SelectedAccount {
     pub(crate) record: UserRecord,
     pub(crate) account: Arc<Account>,
     pub(crate) services: Arc<Services>,
     pub(crate) many: bool,
 }
 
-impl One {
+impl SelectedAccount {
     pub(crate) fn name(&self) -> &str {
         self.record.user.as_str()
     }
@@ -69,62 +69,66 @@ impl One {
     }
 }
 
-impl Whom {
+impl UserSelector {
     pub(crate) fn is_given(&self) -> bool {
         self.all || self.pattern.is_some()
     }
 }
 
 /// Resolves the selection. In one step of a forwarded multi-user command, returns only that step's user.
-pub(crate) async fn choose(
+pub(crate) async fn resolve_users(
     context: &Context,
-    whom: &Whom,
+    whom: &UserSelector,
     words: &[String],
-    place: Place,
-) -> Result<Chosen, Failure> {
-    match context.one_of_many() {
-        Some(user) => {
-            Ok(Chosen { users: vec![find(context, user).await?], many: true, rest: words.to_vec() })
-        }
-        None => choose_in(&context.running, whom, words, place).await,
+    place: UserPosition,
+) -> Result<SelectedUsers, Failure> {
+    match context.step_user() {
+        Some(user) => Ok(SelectedUsers {
+            users: vec![find_user(context, user).await?],
+            many: true,
+            rest: words.to_vec(),
+        }),
+        None => resolve_users_in(&context.running, whom, words, place).await,
     }
 }
 
 /// Resolves the whole selection, regardless of forwarding.
-pub(super) async fn choose_in(
-    context: &Running,
-    whom: &Whom,
+pub(super) async fn resolve_users_in(
+    context: &NodeContext,
+    whom: &UserSelector,
     words: &[String],
-    place: Place,
-) -> Result<Chosen, Failure> {
+    place: UserPosition,
+) -> Result<SelectedUsers, Failure> {
     if let Some(pattern) = whom.pattern.as_deref().filter(|pattern| !pattern.contains(['*', '?'])) {
-        let users = vec![find_in(context, pattern).await?];
-        return Ok(Chosen { users, many: false, rest: words.to_vec() });
+        let users = vec![find_user_in(context, pattern).await?];
+        return Ok(SelectedUsers { users, many: false, rest: words.to_vec() });
     }
     if whom.is_given() {
         let pattern = whom.pattern.as_deref().unwrap_or("*").to_ascii_lowercase();
         let users = matching(context, &pattern).await?;
-        return Ok(Chosen { users, many: true, rest: words.to_vec() });
+        return Ok(SelectedUsers { users, many: true, rest: words.to_vec() });
     }
     let Some((first, rest)) = words.split_first() else {
         return Err(Failure::usage("specify USER, -A for all users, or -u PATTERN"));
     };
-    match (find_in(context, first).await, rest.split_last()) {
-        (Ok(user), _) => Ok(Chosen { users: vec![user], many: false, rest: rest.to_vec() }),
-        (Err(failure), Some((last, _))) if place == Place::FirstOrLast && failure.exit == Exit::NoUser => {
-            let user = find_in(context, last).await.map_err(|_| failure)?;
-            Ok(Chosen { users: vec![user], many: false, rest: words[..words.len() - 1].to_vec() })
+    match (find_user_in(context, first).await, rest.split_last()) {
+        (Ok(user), _) => Ok(SelectedUsers { users: vec![user], many: false, rest: rest.to_vec() }),
+        (Err(failure), Some((last, _)))
+            if place == UserPosition::FirstOrLast && failure.exit == Exit::NoUser =>
+        {
+            let user = find_user_in(context, last).await.map_err(|_| failure)?;
+            Ok(SelectedUsers { users: vec![user], many: false, rest: words[..words.len() - 1].to_vec() })
         }
         (Err(failure), _) => Err(failure),
     }
 }
 
 /// Looks up a user by name.
-pub(crate) async fn find(context: &Context, user: &str) -> Result<UserRecord, Failure> {
-    find_in(&context.running, user).await
+pub(crate) async fn find_user(context: &Context, user: &str) -> Result<UserRecord, Failure> {
+    find_user_in(&context.running, user).await
 }
 
-pub(super) async fn find_in(running: &Running, user: &str) -> Result<UserRecord, Failure> {
+pub(super) async fn find_user_in(running: &NodeContext, user: &str) -> Result<UserRecord, Failure> {
     match running.services.auth.lookup(user).await {
         Ok(Some(record)) => Ok(record),
         Ok(None) => Err(Failure::no_user(user)),
@@ -133,14 +137,14 @@ pub(super) async fn find_in(running: &Running, user: &str) -> Result<UserRecord,
 }
 
 /// Looks up a user who may have been removed from the user database.
-pub(crate) async fn find_former(running: &Running, user: &str) -> Result<UserRecord, Failure> {
-    let found = running.services.auth.lookup_or_former(user).await;
+pub(crate) async fn find_former(running: &NodeContext, user: &str) -> Result<UserRecord, Failure> {
+    let found = running.services.auth.lookup_or_removed(user).await;
     found
         .map_err(|unavailable| Failure::try_again(unavailable.to_string()))?
         .ok_or_else(|| Failure::no_user(user))
 }
 
-async fn matching(running: &Running, pattern: &str) -> Result<Vec<UserRecord>, Failure> {
+async fn matching(running: &NodeContext, pattern: &str) -> Result<Vec<UserRecord>, Failure> {
     let names = running.services.auth.users().await;
     let names = names.map_err(|unavailable| Failure::try_again(unavailable.to_string()))?;
     let names = names.into_iter().map(|listed| listed.user);
@@ -148,7 +152,7 @@ async fn matching(running: &Running, pattern: &str) -> Result<Vec<UserRecord>, F
     let mut users = Vec::new();
     for name in names {
         // Skip users that were removed after the list was read.
-        match find_in(running, name.as_str()).await {
+        match find_user_in(running, name.as_str()).await {
             Err(failure) if failure.exit == Exit::NoUser => {}
             found => users.push(found?),
         }
@@ -159,25 +163,29 @@ async fn matching(running: &Running, pattern: &str) -> Result<Vec<UserRecord>, F
     Ok(users)
 }
 
-pub(crate) async fn open(context: &Context, record: UserRecord, many: bool) -> Result<One, Failure> {
+pub(crate) async fn open(
+    context: &Context,
+    record: UserRecord,
+    many: bool,
+) -> Result<SelectedAccount, Failure> {
     let opened = context.running.services.open(&record).await;
     let account =
         opened.map_err(|reason| Failure::try_again(format!("{}: {reason}", record.user.as_str())))?;
-    Ok(One { record, account, services: Arc::clone(&context.running.services), many })
+    Ok(SelectedAccount { record, account, services: Arc::clone(&context.running.services), many })
 }
 
 /// A command's output for one user, as text and as JSON.
-pub(crate) struct Told {
+pub(crate) struct UserOutput {
     pub(crate) text: String,
     pub(crate) value: Value,
 }
 
 /// Opens each selected account, runs `each` on it and prints the output. Continues after a failure, and
 /// returns the exit code of the first one.
-pub(crate) async fn tell_each<'a>(
+pub(crate) async fn for_each_account<'a>(
     context: &'a Context,
-    chosen: Chosen,
-    each: impl Fn(One) -> BoxFuture<'a, Result<Told, Failure>>,
+    chosen: SelectedUsers,
+    each: impl Fn(SelectedAccount) -> BoxFuture<'a, Result<UserOutput, Failure>>,
 ) -> Result<Exit, Failure> {
     let many = chosen.many;
     let mut exit = Exit::Ok;

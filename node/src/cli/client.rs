@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 use rpc::admin::{AdminClient, CallError, ConnectError, Event};
 
 use super::auth::{self, AuthCommand};
-use super::exit::{Exit, Failure, complain};
-use super::progress::Display;
+use super::exit::{Exit, Failure, eprint_line};
+use super::progress::ProgressDisplay;
 use super::sieve::SieveCommand;
 use super::{Command, Globals, prompt};
 use crate::serve::load_config;
@@ -21,13 +21,13 @@ pub(crate) fn run(command: &Command, globals: &Globals, words: Vec<OsString>) ->
         && args.dry_run
         && !socket.as_ref().is_ok_and(|socket| std::os::unix::net::UnixStream::connect(socket).is_ok())
     {
-        return super::adopt::dry_run_alone(args, globals);
+        return super::adopt::dry_run_offline(args, globals);
     }
     let socket = socket?;
     let arguments = arguments(command, globals, words)?;
     let takes_input = matches!(command, Command::Save(_) | Command::Sieve(SieveCommand::Put(_)));
     if takes_input && std::io::stdin().is_terminal() {
-        complain("roost: reading from the terminal; end it with Ctrl-D");
+        eprint_line("roost: reading from the terminal; end it with Ctrl-D");
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let outcome = runtime.block_on(call(&socket, arguments, takes_input));
@@ -42,15 +42,15 @@ fn arguments(command: &Command, globals: &Globals, words: Vec<OsString>) -> Resu
         && args.password.is_none()
     {
         let password = prompt::password("Password: ")?;
-        return Ok(auth::words(&args.user, password, globals.json));
+        return Ok(auth::test_arguments(&args.user, password, globals.json));
     }
     let with_json =
         |words: Vec<String>| globals.json.then(|| "--json".to_owned()).into_iter().chain(words).collect();
     if let Command::Adopt(args) = command {
-        return args.words().map(with_json);
+        return args.to_arguments().map(with_json);
     }
     if let Command::Release(args) = command {
-        return args.words().map(with_json);
+        return args.to_arguments().map(with_json);
     }
     let word =
         |word: OsString| word.into_string().map_err(|word| Failure::usage(format!("{word:?} is not UTF-8")));
@@ -79,7 +79,7 @@ async fn call(socket: &Path, arguments: Vec<String>, takes_input: bool) -> Resul
     } else {
         client.run(arguments, tokio::io::empty()).await?
     };
-    let mut display = Display::default();
+    let mut display = ProgressDisplay::default();
     loop {
         let event = tokio::select! {
             event = replies.next() => event?,

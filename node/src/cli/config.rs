@@ -7,9 +7,9 @@ use config::Config;
 use serde_json::{Value, json};
 
 use super::Globals;
-use super::exit::{Exit, Failure, complain, say};
+use super::exit::{Exit, Failure, eprint_line, print_line};
 use super::output::Context;
-use super::preflight::{self, Report};
+use super::preflight::{self, PreflightReport};
 use crate::reload;
 use crate::serve::load_config;
 
@@ -48,22 +48,22 @@ pub(crate) struct ShowArgs {
 
 pub(crate) fn check(args: &FileArgs, globals: &Globals) -> Result<Exit, Failure> {
     let file = args.file.clone().unwrap_or_else(|| globals.config_file());
-    let Report { mistakes, warnings, users, locked_out, weak_hashes } = match load_config(&file) {
-        Ok(_) if args.syntax_only => Report::default(),
+    let PreflightReport { mistakes, warnings, users, locked_out, weak_hashes } = match load_config(&file) {
+        Ok(_) if args.syntax_only => PreflightReport::default(),
         Ok(config) => preflight::examine(&config),
-        Err(mistakes) => Report { mistakes, ..Report::default() },
+        Err(mistakes) => PreflightReport { mistakes, ..PreflightReport::default() },
     };
     let ok = mistakes.is_empty();
     if globals.json {
         let value = json!({
             "ok": ok, "mistakes": mistakes, "warnings": warnings, "users": users, "locked_out": locked_out, "weak_hashes": weak_hashes,
         });
-        say(format_args!("{value:#}"));
+        print_line(format_args!("{value:#}"));
     } else {
-        mistakes.iter().for_each(complain);
-        warnings.iter().for_each(|warning| complain(format_args!("warning: {warning}")));
+        mistakes.iter().for_each(eprint_line);
+        warnings.iter().for_each(|warning| eprint_line(format_args!("warning: {warning}")));
         if ok {
-            say(format_args!("{}: ok", file.display()));
+            print_line(format_args!("{}: ok", file.display()));
         }
     }
     Ok(if ok { Exit::Ok } else { Exit::Config })
@@ -78,9 +78,9 @@ pub(crate) fn show(args: &ShowArgs, globals: &Globals) -> Result<Exit, Failure> 
         let table: Value = toml::from_str(&text).map_err(|error| {
             Failure::new(Exit::Software, format!("cannot parse the generated TOML: {error}"))
         })?;
-        say(format_args!("{table:#}"));
+        print_line(format_args!("{table:#}"));
     } else {
-        say(text.trim_end());
+        print_line(text.trim_end());
     }
     Ok(Exit::Ok)
 }
@@ -100,5 +100,7 @@ pub(crate) async fn reload(context: &Context) -> Result<Exit, Failure> {
     if text.is_empty() {
         text.push_str("nothing has changed; users and certificates are read again by themselves\n");
     }
-    context.say(text, json!({ "applied": reloaded.applied, "needs_restart": reloaded.needs_restart })).await
+    context
+        .respond(text, json!({ "applied": reloaded.applied, "needs_restart": reloaded.needs_restart }))
+        .await
 }

@@ -1,13 +1,13 @@
 //! `roost replication conflicts`: lists conflicting changes that two sites made to an account concurrently.
 
-use account::conflicts::{KEPT_UNDER, Noted, decode};
-use account::import::{Import, Outcome};
+use account::conflicts::{CONFLICTS_PREFIX, ConflictRecord, decode};
+use account::import::{Import, ImportOutcome};
 use account::{Reply, Request};
 use clap::Args;
 use model::SiteId;
 use serde_json::{Value, json};
 
-use super::choose::{find, open};
+use super::choose::{find_user, open};
 use super::exit::{Exit, Failure};
 use super::output::Context;
 use super::when;
@@ -18,17 +18,18 @@ pub(crate) struct ConflictsArgs {
 }
 
 pub(crate) async fn run(context: &Context, args: &ConflictsArgs) -> Result<Exit, Failure> {
-    let one = open(context, find(context, &args.user).await?, false).await?;
+    let one = open(context, find_user(context, &args.user).await?, false).await?;
     // Each site writes its own conflict list, and all lists are replicated to every site.
-    let recall = Import::Recall { prefix: KEPT_UNDER.to_owned() };
-    let Reply::Imported(Outcome::Recalled(lists)) = one.account.ask(Request::Import(recall)).await?.reply
+    let recall = Import::Recall { prefix: CONFLICTS_PREFIX.to_owned() };
+    let Reply::Imported(ImportOutcome::Recalled(lists)) =
+        one.account.request(Request::Import(recall)).await?.reply
     else {
         return Err(Failure::new(Exit::Software, "internal error: unexpected reply from the account"));
     };
-    let mut all: Vec<Noted> = lists.values().flat_map(|list| decode(list)).collect();
+    let mut all: Vec<ConflictRecord> = lists.values().flat_map(|list| decode(list)).collect();
     all.sort_by_key(|noted| noted.unix_ms);
-    let site = |site| context.running.sites.called(site);
-    let line = |noted: &Noted| {
+    let site = |site| context.running.sites.site_name(site);
+    let line = |noted: &ConflictRecord| {
         let moment = when::text(i64::try_from(noted.unix_ms / 1000).unwrap_or(i64::MAX));
         format!("{moment} {}\n", noted.line(&site))
     };
@@ -38,11 +39,11 @@ pub(crate) async fn run(context: &Context, args: &ConflictsArgs) -> Result<Exit,
         all.iter().map(line).collect()
     };
     let values: Vec<_> = all.iter().map(|noted| value(noted, &site)).collect();
-    context.say(text, json!({ "user": one.name(), "conflicts": values })).await
+    context.respond(text, json!({ "user": one.name(), "conflicts": values })).await
 }
 
-fn value(noted: &Noted, site: &dyn Fn(SiteId) -> String) -> Value {
-    let Noted { unix_ms, row, mailbox, message, times, ours, theirs, became } = noted;
+fn value(noted: &ConflictRecord, site: &dyn Fn(SiteId) -> String) -> Value {
+    let ConflictRecord { unix_ms, row, mailbox, message, times, ours, theirs, became } = noted;
     let deeds = [ours, theirs].map(|deed| json!({ "site": site(deed.site), "did": deed.what }));
     json!({
         "unix_ms": unix_ms, "row": row, "mailbox": mailbox, "uid": message.and_then(|message| message.uid),

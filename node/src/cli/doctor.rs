@@ -4,12 +4,12 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use clap::Args;
-use nfs_compat::probe::{Mount, Party, Report, Step};
+use nfs_compat::probe::{Mount, ProbeStep, Report, TwoNodeProbe};
 use nfs_compat::{DiskFs, Fs};
 use rand::RngExt as _;
 use serde_json::{Value, json};
 
-use super::exit::{Exit, Failure, complain, say};
+use super::exit::{Exit, Failure, eprint_line, print_line};
 use crate::{descriptors, mail_volume, time};
 
 const TOKEN_LENGTH_MAX: usize = 40;
@@ -37,12 +37,12 @@ pub(crate) struct DoctorArgs {
 }
 
 /// How long each change by the other node took to become visible here. `None` if it never did.
-type Lateness = Vec<(&'static str, Option<Duration>)>;
+type VisibilityDelays = Vec<(&'static str, Option<Duration>)>;
 
 pub(crate) fn run(args: &DoctorArgs, globals: &super::Globals) -> Result<Exit, Failure> {
     let (fs, as_json) = (DiskFs::new(), globals.json);
     let name = format!("{:016x}", rand::rng().random::<u64>());
-    let mut report = mail_volume::look(&fs, &args.path, &name, true);
+    let mut report = mail_volume::run_probe(&fs, &args.path, &name, true);
     descriptors::raise_limit();
     let limits = crate::serve::load_config(&globals.config_file()).unwrap_or_default().limits;
     if let Some((what, change)) = descriptors::FileLimit::current().shortage(limits.connections) {
@@ -55,25 +55,24 @@ pub(crate) fn run(args: &DoctorArgs, globals: &super::Globals) -> Result<Exit, F
     }
     let mut late = None;
     if let Some(token) = &args.with {
-        check(token)?;
+        check_token(token)?;
         if report.refused().next().is_none() {
             late = Some(compare(&fs, args, token, &name, &mut report)?);
         }
     }
     let is_fit = report.refused().next().is_none();
     if as_json {
-        say(format_args!("{:#}", value(&args.path, is_fit, &report, late.as_ref())));
+        print_line(format_args!("{:#}", value(&args.path, is_fit, &report, late.as_ref())));
     } else {
-        say(text(&args.path, &report, late.as_ref()).trim_end());
+        print_line(text(&args.path, &report, late.as_ref()).trim_end());
     }
     Ok(if is_fit { Exit::Ok } else { Exit::Refused })
 }
 
-fn check(token: &str) -> Result<(), Failure> {
+fn check_token(token: &str) -> Result<(), Failure> {
     let is_word = token.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
     if token.is_empty() || token.len() > TOKEN_LENGTH_MAX || !is_word {
-        let advice =
-            format!("--with takes up to {TOKEN_LENGTH_MAX} letters, digits and dashes");
+        let advice = format!("--with takes up to {TOKEN_LENGTH_MAX} letters, digits and dashes");
         return Err(Failure::usage(advice));
     }
     Ok(())
@@ -85,32 +84,32 @@ fn compare(
     token: &str,
     name: &str,
     report: &mut Report,
-) -> Result<Lateness, Failure> {
+) -> Result<VisibilityDelays, Failure> {
     let clock = || SystemTime::UNIX_EPOCH + Duration::from_micros(time::unix_us());
-    let mut party = Party::new(&args.path, Path::new(mail_volume::INSIDE), token, name, clock());
+    let mut party = TwoNodeProbe::new(&args.path, Path::new(mail_volume::PROBE_DIR), token, name, clock());
     party.begin(fs, clock())?;
     let until = time::now() + Duration::from_secs(args.wait);
-    complain(format_args!("waiting for the other node: run `roost doctor PATH --with {token}` on it"));
+    eprint_line(format_args!("waiting for the other node: run `roost doctor PATH --with {token}` on it"));
     let mut was_alone = true;
     loop {
         match party.step(fs, clock(), report)? {
-            Step::Done(late) => return Ok(late),
-            Step::Again(wait) => std::thread::sleep(wait),
+            ProbeStep::Done(late) => return Ok(late),
+            ProbeStep::Again(wait) => std::thread::sleep(wait),
         }
         if was_alone && !party.is_alone() {
             was_alone = false;
-            complain("the other node has joined; this takes up to two minutes");
+            eprint_line("the other node has joined; this takes up to two minutes");
         }
         if party.is_alone() && time::now() > until {
-            party.give_up(fs)?;
+            party.abandon(fs)?;
             return Err(Failure::try_again(format!("no other node came within {} s", args.wait)));
         }
     }
 }
 
-fn text(path: &Path, report: &Report, late: Option<&Lateness>) -> String {
+fn text(path: &Path, report: &Report, late: Option<&VisibilityDelays>) -> String {
     let mut text =
-        format!("{}: {}\n", path.display(), report.mount.as_ref().map_or("?".to_owned(), described));
+        format!("{}: {}\n", path.display(), report.mount.as_ref().map_or("?".to_owned(), describe_mount));
     let measured = report.measured;
     let mut facts = Vec::new();
     if let Some(ahead) = measured.clock_ahead_ms {
@@ -136,7 +135,7 @@ fn text(path: &Path, report: &Report, late: Option<&Lateness>) -> String {
         text.push_str(&format!("seen here after {seen:>7}: {what}\n"));
     }
     for finding in &report.findings {
-        text.push_str(&format!("{:<7} {}: {finding}\n", finding.severity.word(), finding.code));
+        text.push_str(&format!("{:<7} {}: {finding}\n", finding.severity.as_str(), finding.code));
     }
     if report.findings.is_empty() {
         text.push_str("nothing to say against it\n");
@@ -145,14 +144,14 @@ fn text(path: &Path, report: &Report, late: Option<&Lateness>) -> String {
 }
 
 /// Formats a mount like `nfs4 from nas:/mail at /srv/mail (rw,vers=4.2,hard,...)`.
-fn described(mount: &Mount) -> String {
+fn describe_mount(mount: &Mount) -> String {
     format!("{} from {} at {} ({})", mount.kind, mount.source, mount.point.display(), mount.options.join(","))
 }
 
-fn value(path: &Path, is_fit: bool, report: &Report, late: Option<&Lateness>) -> Value {
+fn value(path: &Path, is_fit: bool, report: &Report, late: Option<&VisibilityDelays>) -> Value {
     let findings = report.findings.iter().map(|finding| {
         json!({
-            "severity": finding.severity.word(), "code": finding.code, "what": finding.what, "change": finding.change,
+            "severity": finding.severity.as_str(), "code": finding.code, "what": finding.what, "change": finding.change,
         })
     });
     let mount = report.mount.as_ref().map(|mount| {

@@ -8,31 +8,35 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use account::Refused;
-use account::doubts::Doubted;
+use account::doubts::BlockedRemoval;
 use clap::{Args, Subcommand};
-use dsync::address::Server;
+use dsync::address::ServerAddress;
 use dsync::imap::{Credentials, Secret};
 use dsync::report::Report;
-use dsync::{Address, AddressError, Mode};
+use dsync::{AddressError, DsyncMode, SourceAddress};
 use futures::FutureExt as _;
 use nfs_compat::{DiskFs, Fs as _};
 use tokio::sync::watch;
 
-use super::about::{About, Shape};
-use super::choose::{One, Place, Told, Whom, choose, tell_each};
+use super::about::{CommandTarget, OutputShape};
+use super::choose::{
+    SelectedAccount, UserOutput, UserPosition, UserSelector, for_each_account, resolve_users,
+};
 use super::exit::{Exit, Failure};
 use super::output::Context;
 use super::prompt;
-use crate::dsync::{Job, Origin, Progress, Trouble, Trust, Way, run as run_job};
-use crate::sites::level::{Level, Planned};
+use crate::dsync::{
+    SourceEndpoint, SourceSpec, SourceTrust, SyncError, SyncJob, SyncProgress, run as run_job,
+};
+use crate::sites::level::{SitePlan, SyncBacklog};
 use crate::time;
 
 const PASSWORD_BYTES_MAX: u64 = 64 << 10;
 /// A sync with a peer site fails after this long without progress. This leaves time for refused changes,
 /// which are retried within a minute.
-const STANDSTILL: Duration = Duration::from_secs(90);
+const STALL_TIMEOUT: Duration = Duration::from_secs(90);
 /// Interval between comparisons with the peer site.
-const LOOK_AGAIN: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum DsyncCommand {
@@ -67,7 +71,7 @@ pub(crate) struct RunArgs {
 #[derive(Debug, Args)]
 struct SourceArgs {
     #[command(flatten)]
-    whom: Whom,
+    whom: UserSelector,
     #[arg(value_name = "USER", required_unless_present_any = ["all", "pattern"])]
     user: Option<String>,
     /// Source of the mail: imaps://HOST, imaps://USER@HOST:PORT, imap://..., a path on the node, or the name
@@ -109,10 +113,10 @@ struct SourceArgs {
 
 impl DsyncCommand {
     /// Builds the command that copies the store at `path` into a user's account.
-    pub(super) fn of_store(user: &str, path: &std::path::Path) -> Result<Self, Failure> {
+    pub(super) fn for_store(user: &str, path: &std::path::Path) -> Result<Self, Failure> {
         let with = format!("--with={}", path.display());
         let words = ["dsync", "sync", &with, "--", user].map(str::to_owned);
-        let super::Command::Dsync(command) = super::Cli::of_words(&words)?.command else {
+        let super::Command::Dsync(command) = super::Cli::from_arguments(&words)?.command else {
             unreachable!("the arguments start with dsync")
         };
         Ok(command)
@@ -125,9 +129,14 @@ impl DsyncCommand {
         }
     }
 
-    pub(crate) fn about(&self) -> About<'_> {
+    pub(crate) fn target(&self) -> CommandTarget<'_> {
         let SourceArgs { whom, user, .. } = self.source();
-        About::Chosen { whom, words: user.as_slice(), place: Place::First, shape: Shape::MapIfJson }
+        CommandTarget::Chosen {
+            whom,
+            words: user.as_slice(),
+            place: UserPosition::First,
+            shape: OutputShape::MapIfJson,
+        }
     }
 
     /// Adds the source's password or token, if one is needed, to the arguments for the node.
@@ -160,17 +169,17 @@ fn first_line(file: &std::path::Path, what: &str) -> Result<String, Failure> {
 pub(crate) async fn run(context: &Context, command: &DsyncCommand) -> Result<Exit, Failure> {
     let source = command.source();
     let words: Vec<String> = source.user.iter().cloned().collect();
-    let chosen = choose(context, &source.whom, &words, Place::First).await?;
+    let chosen = resolve_users(context, &source.whom, &words, UserPosition::First).await?;
     let is_whole = AtomicBool::new(true);
-    let exit = tell_each(context, chosen, |one| {
+    let exit = for_each_account(context, chosen, |one| {
         let is_whole = &is_whole;
         async move {
-            if let Some(site) = other_site(context, command.source())? {
+            if let Some(site) = peer_site(context, command.source())? {
                 return with_site(context, &one, command, site).await;
             }
             let report = sync(context, &one, command).await?;
-            is_whole.fetch_and(!report.has_troubles(), Ordering::Relaxed);
-            told(&one, &report)
+            is_whole.fetch_and(!report.has_errors(), Ordering::Relaxed);
+            format_report(&one, &report)
         }
         .boxed()
     })
@@ -179,7 +188,7 @@ pub(crate) async fn run(context: &Context, command: &DsyncCommand) -> Result<Exi
 }
 
 /// Returns the site name if `--with` names a peer site.
-fn other_site<'a>(context: &Context, source: &'a SourceArgs) -> Result<Option<&'a str>, Failure> {
+fn peer_site<'a>(context: &Context, source: &'a SourceArgs) -> Result<Option<&'a str>, Failure> {
     let sites = &context.running.config.replication.site;
     if !sites.iter().any(|site| site.name == source.with) {
         return Ok(None);
@@ -196,41 +205,40 @@ fn other_site<'a>(context: &Context, source: &'a SourceArgs) -> Result<Option<&'
 /// it had.
 async fn with_site(
     context: &Context,
-    one: &One,
+    one: &SelectedAccount,
     command: &DsyncCommand,
     site: &str,
-) -> Result<Told, Failure> {
+) -> Result<UserOutput, Failure> {
     let sites = &context.running.sites;
     let unreachable = |why: String| Failure::try_again(format!("site {site}: {why}"));
-    let (mut level, mut cost) = sites.level(&one.account, site).await.map_err(unreachable)?;
+    let (mut level, mut cost) = sites.backlog(&one.account, site).await.map_err(unreachable)?;
     let may_remove_many = match command {
         DsyncCommand::Plan(_) => None,
         DsyncCommand::Sync(args) | DsyncCommand::Mirror(args) => Some(args.yes),
     };
-    let mut doubted = sites.doubted(&one.account, site, false).await.map_err(unreachable)?;
+    let mut doubted = sites.guarded_removals(&one.account, site, false).await.map_err(unreachable)?;
     if let Some(yes) = may_remove_many {
         sites.retry(&one.account);
         let (total, mut moved) = (level.missing(), time::now());
         while level.missing() > 0 {
-            doubted = sites.doubted(&one.account, site, yes).await.map_err(unreachable)?;
+            doubted = sites.guarded_removals(&one.account, site, yes).await.map_err(unreachable)?;
             if !yes && !doubted.is_empty() {
                 let what = format!(
                     "{}check what site {site} has lost; if the removal is intended, repeat the \
                      command with --yes",
-                    would_go(site, &doubted)
+                    describe_removals(site, &doubted)
                 );
                 return Err(Failure::new(Exit::NotPermitted, what));
             }
             context.out.progress(total.saturating_sub(level.missing()), total, "changes", one.name()).await?;
-            if time::now().duration_since(moved) > STANDSTILL {
+            if time::now().duration_since(moved) > STALL_TIMEOUT {
                 return Err(unreachable(
-                    "replication has stalled; check `roost replication status` at both sites"
-                        .into(),
+                    "replication has stalled; check `roost replication status` at both sites".into(),
                 ));
             }
-            tokio::time::sleep(LOOK_AGAIN).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
             let before = level;
-            (level, cost) = sites.level(&one.account, site).await.map_err(unreachable)?;
+            (level, cost) = sites.backlog(&one.account, site).await.map_err(unreachable)?;
             if level != before {
                 moved = time::now();
             }
@@ -242,15 +250,15 @@ async fn with_site(
         doubted.clear();
         format!("{}: the same here and at site {site}\n", one.name())
     } else {
-        let Level { to_send, to_receive, awaited_there, awaited_here, seen_there: _ } = &level;
+        let SyncBacklog { to_send, to_receive, awaited_there, awaited_here, seen_there: _ } = &level;
         let counts = format!(
             "{}: site {site} lacks {to_send} changes and the text of {awaited_there} messages; this site lacks {to_receive} and \
              {awaited_here}\n",
             one.name(),
         );
         counts
-            + &plan.as_ref().map_or_else(String::new, |plan| would_change(site, plan, &level))
-            + &would_go(site, &doubted)
+            + &plan.as_ref().map_or_else(String::new, |plan| describe_plan(site, plan, &level))
+            + &describe_removals(site, &doubted)
     };
     let mut value =
         serde_json::to_value(&level).map_err(|error| Failure::new(Exit::Software, error.to_string()))?;
@@ -263,14 +271,14 @@ async fn with_site(
         Some(Err(why)) => value["no_plan"] = why.into(),
         None => {}
     }
-    Ok(Told { text, value })
+    Ok(UserOutput { text, value })
 }
 
 /// The user-visible changes at this site and at the peer, or the reason why they could not be computed. The
 /// counts are reported either way.
-type Plan = Result<[Planned; 2], String>;
+type PeerSyncPlan = Result<[SitePlan; 2], String>;
 
-async fn plan(context: &Context, one: &One, site: &str) -> Result<Plan, Failure> {
+async fn plan(context: &Context, one: &SelectedAccount, site: &str) -> Result<PeerSyncPlan, Failure> {
     tokio::select! {
         plan = context.running.sites.plan(&one.account, site) => Ok(plan),
         () = context.out.hung_up() => Err(rpc::admin::HungUp.into()),
@@ -278,12 +286,12 @@ async fn plan(context: &Context, one: &One, site: &str) -> Result<Plan, Failure>
 }
 
 /// Describes the user-visible changes that a sync would make at each site.
-fn would_change(site: &str, plan: &Plan, level: &Level) -> String {
+fn describe_plan(site: &str, plan: &PeerSyncPlan, level: &SyncBacklog) -> String {
     let [here, there] = match plan {
         Ok(sides) => sides,
         Err(why) => return format!("what users would see of that is not known: site {site}: {why}\n"),
     };
-    let side = |title: String, Planned { refused, report }: &Planned, awaited: usize| {
+    let side = |title: String, SitePlan { refused, report }: &SitePlan, awaited: usize| {
         let mut lines = String::new();
         if let Some(why) = refused {
             lines = format!("nothing of this is taken in now: {why}\n");
@@ -303,8 +311,8 @@ fn would_change(site: &str, plan: &Plan, level: &Level) -> String {
 }
 
 /// Describes the local removals that the peer's state would cause, one line per mailbox.
-fn would_go(site: &str, doubted: &[Doubted]) -> String {
-    let line = |Doubted { mailbox, messages, of, whole }: &Doubted| {
+fn describe_removals(site: &str, doubted: &[BlockedRemoval]) -> String {
+    let line = |BlockedRemoval { mailbox, messages, of, whole }: &BlockedRemoval| {
         let whole = if *whole { ", and the mailbox" } else { "" };
         format!(
             "site {site} would remove {messages} of {of} messages in {mailbox}{whole}, and does not know who did\n"
@@ -313,9 +321,9 @@ fn would_go(site: &str, doubted: &[Doubted]) -> String {
     doubted.iter().map(line).collect()
 }
 
-async fn sync(context: &Context, one: &One, command: &DsyncCommand) -> Result<Report, Failure> {
+async fn sync(context: &Context, one: &SelectedAccount, command: &DsyncCommand) -> Result<Report, Failure> {
     let job = job(context, one, command)?;
-    let (progress, mut seen) = watch::channel(Progress::default());
+    let (progress, mut seen) = watch::channel(SyncProgress::default());
     let running = run_job(&job, &one.account, one.services.clone(), &context.running.fs, &progress);
     tokio::pin!(running);
     let report = loop {
@@ -323,7 +331,7 @@ async fn sync(context: &Context, one: &One, command: &DsyncCommand) -> Result<Re
             report = &mut running => break report,
             // The sender outlives the run.
             _ = seen.changed() => {
-                let Progress { done, total, mailbox } = seen.borrow_and_update().clone();
+                let SyncProgress { done, total, mailbox } = seen.borrow_and_update().clone();
                 context.out.progress(done, total, "messages", &format!("{} {mailbox}", one.name())).await?;
             }
             () = context.out.hung_up() => return Err(rpc::admin::HungUp.into()),
@@ -332,33 +340,34 @@ async fn sync(context: &Context, one: &One, command: &DsyncCommand) -> Result<Re
     report.map_err(|trouble| failure(&job, trouble))
 }
 
-fn told(one: &One, report: &Report) -> Result<Told, Failure> {
+fn format_report(one: &SelectedAccount, report: &Report) -> Result<UserOutput, Failure> {
     let value =
         serde_json::to_value(report).map_err(|error| Failure::new(Exit::Software, error.to_string()))?;
     let name = if one.many { format!("{}\n", one.name()) } else { String::new() };
     let text = format!("{name}{}", report.text());
-    Ok(Told { text, value })
+    Ok(UserOutput { text, value })
 }
 
-fn job(context: &Context, one: &One, command: &DsyncCommand) -> Result<Job, Failure> {
+fn job(context: &Context, one: &SelectedAccount, command: &DsyncCommand) -> Result<SyncJob, Failure> {
     let source = command.source();
     let (mode, is_dry, may_remove_many) = match command {
-        DsyncCommand::Plan(args) if args.mirror => (Mode::Mirror, true, false),
-        DsyncCommand::Plan(_) => (Mode::Sync, true, false),
-        DsyncCommand::Sync(args) => (Mode::Sync, false, args.yes),
-        DsyncCommand::Mirror(args) => (Mode::Mirror, false, args.yes),
+        DsyncCommand::Plan(args) if args.mirror => (DsyncMode::Mirror, true, false),
+        DsyncCommand::Plan(_) => (DsyncMode::Sync, true, false),
+        DsyncCommand::Sync(args) => (DsyncMode::Sync, false, args.yes),
+        DsyncCommand::Mirror(args) => (DsyncMode::Mirror, false, args.yes),
     };
-    let address = Address::parse(&source.with, one.name()).map_err(|error| refused(context, &error))?;
+    let address =
+        SourceAddress::parse(&source.with, one.name()).map_err(|error| invalid_source(context, &error))?;
     let label = source.remember_as.clone().unwrap_or_else(|| address.label());
     let origin = match address {
-        Address::Imap(server) => Origin::Server(way(source, server)?),
-        Address::Path(path) => Origin::Store { path, throttle: throttle(source) },
+        SourceAddress::Imap(server) => SourceSpec::Server(source_endpoint(source, server)?),
+        SourceAddress::Path(path) => SourceSpec::Store { path, throttle: throttle(source) },
     };
     let (only, skipped) = (source.only.clone(), source.skipped.clone());
-    Ok(Job { mode, is_dry, may_remove_many, origin, label, only, skipped })
+    Ok(SyncJob { mode, is_dry, may_remove_many, origin, label, only, skipped })
 }
 
-fn way(source: &SourceArgs, server: Server) -> Result<Way, Failure> {
+fn source_endpoint(source: &SourceArgs, server: ServerAddress) -> Result<SourceEndpoint, Failure> {
     let Some(password) = source.source_password.clone() else {
         return Err(Failure::usage("no password was given"));
     };
@@ -367,9 +376,9 @@ fn way(source: &SourceArgs, server: Server) -> Result<Way, Failure> {
         None => Secret::Password { password, master: source.master.clone() },
     };
     let credentials = Credentials { user: server.user.clone(), secret };
-    let trust = source.source_ca.clone().map_or(Trust::System, Trust::File);
+    let trust = source.source_ca.clone().map_or(SourceTrust::System, SourceTrust::File);
     let plaintext = source.plaintext;
-    Ok(Way { server, credentials, trust, plaintext, throttle: throttle(source) })
+    Ok(SourceEndpoint { server, credentials, trust, plaintext, throttle: throttle(source) })
 }
 
 /// The rate limit in bytes per second.
@@ -378,7 +387,7 @@ fn throttle(source: &SourceArgs) -> Option<u64> {
 }
 
 /// Builds the usage error for an invalid `--with` value.
-fn refused(context: &Context, error: &AddressError) -> Failure {
+fn invalid_source(context: &Context, error: &AddressError) -> Failure {
     match error {
         AddressError::Site(name) if *name == context.running.config.cluster.site => {
             Failure::usage(format!("{name} is this site: name another one"))
@@ -389,25 +398,25 @@ fn refused(context: &Context, error: &AddressError) -> Failure {
     }
 }
 
-fn failure(job: &Job, trouble: Trouble) -> Failure {
+fn failure(job: &SyncJob, trouble: SyncError) -> Failure {
     let there = match &job.origin {
-        Origin::Server(way) => format!("{} at {}", way.credentials.user, way.server.host),
-        Origin::Store { path, .. } => path.display().to_string(),
+        SourceSpec::Server(way) => format!("{} at {}", way.credentials.user, way.server.host),
+        SourceSpec::Store { path, .. } => path.display().to_string(),
     };
     match trouble {
-        Trouble::Lost(why) | Trouble::Throttled(_, why) => {
-            Failure::try_again(format!("{there}: {why}; mail copied so far is kept, repeat the command to resume"))
-        }
-        Trouble::Refused(why) => Failure::new(Exit::NotPermitted, format!("{there}: {why}")),
+        SyncError::Lost(why) | SyncError::Throttled(_, why) => Failure::try_again(format!(
+            "{there}: {why}; mail copied so far is kept, repeat the command to resume"
+        )),
+        SyncError::Refused(why) => Failure::new(Exit::NotPermitted, format!("{there}: {why}")),
         // A mailbox error normally goes into that mailbox's report and does not stop the run.
-        Trouble::Mailbox(why) => Failure::new(Exit::Data, format!("{there}: {why}")),
-        Trouble::MassRemoval { .. } => Failure::new(Exit::NotPermitted, trouble.to_string()),
-        Trouble::Busy => Failure::try_again(trouble.to_string()),
-        Trouble::Account(refused @ Refused::Deposed) => {
+        SyncError::Mailbox(why) => Failure::new(Exit::Data, format!("{there}: {why}")),
+        SyncError::MassRemoval { .. } => Failure::new(Exit::NotPermitted, trouble.to_string()),
+        SyncError::Busy => Failure::try_again(trouble.to_string()),
+        SyncError::Account(refused @ Refused::Deposed) => {
             Failure::try_again(format!("{refused}: mail copied so far is kept, repeat the command to resume"))
         }
-        Trouble::Account(refused) => refused.into(),
-        Trouble::Spool(error) => error.into(),
-        Trouble::NotDone(why) => why.into(),
+        SyncError::Account(refused) => refused.into(),
+        SyncError::Spool(error) => error.into(),
+        SyncError::NotDone(why) => why.into(),
     }
 }

@@ -5,32 +5,32 @@ use account::uidl::UidlFormat;
 use clap::Args;
 use serde_json::json;
 
-use super::about::{About, Shape};
-use super::choose::{Place, Whom, choose, open};
+use super::about::{CommandTarget, OutputShape};
+use super::choose::{UserPosition, UserSelector, open, resolve_users};
 use super::exit::{Exit, Failure};
 use super::output::Context;
-use super::release::former_guids;
+use super::release::legacy_guids;
 
 /// Print a whole account as JSON: mailboxes, messages, flags and the SHA-256 of each body
 #[derive(Debug, Args)]
 #[command(override_usage = "roost dump [OPTIONS] <USER>\n       roost dump [OPTIONS] -A")]
 pub(crate) struct DumpArgs {
     #[command(flatten)]
-    whom: Whom,
+    whom: UserSelector,
     #[arg(value_name = "USER", required_unless_present_any = ["all", "pattern"])]
     user: Option<String>,
 }
 
 impl DumpArgs {
-    pub(crate) fn about(&self) -> About<'_> {
+    pub(crate) fn target(&self) -> CommandTarget<'_> {
         let words = self.user.as_slice();
-        About::Chosen { whom: &self.whom, words, place: Place::First, shape: Shape::Map }
+        CommandTarget::Chosen { whom: &self.whom, words, place: UserPosition::First, shape: OutputShape::Map }
     }
 }
 
 pub(crate) async fn run(context: &Context, args: &DumpArgs) -> Result<Exit, Failure> {
     let words: Vec<String> = args.user.iter().cloned().collect();
-    let chosen = choose(context, &args.whom, &words, Place::First).await?;
+    let chosen = resolve_users(context, &args.whom, &words, UserPosition::First).await?;
     let (many, total) = (chosen.many, chosen.users.len() as u64);
     let mut exit = Exit::Ok;
     let mut separator = "{";
@@ -38,7 +38,7 @@ pub(crate) async fn run(context: &Context, args: &DumpArgs) -> Result<Exit, Fail
         let user = record.user.as_str().to_owned();
         let opened = async {
             let one = open(context, record.clone(), many).await?;
-            Ok::<_, Failure>((one, former_guids(context, &record).await?))
+            Ok::<_, Failure>((one, legacy_guids(context, &record).await?))
         };
         let dumped = match opened.await {
             Ok((one, guids)) => {

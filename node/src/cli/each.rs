@@ -5,12 +5,12 @@ use auth::UserRecord;
 use futures::future::BoxFuture;
 use serde_json::{Map, Value, json};
 
-use super::choose::Chosen;
+use super::choose::SelectedUsers;
 use super::exit::{Exit, Failure};
 use super::output::Context;
 
 /// A command's output and exit code for one user.
-pub(crate) struct Said {
+pub(crate) struct UserOutcome {
     pub(crate) text: String,
     pub(crate) value: Value,
     pub(crate) exit: Exit,
@@ -18,11 +18,11 @@ pub(crate) struct Said {
 
 /// Calls `turn` for each user and prints the result. `turn` returns `None` to skip a user. `label` appears in
 /// progress updates.
-pub(crate) async fn each<'a>(
+pub(crate) async fn for_each_user<'a>(
     context: &'a Context,
-    chosen: Chosen,
+    chosen: SelectedUsers,
     label: &str,
-    turn: impl Fn(UserRecord) -> BoxFuture<'a, Result<Option<Said>, Failure>>,
+    turn: impl Fn(UserRecord) -> BoxFuture<'a, Result<Option<UserOutcome>, Failure>>,
 ) -> Result<Exit, Failure> {
     let (many, total) = (chosen.many, chosen.users.len() as u64);
     let (mut values, mut exit) = (Map::new(), Exit::Ok);

@@ -12,16 +12,18 @@ use std::time::{Duration, Instant};
 
 use auth::UserRecord;
 use futures::future::BoxFuture;
-use rpc::admin::{self, Call, Captured, Carried, CarryError, Declined, Event, Replies, captured};
+use rpc::admin::{
+    self, Call, Captured, CommandForwardError, Declined, Event, ForwardContext, Replies, captured,
+};
 
-use super::about::About;
-use super::choose::Chosen;
+use super::about::CommandTarget;
+use super::choose::SelectedUsers;
 use super::exit::{Exit, Failure};
 use super::output::{Context, Output};
-use super::pieces::Pieces;
+use super::pieces::JsonMerger;
 use super::{Cli, Command, dispatch};
-use crate::router::{ADMIT_WAIT, NOT_OWNER_MAX, Owner, Place, unknown_node};
-use crate::serve::Running;
+use crate::router::{ADMIT_WAIT, AccountRoute, NOT_OWNER_MAX, OwnerNode, unknown_node};
+use crate::serve::NodeContext;
 use crate::time;
 use crate::users::account_id;
 
@@ -30,55 +32,61 @@ const OWNER_WAIT: Duration = Duration::from_secs(15);
 /// Delay before retrying on a node whose ownership map is behind ours.
 const BEHIND_WAIT: Duration = Duration::from_millis(50);
 /// Timeout for another node's reply to a fanned-out command.
-const PART_WAIT: Duration = Duration::from_secs(3);
+const NODE_REPLY_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Runs a command on the nodes that own its accounts.
 pub(crate) fn run(context: Context, command: Command) -> BoxFuture<'static, Result<Exit, Failure>> {
-    Box::pin(run_there(context, command))
+    Box::pin(route(context, command))
 }
 
-async fn run_there(mut context: Context, command: Command) -> Result<Exit, Failure> {
+async fn route(mut context: Context, command: Command) -> Result<Exit, Failure> {
     // For a forwarded command, `admit` has already checked ownership.
     if context.carried.is_some() {
         return dispatch(&mut context, command).await;
     }
-    let about = command.about();
-    let Some(chosen) = about.find(&context.running).await? else {
+    let about = command.target();
+    let Some(chosen) = about.resolve(&context.running).await? else {
         return dispatch(&mut context, command).await;
     };
     let router = &context.running.services.router;
-    if chosen.users.iter().all(|record| router.owner(account_id(&record.account)) == Owner::Here) {
+    if chosen.users.iter().all(|record| router.owner(account_id(&record.account)) == OwnerNode::Here) {
         return dispatch(&mut context, command).await;
     }
     let brackets = match about {
-        About::Chosen { shape, .. } => shape.brackets(context.json),
-        About::Nobody | About::User(_) | About::Former(_) => None,
+        CommandTarget::Chosen { shape, .. } => shape.brackets(context.json),
+        CommandTarget::Nobody | CommandTarget::User(_) | CommandTarget::Former(_) => None,
     };
     if chosen.many {
-        return each(&context, chosen, brackets).await;
+        return run_per_user(&context, chosen, brackets).await;
     }
     match chosen.users.first() {
-        Some(record) => one(context, &record.clone(), command).await,
+        Some(record) => run_single(context, &record.clone(), command).await,
         None => dispatch(&mut context, command).await,
     }
 }
 
 /// Accepts a forwarded command if this node owns its account, or if it is a command that fans out.
-pub(crate) async fn admit(running: &Running, command: &Command, carried: &Carried) -> Result<(), Declined> {
+pub(crate) async fn admit(
+    running: &NodeContext,
+    command: &Command,
+    carried: &ForwardContext,
+) -> Result<(), Declined> {
     let unavailable = |failure: Failure| Declined::Unavailable(failure.message);
-    let record = match (&carried.user, command.about()) {
-        (_, About::Nobody) if command.has_parts() => return Ok(()),
-        (_, About::Nobody) => {
+    let record = match (&carried.user, command.target()) {
+        (_, CommandTarget::Nobody) if command.fans_out() => return Ok(()),
+        (_, CommandTarget::Nobody) => {
             return Err(Declined::Unavailable("this command cannot be forwarded to another node".into()));
         }
-        (Some(user), _) => super::choose::find_in(running, user).await.map_err(unavailable)?,
+        (Some(user), _) => super::choose::find_user_in(running, user).await.map_err(unavailable)?,
         (None, about) => {
-            let chosen = about.find(running).await.map_err(unavailable)?;
+            let chosen = about.resolve(running).await.map_err(unavailable)?;
             let mut users = chosen.map(|chosen| chosen.users).unwrap_or_default();
             match (users.pop(), users.is_empty()) {
                 (Some(user), true) => user,
                 (Some(_) | None, _) => {
-                    return Err(Declined::Unavailable("a forwarded command must target exactly one user".into()));
+                    return Err(Declined::Unavailable(
+                        "a forwarded command must target exactly one user".into(),
+                    ));
                 }
             }
         }
@@ -86,52 +94,52 @@ pub(crate) async fn admit(running: &Running, command: &Command, carried: &Carrie
     let router = &running.services.router;
     let version = *router.version().borrow();
     match router.owner(account_id(&record.account)) {
-        Owner::Here => Ok(()),
-        Owner::Node(_) | Owner::Nobody => Err(Declined::NotOwner(version)),
+        OwnerNode::Here => Ok(()),
+        OwnerNode::Node(_) | OwnerNode::Nobody => Err(Declined::NotOwner(version)),
     }
 }
 
 /// Runs a single-account command on the account's owner.
-async fn one(mut context: Context, record: &UserRecord, command: Command) -> Result<Exit, Failure> {
-    let call = Call { arguments: context.words.clone(), carried: Some(Carried::default()) };
+async fn run_single(mut context: Context, record: &UserRecord, command: Command) -> Result<Exit, Failure> {
+    let call = Call { arguments: context.words.clone(), carried: Some(ForwardContext::default()) };
     match begin(&context.running, record, &call).await? {
-        Begun::Here => dispatch(&mut context, command).await,
-        Begun::At(node, begun) => {
+        CommandPlacement::Here => dispatch(&mut context, command).await,
+        CommandPlacement::At(node, begun) => {
             let replies = begun.run(context.input.take());
-            follow(node, replies, &mut Hearing::All(&context.out)).await
+            relay_remote(node, replies, &mut OutputRelay::All(&context.out)).await
         }
     }
 }
 
 /// Where a command was admitted.
-enum Begun {
+enum CommandPlacement {
     Here,
-    At(u8, Box<admin::Begun>),
+    At(u8, Box<admin::RemoteCommand>),
 }
 
 /// Finds the account's owner and has it admit the command. Retries if ownership changes or the owner is
 /// unreachable.
-async fn begin(running: &Running, record: &UserRecord, call: &Call) -> Result<Begun, Failure> {
+async fn begin(running: &NodeContext, record: &UserRecord, call: &Call) -> Result<CommandPlacement, Failure> {
     let (router, account) = (&running.services.router, account_id(&record.account));
     let user = record.user.as_str();
     let until: Instant = time::now() + OWNER_WAIT;
     let mut not_owners = 0;
     loop {
-        let place = router.place(account, until).await;
+        let place = router.wait_for_owner(account, until).await;
         let node = match place.map_err(|why| Failure::try_again(format!("{user}: {why}")))? {
-            Place::Here => return Ok(Begun::Here),
-            Place::Node(node) => node,
+            AccountRoute::Here => return Ok(CommandPlacement::Here),
+            AccountRoute::Node(node) => node,
         };
         let begun = match router.channel(node) {
             Some(channel) => admin::begin(channel, call, ADMIT_WAIT).await,
-            None => Err(CarryError::Unreachable(unknown_node(node))),
+            None => Err(CommandForwardError::Unreachable(unknown_node(node))),
         };
         let failed = |why: &dyn std::fmt::Display| {
             Failure::try_again(format!("{user}: node {node} owns this account, but {why}"))
         };
         match begun {
-            Ok(begun) => return Ok(Begun::At(node, Box::new(begun))),
-            Err(CarryError::Declined(Declined::NotOwner(version))) => {
+            Ok(begun) => return Ok(CommandPlacement::At(node, Box::new(begun))),
+            Err(CommandForwardError::Declined(Declined::NotOwner(version))) => {
                 router.count_retry("not_owner");
                 // The new owner may be the last to learn of its bucket. If its map is behind ours, wait and
                 // do not count the attempt.
@@ -143,15 +151,15 @@ async fn begin(running: &Running, record: &UserRecord, call: &Call) -> Result<Be
                 if behind {
                     tokio::time::sleep(BEHIND_WAIT).await;
                 }
-                router.learn(version).await;
+                router.catch_up(version).await;
             }
-            Err(CarryError::Declined(Declined::Unavailable(why))) => {
+            Err(CommandForwardError::Declined(Declined::Unavailable(why))) => {
                 return Err(Failure::try_again(format!("node {node}: {why}")));
             }
-            Err(error @ CarryError::Refused(_)) => return Err(failed(&error)),
-            Err(error @ CarryError::Unreachable(_)) => {
+            Err(error @ CommandForwardError::Refused(_)) => return Err(failed(&error)),
+            Err(error @ CommandForwardError::Unreachable(_)) => {
                 router.count_retry("unreachable");
-                if !router.look_again(until).await {
+                if !router.wait_to_retry(until).await {
                     return Err(failed(&error));
                 }
             }
@@ -160,32 +168,32 @@ async fn begin(running: &Running, record: &UserRecord, call: &Call) -> Result<Be
 }
 
 /// Passes the output of a forwarded command to the client.
-enum Hearing<'a> {
+enum OutputRelay<'a> {
     /// Passes all events on unchanged.
     All(&'a Output),
     /// Relays one step of a multi-user command. `pieces` merges JSON, and `printed` is set once any step has
     /// written to standard output.
-    Turn { out: &'a Output, pieces: Option<&'a mut Pieces>, printed: &'a mut bool },
+    Turn { out: &'a Output, pieces: Option<&'a mut JsonMerger>, printed: &'a mut bool },
 }
 
-impl Hearing<'_> {
+impl OutputRelay<'_> {
     fn out(&self) -> &Output {
         match self {
             Self::All(out) | Self::Turn { out, .. } => out,
         }
     }
 
-    async fn hear(&mut self, event: Event) -> Result<(), Failure> {
+    async fn relay(&mut self, event: Event) -> Result<(), Failure> {
         match (self, event) {
-            (Self::All(out), event) => out.repeat(event).await,
+            (Self::All(out), event) => out.relay(event).await,
             (Self::Turn { out, pieces, printed }, Event::Stdout(bytes)) => {
                 **printed |= !bytes.is_empty();
                 match pieces {
-                    Some(pieces) => out.print(pieces.take(&bytes)).await,
+                    Some(pieces) => out.print(pieces.push(&bytes)).await,
                     None => out.print(bytes).await,
                 }
             }
-            (Self::Turn { out, .. }, event @ Event::Stderr(_)) => out.repeat(event).await,
+            (Self::Turn { out, .. }, event @ Event::Stderr(_)) => out.relay(event).await,
             // The loop over users reports its own progress.
             (Self::Turn { .. }, Event::Progress(_) | Event::Finished(_)) => Ok(()),
         }
@@ -193,7 +201,11 @@ impl Hearing<'_> {
 }
 
 /// Relays a remote command's output until it finishes, and returns its exit code.
-async fn follow(node: u8, mut replies: Replies, hearing: &mut Hearing<'_>) -> Result<Exit, Failure> {
+async fn relay_remote(
+    node: u8,
+    mut replies: Replies,
+    hearing: &mut OutputRelay<'_>,
+) -> Result<Exit, Failure> {
     loop {
         let event = tokio::select! {
             event = replies.next() => event,
@@ -202,23 +214,29 @@ async fn follow(node: u8, mut replies: Replies, hearing: &mut Hearing<'_>) -> Re
         let event = event.map_err(|error| Failure::try_again(format!("node {node}: {error}")))?;
         match event {
             Some(Event::Finished(code)) => return Exit::from_code(code),
-            Some(event) => hearing.hear(event).await?,
-            None => return Err(Failure::try_again(format!("node {node} closed the stream without an exit code"))),
+            Some(event) => hearing.relay(event).await?,
+            None => {
+                return Err(Failure::try_again(format!("node {node} closed the stream without an exit code")));
+            }
         }
     }
 }
 
 /// Runs a multi-user command one user at a time, each on its owner.
-async fn each(context: &Context, chosen: Chosen, brackets: Option<(char, char)>) -> Result<Exit, Failure> {
-    let mut pieces = brackets.map(|(open, close)| Pieces::new(open, close));
+async fn run_per_user(
+    context: &Context,
+    chosen: SelectedUsers,
+    brackets: Option<(char, char)>,
+) -> Result<Exit, Failure> {
+    let mut pieces = brackets.map(|(open, close)| JsonMerger::new(open, close));
     let (mut exit, total) = (Exit::Ok, chosen.users.len() as u64);
     let mut printed = false;
     for (done, record) in (1..).zip(chosen.users) {
         let user = record.user.as_str().to_owned();
-        let carried = Carried { user: Some(user.clone()), continued: printed };
-        let turn = turn(context, &record, carried, pieces.as_mut(), &mut printed).await;
+        let carried = ForwardContext { user: Some(user.clone()), continued: printed };
+        let turn = run_step(context, &record, carried, pieces.as_mut(), &mut printed).await;
         if let Some(pieces) = &mut pieces {
-            pieces.turn_ended();
+            pieces.end_step();
         }
         let ended = match turn {
             // A usage error would repeat for every user.
@@ -228,7 +246,7 @@ async fn each(context: &Context, chosen: Chosen, brackets: Option<(char, char)>)
             Err(failure) => {
                 context.out.warn(&failure).await?;
                 if let Some(pieces) = &mut pieces
-                    && let Some(text) = pieces.failed(&user, &failure)
+                    && let Some(text) = pieces.error_entry(&user, &failure)
                 {
                     context.out.print(text).await?;
                 }
@@ -244,29 +262,29 @@ async fn each(context: &Context, chosen: Chosen, brackets: Option<(char, char)>)
     Ok(exit)
 }
 
-async fn turn(
+async fn run_step(
     context: &Context,
     record: &UserRecord,
-    carried: Carried,
-    pieces: Option<&mut Pieces>,
+    carried: ForwardContext,
+    pieces: Option<&mut JsonMerger>,
     printed: &mut bool,
 ) -> Result<Exit, Failure> {
     let call = Call { arguments: context.words.clone(), carried: Some(carried.clone()) };
-    let mut hearing = Hearing::Turn { out: &context.out, pieces, printed };
+    let mut hearing = OutputRelay::Turn { out: &context.out, pieces, printed };
     match begin(&context.running, record, &call).await? {
-        Begun::At(node, begun) => follow(node, begun.run(None), &mut hearing).await,
-        Begun::Here => {
+        CommandPlacement::At(node, begun) => relay_remote(node, begun.run(None), &mut hearing).await,
+        CommandPlacement::Here => {
             let (events, said) = captured();
-            let here = here(context, carried, Output::new(events));
-            let (ended, heard) = tokio::join!(here, listen(said, &mut hearing));
+            let here = run_local_step(context, carried, Output::new(events));
+            let (ended, heard) = tokio::join!(here, relay_local(said, &mut hearing));
             heard.and(ended)
         }
     }
 }
 
 /// Runs one user's step on this node.
-async fn here(context: &Context, carried: Carried, out: Output) -> Result<Exit, Failure> {
-    let cli = Cli::of_words(&context.words)?;
+async fn run_local_step(context: &Context, carried: ForwardContext, out: Output) -> Result<Exit, Failure> {
+    let cli = Cli::from_arguments(&context.words)?;
     let mut turn = Context {
         running: std::sync::Arc::clone(&context.running),
         out,
@@ -279,50 +297,55 @@ async fn here(context: &Context, carried: Carried, out: Output) -> Result<Exit, 
     Box::pin(dispatch(&mut turn, cli.command)).await
 }
 
-async fn listen(mut said: Captured, hearing: &mut Hearing<'_>) -> Result<(), Failure> {
+async fn relay_local(mut said: Captured, hearing: &mut OutputRelay<'_>) -> Result<(), Failure> {
     while let Some(event) = said.next().await {
-        hearing.hear(event).await?;
+        hearing.relay(event).await?;
     }
     Ok(())
 }
 
 /// One node's reply to a fanned-out command. `said` is its JSON output or an error message.
-pub(crate) struct Part {
+pub(crate) struct NodeReply {
     pub(crate) node: u8,
     pub(crate) said: Result<serde_json::Value, String>,
 }
 
 /// Runs a command on another node and returns its JSON output.
-pub(crate) async fn part(context: &Context, node: u8, words: &[&str]) -> Result<serde_json::Value, String> {
+pub(crate) async fn query_node(
+    context: &Context,
+    node: u8,
+    words: &[&str],
+) -> Result<serde_json::Value, String> {
     let channel = context.running.services.router.channel(node).ok_or_else(|| unknown_node(node))?;
-    let call = part_call(words);
-    let late = |_| format!("no answer within {} s", PART_WAIT.as_secs());
-    tokio::time::timeout(PART_WAIT, part_of(channel, &call)).await.map_err(late)?
+    let call = query_call(words);
+    let late = |_| format!("no answer within {} s", NODE_REPLY_TIMEOUT.as_secs());
+    tokio::time::timeout(NODE_REPLY_TIMEOUT, collect_reply(channel, &call)).await.map_err(late)?
 }
 
-fn part_call(words: &[&str]) -> Call {
+fn query_call(words: &[&str]) -> Call {
     let arguments = words.iter().map(|word| (*word).to_owned()).collect();
-    Call { arguments, carried: Some(Carried::default()) }
+    Call { arguments, carried: Some(ForwardContext::default()) }
 }
 
 /// Runs a command on all other nodes of the site concurrently. `words` must include `--json`.
-pub(crate) async fn parts(context: &Context, words: &[&str]) -> Vec<Part> {
+pub(crate) async fn query_other_nodes(context: &Context, words: &[&str]) -> Vec<NodeReply> {
     let locking = &context.running.locking;
     let me = locking.status().node_id;
     let others = locking.nodes().into_iter().map(|node| node.id.0).filter(|node| *node != me);
     let others: Vec<u8> =
         others.filter(|node| context.running.services.router.channel(*node).is_some()).collect();
-    let asked =
-        others.into_iter().map(|node| async move { Part { node, said: part(context, node, words).await } });
+    let asked = others
+        .into_iter()
+        .map(|node| async move { NodeReply { node, said: query_node(context, node, words).await } });
     futures::future::join_all(asked).await
 }
 
-async fn part_of(channel: rpc::peer::Channel, call: &Call) -> Result<serde_json::Value, String> {
-    let begun = admin::begin(channel, call, PART_WAIT).await.map_err(|error| match error {
-        CarryError::Declined(Declined::Unavailable(why)) => why,
-        CarryError::Declined(Declined::NotOwner(_)) | CarryError::Unreachable(_) | CarryError::Refused(_) => {
-            error.to_string()
-        }
+async fn collect_reply(channel: rpc::peer::Channel, call: &Call) -> Result<serde_json::Value, String> {
+    let begun = admin::begin(channel, call, NODE_REPLY_TIMEOUT).await.map_err(|error| match error {
+        CommandForwardError::Declined(Declined::Unavailable(why)) => why,
+        CommandForwardError::Declined(Declined::NotOwner(_))
+        | CommandForwardError::Unreachable(_)
+        | CommandForwardError::Refused(_) => error.to_string(),
     })?;
     let mut replies = begun.run(None);
     let (mut text, mut wrong) = (Vec::new(), String::new());

@@ -8,7 +8,7 @@ use account::access::GrantRefused;
 use account::reader::ReadError;
 use account::scripts::ScriptRefused;
 
-use crate::volume_threads::NotDone;
+use crate::volume_threads::NotRun;
 
 /// Exit codes, as sysexits(3) names them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,7 +68,9 @@ impl Exit {
     /// Converts an exit code received from a node.
     pub(crate) fn from_code(code: u8) -> Result<Self, Failure> {
         let known = Self::ALL.into_iter().find(|exit| exit.code() == code);
-        known.ok_or_else(|| Failure::new(Self::Software, format!("the node returned the unknown exit code {code}")))
+        known.ok_or_else(|| {
+            Failure::new(Self::Software, format!("the node returned the unknown exit code {code}"))
+        })
     }
 }
 
@@ -80,12 +82,12 @@ impl From<Exit> for ExitCode {
 
 /// Prints a line to standard output. Ignores errors, because a reader such as `head` may close the pipe
 /// early.
-pub(crate) fn say(text: impl std::fmt::Display) {
+pub(crate) fn print_line(text: impl std::fmt::Display) {
     let _ = writeln!(std::io::stdout(), "{text}");
 }
 
 /// Prints a line to standard error, ignoring errors.
-pub(crate) fn complain(text: impl std::fmt::Display) {
+pub(crate) fn eprint_line(text: impl std::fmt::Display) {
     let _ = writeln!(std::io::stderr(), "{text}");
 }
 
@@ -119,8 +121,8 @@ impl Failure {
     }
 
     /// Prints the message to standard error and returns the exit code.
-    pub(crate) fn tell(&self) -> Exit {
-        complain(format_args!("roost: {}", self.message));
+    pub(crate) fn report(&self) -> Exit {
+        eprint_line(format_args!("roost: {}", self.message));
         self.exit
     }
 }
@@ -184,11 +186,11 @@ impl From<std::io::Error> for Failure {
     }
 }
 
-impl From<NotDone> for Failure {
-    fn from(why: NotDone) -> Self {
+impl From<NotRun> for Failure {
+    fn from(why: NotRun) -> Self {
         let exit = match why {
-            NotDone::Suspended => Exit::TryAgain,
-            NotDone::Died => Exit::Software,
+            NotRun::Suspended => Exit::TryAgain,
+            NotRun::Died => Exit::Software,
         };
         Self::new(exit, why.to_string())
     }

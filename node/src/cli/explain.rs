@@ -8,8 +8,8 @@ use nfs_compat::{EntryKind, Fs};
 use serde_json::json;
 use store::paths::Home;
 
-use super::about::About;
-use super::choose::find;
+use super::about::CommandTarget;
+use super::choose::find_user;
 use super::exit::{Exit, Failure};
 use super::output::Context;
 use super::{explain_message, lock, when};
@@ -27,8 +27,8 @@ pub(crate) struct ExplainArgs {
 }
 
 impl ExplainArgs {
-    pub(crate) fn about(&self) -> About<'_> {
-        About::User(&self.user)
+    pub(crate) fn target(&self) -> CommandTarget<'_> {
+        CommandTarget::User(&self.user)
     }
 }
 
@@ -36,7 +36,7 @@ pub(crate) async fn run(context: &Context, args: &ExplainArgs) -> Result<Exit, F
     if let Some(message) = &args.message {
         return explain_message::run(context, &args.user, message).await;
     }
-    let record = find(context, &args.user).await?;
+    let record = find_user(context, &args.user).await?;
     let running = &context.running;
     let id = account_id(&record.account);
     let directory = running.services.homes.home(&record);
@@ -102,7 +102,7 @@ pub(crate) async fn run(context: &Context, args: &ExplainArgs) -> Result<Exit, F
         "home": directory.to_string_lossy(),
         "files": files.iter().map(|(name, bytes)| json!({ "name": name, "bytes": bytes })).collect::<Vec<_>>(),
     });
-    context.say(text, value).await
+    context.respond(text, value).await
 }
 
 /// Lists the journal segments, checkpoints and page packs, with their sizes.

@@ -1,35 +1,35 @@
 //! `roost explain USER MESSAGE`: shows the recorded state of one message and why it is or is not visible.
 
-use account::explain::{Explanation, Shown, Wanted};
+use account::explain::{ExplainTarget, Explanation, MessageVisibility};
 use account::{Reply, Request};
 use model::{EntryId, MailboxId, MailboxName, SiteId, Stamp, Uid};
 use serde_json::{Value, json};
 
-use super::choose::{find, open};
+use super::choose::{find_user, open};
 use super::exit::{Exit, Failure};
 use super::output::Context;
 use super::when;
 
 pub(super) async fn run(context: &Context, user: &str, message: &str) -> Result<Exit, Failure> {
     let wanted = parse(message)?;
-    let one = open(context, find(context, user).await?, false).await?;
-    let done = one.account.ask(Request::Explain(wanted.clone())).await?;
+    let one = open(context, find_user(context, user).await?, false).await?;
+    let done = one.account.request(Request::Explain(wanted.clone())).await?;
     let Reply::Explained(found) = done.reply else {
         return Err(Failure::new(Exit::Software, "internal error: unexpected reply from the account"));
     };
     if found.is_empty() {
-        return Err(Failure::new(Exit::NotFound, unknown(&wanted, &done.snapshot)));
+        return Err(Failure::new(Exit::NotFound, not_found_reason(&wanted, &done.snapshot)));
     }
-    let site = |site| context.running.sites.called(site);
+    let site = |site| context.running.sites.site_name(site);
     let text: Vec<_> = found.iter().map(|found| text(found, &site)).collect();
     let values: Vec<_> = found.iter().map(|found| value(found, &site)).collect();
-    context.say(text.join("\n"), json!({ "user": one.name(), "messages": values })).await
+    context.respond(text.join("\n"), json!({ "user": one.name(), "messages": values })).await
 }
 
 /// Parses `MAILBOX/UID`, a bare UID in INBOX, or an ID as printed by `roost fetch` and `roost journal show`.
-fn parse(typed: &str) -> Result<Wanted, Failure> {
+fn parse(typed: &str) -> Result<ExplainTarget, Failure> {
     if let Some(id) = EntryId::parse_hex(typed) {
-        return Ok(Wanted::Id(*id.as_bytes()));
+        return Ok(ExplainTarget::Id(*id.as_bytes()));
     }
     let (mailbox, uid) = typed.rsplit_once(model::name::SEPARATOR).unwrap_or(("INBOX", typed));
     let number = uid.parse().ok().and_then(Uid::new).zip(MailboxName::new(mailbox).ok());
@@ -37,11 +37,11 @@ fn parse(typed: &str) -> Result<Wanted, Failure> {
         let forms = "write MAILBOX/UID, a UID of INBOX, or a guid as `roost fetch USER guid ...` prints it";
         Failure::usage(format!("{typed} does not identify a message: {forms}"))
     })?;
-    Ok(Wanted::Number { mailbox, uid })
+    Ok(ExplainTarget::Number { mailbox, uid })
 }
 
-fn unknown(wanted: &Wanted, snapshot: &account::Snapshot) -> String {
-    let Wanted::Number { mailbox, uid } = wanted else {
+fn not_found_reason(wanted: &ExplainTarget, snapshot: &account::Snapshot) -> String {
+    let ExplainTarget::Number { mailbox, uid } = wanted else {
         return "nothing is known of this message: it never reached this site, or it was removed and \
          forgotten after all sites saw the removal"
             .into();
@@ -65,14 +65,14 @@ fn text(found: &Explanation, site: &dyn Fn(SiteId) -> String) -> String {
     let (created, by) = state.created;
     let bytes = if *has_bytes { "here" } else { "awaited" };
     let mut lines = vec![
-        why(found, site),
+        visibility(found, site),
         format!("entry {entry}"),
         format!("guid {}", state.header.message),
-        format!("created {} by site {}, operation {by}", at(created), site(by.rid().site())),
+        format!("created {} by site {}, operation {by}", format_stamp(created), site(by.rid().site())),
         format!("bytes {bytes}, {} octets, {}", state.header.size, state.header.base),
     ];
     for tag in &state.tags {
-        let name = called(found, tag.mailbox);
+        let name = mailbox_name(found, tag.mailbox);
         let uid = tag.uid.map_or_else(
             || "without a UID".to_owned(),
             |(validity, uid)| format!("UID {uid} under UIDVALIDITY {validity}"),
@@ -80,7 +80,7 @@ fn text(found: &Explanation, site: &dyn Fn(SiteId) -> String) -> String {
         let hidden = if tag.hidden { ", hidden by a deletion of the mailbox" } else { "" };
         let least =
             tag.least_uid.map_or_else(String::new, |least| format!(", shown from UID {least} on only"));
-        let (when, by, dot) = (at(tag.stamp), site(tag.dot.rid().site()), tag.dot);
+        let (when, by, dot) = (format_stamp(tag.stamp), site(tag.dot.rid().site()), tag.dot);
         lines.push(format!("placed in {name} {when} by site {by}, operation {dot}: {uid}{hidden}{least}"));
     }
     for (tag, by) in &state.removed {
@@ -91,38 +91,42 @@ fn text(found: &Explanation, site: &dyn Fn(SiteId) -> String) -> String {
     }
     for (flag, on, stamp) in &state.flags {
         let did = if *on { "set" } else { "cleared" };
-        lines.push(format!("flag {flag} {did} {} by site {}", at(*stamp), site(stamp.site())));
+        lines.push(format!("flag {flag} {did} {} by site {}", format_stamp(*stamp), site(stamp.site())));
     }
     lines.join("\n") + "\n"
 }
 
 /// Explains the message's visibility in one sentence.
-fn why(found: &Explanation, site: &dyn Fn(SiteId) -> String) -> String {
+fn visibility(found: &Explanation, site: &dyn Fn(SiteId) -> String) -> String {
     match &found.shown {
-        Shown::Yes { mailbox, uid, .. } => format!("visible: it is UID {uid} of {}", called(found, *mailbox)),
-        Shown::Removed => {
+        MessageVisibility::Yes { mailbox, uid, .. } => {
+            format!("visible: it is UID {uid} of {}", mailbox_name(found, *mailbox))
+        }
+        MessageVisibility::Removed => {
             let by = found.state.removed.iter().map(|(_, by)| *by).max();
             let by = by.map_or_else(String::new, |by| format!(" at site {}", site(by.rid().site())));
             format!("not visible: it was removed{by}")
         }
-        Shown::MailboxDeleted => "not visible: its mailbox was deleted".into(),
-        Shown::Twin(twin) => format!("not visible: the same delivery came twice, and {twin} is shown"),
-        Shown::Hollow => "not visible: its bytes have not come from the other site yet".into(),
-        Shown::Early => {
+        MessageVisibility::MailboxDeleted => "not visible: its mailbox was deleted".into(),
+        MessageVisibility::Twin(twin) => {
+            format!("not visible: the same delivery came twice, and {twin} is shown")
+        }
+        MessageVisibility::Hollow => "not visible: its bytes have not come from the other site yet".into(),
+        MessageVisibility::Early => {
             "not visible: it waits for the bytes of messages with lower UIDs, which are on their way".into()
         }
-        Shown::Unnumbered => {
+        MessageVisibility::Unnumbered => {
             "not visible: the site that numbers this mailbox has not given it a UID yet".into()
         }
     }
 }
 
-fn called(found: &Explanation, mailbox: MailboxId) -> String {
+fn mailbox_name(found: &Explanation, mailbox: MailboxId) -> String {
     let name = found.names.iter().find(|(id, _)| *id == mailbox);
     name.map_or_else(|| format!("mailbox {mailbox}"), |(_, name)| name.to_string())
 }
 
-fn at(stamp: Stamp) -> String {
+fn format_stamp(stamp: Stamp) -> String {
     when::text(i64::try_from(stamp.unix_ms() / 1000).unwrap_or(i64::MAX))
 }
 
@@ -130,19 +134,19 @@ fn value(found: &Explanation, site: &dyn Fn(SiteId) -> String) -> Value {
     let Explanation { entry, state, has_bytes, .. } = found;
     let by = |dot: model::Dot| json!({ "operation": dot.to_string(), "site": site(dot.rid().site()) });
     let (mailbox, uid, modseq) = match &found.shown {
-        Shown::Yes { mailbox, uid, modseq } => {
-            (Some(called(found, *mailbox)), Some(uid.get()), Some(modseq.0))
+        MessageVisibility::Yes { mailbox, uid, modseq } => {
+            (Some(mailbox_name(found, *mailbox)), Some(uid.get()), Some(modseq.0))
         }
-        Shown::Removed
-        | Shown::MailboxDeleted
-        | Shown::Twin(_)
-        | Shown::Hollow
-        | Shown::Early
-        | Shown::Unnumbered => (None, None, None),
+        MessageVisibility::Removed
+        | MessageVisibility::MailboxDeleted
+        | MessageVisibility::Twin(_)
+        | MessageVisibility::Hollow
+        | MessageVisibility::Early
+        | MessageVisibility::Unnumbered => (None, None, None),
     };
     let places = state.tags.iter().map(|tag| {
         json!({
-            "mailbox": called(found, tag.mailbox), "mailbox_id": tag.mailbox.to_string(),
+            "mailbox": mailbox_name(found, tag.mailbox), "mailbox_id": tag.mailbox.to_string(),
             "unix_ms": tag.stamp.unix_ms(), "by": by(tag.dot), "uid": tag.uid.map(|(_, uid)| uid.get()),
             "uidvalidity": tag.uid.map(|(validity, _)| validity.get()), "hidden": tag.hidden,
             "least_uid": tag.least_uid,
@@ -156,7 +160,7 @@ fn value(found: &Explanation, site: &dyn Fn(SiteId) -> String) -> Value {
     let removed = state.removed.iter().map(|(tag, dot)| json!({ "placed": tag.to_string(), "by": by(*dot) }));
     json!({
         "entry": entry.to_string(), "guid": state.header.message.to_string(), "visible": uid.is_some(),
-        "why": why(found, site), "mailbox": mailbox, "uid": uid, "modseq": modseq, "bytes_here": has_bytes,
+        "why": visibility(found, site), "mailbox": mailbox, "uid": uid, "modseq": modseq, "bytes_here": has_bytes,
         "size": state.header.size, "created": by(state.created.1), "places": places.collect::<Vec<_>>(),
         "removed": removed.collect::<Vec<_>>(), "flags": flags.collect::<Vec<_>>(),
     })
@@ -170,11 +174,11 @@ mod tests {
     fn a_message_is_named_by_its_uid_or_an_id() {
         let number = |mailbox: &str, uid| {
             let (mailbox, uid) = (MailboxName::new(mailbox).unwrap(), Uid::new(uid).unwrap());
-            Wanted::Number { mailbox, uid }
+            ExplainTarget::Number { mailbox, uid }
         };
         assert_eq!(parse("17").unwrap(), number("INBOX", 17));
         assert_eq!(parse("Archive/2026/4").unwrap(), number("Archive/2026", 4));
-        assert_eq!(parse(&"0a".repeat(16)).unwrap(), Wanted::Id([10; 16]));
+        assert_eq!(parse(&"0a".repeat(16)).unwrap(), ExplainTarget::Id([10; 16]));
         for nonsense in ["", "INBOX", "INBOX/0", "INBOX/x", "/3"] {
             assert_eq!(parse(nonsense).unwrap_err().exit, Exit::Usage, "{nonsense}");
         }

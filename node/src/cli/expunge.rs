@@ -6,12 +6,12 @@ use clap::Args;
 use futures::FutureExt as _;
 use serde_json::json;
 
-use super::about::{About, Shape};
-use super::choose::{One, Place, Told, choose, tell_each};
+use super::about::{CommandTarget, OutputShape};
+use super::choose::{SelectedAccount, UserOutput, UserPosition, for_each_account, resolve_users};
 use super::exit::{Exit, Failure};
-use super::found::{CHANGE_BATCH, UserAndQuery, search_of};
+use super::found::{CHANGE_BATCH, UserAndQuery, search_account};
 use super::output::Context;
-use super::query::Typed;
+use super::query::ParsedQuery;
 use crate::time;
 
 /// Expunge matching messages, regardless of their flags
@@ -25,31 +25,32 @@ pub(crate) struct ExpungeArgs {
 }
 
 impl ExpungeArgs {
-    pub(crate) fn about(&self) -> About<'_> {
-        About::query(&self.which, Shape::MapIfJson)
+    pub(crate) fn target(&self) -> CommandTarget<'_> {
+        CommandTarget::query(&self.which, OutputShape::MapIfJson)
     }
 }
 
 pub(crate) async fn run(context: &Context, args: &ExpungeArgs) -> Result<Exit, Failure> {
-    let chosen = choose(context, &args.which.whom, &args.which.words, Place::First).await?;
-    let typed = Typed::parse(&chosen.rest, time::unix_s())?;
-    tell_each(context, chosen, |one| {
+    let chosen = resolve_users(context, &args.which.whom, &args.which.words, UserPosition::First).await?;
+    let typed = ParsedQuery::parse(&chosen.rest, time::unix_s())?;
+    for_each_account(context, chosen, |one| {
         let typed = typed.clone();
         async move { expunge(&one, &typed).await }.boxed()
     })
     .await
 }
 
-async fn expunge(one: &One, typed: &Typed) -> Result<Told, Failure> {
+async fn expunge(one: &SelectedAccount, typed: &ParsedQuery) -> Result<UserOutput, Failure> {
     let mut expunged = 0;
-    for found in search_of(one, typed).await? {
+    for found in search_account(one, typed).await? {
         for uids in found.uids().chunks(CHANGE_BATCH) {
             let which = Expunge::Exactly(uids.to_vec());
-            let done = one.account.ask(Request::Expunge { mailbox: (&*found.view).into(), which }).await?;
+            let done =
+                one.account.request(Request::Expunge { mailbox: (&*found.view).into(), which }).await?;
             if let Reply::Expunged { uids } = done.reply {
                 expunged += uids.len();
             }
         }
     }
-    Ok(Told { text: one.line(&format!("{expunged} expunged")), value: json!({ "expunged": expunged }) })
+    Ok(UserOutput { text: one.line(&format!("{expunged} expunged")), value: json!({ "expunged": expunged }) })
 }

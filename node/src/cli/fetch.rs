@@ -11,13 +11,13 @@ use auth::UserRecord;
 use clap::{Args, ValueEnum};
 use serde_json::json;
 
-use super::about::{About, Shape};
-use super::choose::{One, Place, Whom, choose, open};
+use super::about::{CommandTarget, OutputShape};
+use super::choose::{SelectedAccount, UserPosition, UserSelector, open, resolve_users};
 use super::exit::{Exit, Failure};
-use super::fields::{self, Field, Source, Value};
-use super::found::{Found, Mailboxes, expunged, listed, search};
-use super::output::{Blocking, Context};
-use super::query::Typed;
+use super::fields::{self, FetchFieldValue, FetchSource, Field};
+use super::found::{MailboxMatches, SearchedMailboxes, current_mailboxes, expunged, search};
+use super::output::{BlockingOutput, Context};
+use super::query::ParsedQuery;
 use crate::time;
 
 /// Print fields of messages
@@ -26,7 +26,7 @@ use crate::time;
                             roost fetch [OPTIONS] -A <FIELDS> <QUERY>...")]
 pub(crate) struct FetchArgs {
     #[command(flatten)]
-    whom: Whom,
+    whom: UserSelector,
     /// Output format; pager prints one line per field, the others one line per message
     #[arg(short = 'f', long, value_enum, default_value = "pager")]
     format: Layout,
@@ -49,14 +49,14 @@ enum Layout {
 }
 
 impl FetchArgs {
-    pub(crate) fn about(&self) -> About<'_> {
-        let shape = if self.format == Layout::Json { Shape::List } else { Shape::ListIfJson };
-        About::Chosen { whom: &self.whom, words: &self.words, place: Place::First, shape }
+    pub(crate) fn target(&self) -> CommandTarget<'_> {
+        let shape = if self.format == Layout::Json { OutputShape::List } else { OutputShape::ListIfJson };
+        CommandTarget::Chosen { whom: &self.whom, words: &self.words, place: UserPosition::First, shape }
     }
 }
 
 pub(crate) async fn run(context: &Context, args: &FetchArgs) -> Result<Exit, Failure> {
-    let chosen = choose(context, &args.whom, &args.words, Place::First).await?;
+    let chosen = resolve_users(context, &args.whom, &args.words, UserPosition::First).await?;
     let Some((names, query)) = chosen.rest.split_first() else {
         return Err(Failure::usage("specify FIELDS, such as 'uid flags hdr.subject'"));
     };
@@ -64,7 +64,7 @@ pub(crate) async fn run(context: &Context, args: &FetchArgs) -> Result<Exit, Fai
     if chosen.many && !wanted.iter().any(|(_, field)| *field == Field::User) {
         wanted.insert(0, ("user".into(), Field::User));
     }
-    let typed = Typed::parse(query, time::unix_s())?;
+    let typed = ParsedQuery::parse(query, time::unix_s())?;
     let layout = if context.json { Layout::Json } else { args.format };
     let uidl = Arc::new(UidlFormat::read(&context.running.config.quirks.pop3_uidl_format));
     let mut printer = Printer {
@@ -72,7 +72,7 @@ pub(crate) async fn run(context: &Context, args: &FetchArgs) -> Result<Exit, Fai
         layout,
         fields: wanted,
         uidl,
-        printed: u64::from(context.is_continued() && layout != Layout::Json),
+        printed: u64::from(context.has_prior_output() && layout != Layout::Json),
     };
     let mut exit = Exit::Ok;
     let many = chosen.many;
@@ -111,20 +111,25 @@ async fn mailboxes(
     record: UserRecord,
     many: bool,
     are_expunged: bool,
-) -> Result<(One, Mailboxes), Failure> {
+) -> Result<(SelectedAccount, SearchedMailboxes), Failure> {
     let one = open(context, record, many).await?;
-    let mailboxes = if are_expunged { expunged(context, &one).await? } else { listed(&one)? };
+    let mailboxes = if are_expunged { expunged(context, &one).await? } else { current_mailboxes(&one)? };
     Ok((one, mailboxes))
 }
 
 /// Prints one user's matching messages. A message whose fields cannot be read is reported and skipped.
-fn fetch(one: &One, mailboxes: &Mailboxes, typed: &Typed, printer: &mut Printer) -> Result<Exit, Failure> {
+fn fetch(
+    one: &SelectedAccount,
+    mailboxes: &SearchedMailboxes,
+    typed: &ParsedQuery,
+    printer: &mut Printer,
+) -> Result<Exit, Failure> {
     let reader = one.reader()?;
     let uidl = Arc::clone(&printer.uidl);
     let mut exit = Exit::Ok;
-    for Found { name, view, messages } in search(mailboxes, &reader, typed)? {
+    for MailboxMatches { name, view, messages } in search(mailboxes, &reader, typed)? {
         for message in &messages {
-            let mut source = Source {
+            let mut source = FetchSource {
                 user: one.name(),
                 name: &name,
                 view: &view,
@@ -148,7 +153,7 @@ fn fetch(one: &One, mailboxes: &Mailboxes, typed: &Typed, printer: &mut Printer)
 }
 
 struct Printer {
-    out: Blocking,
+    out: BlockingOutput,
     layout: Layout,
     fields: Vec<(String, Field)>,
     /// The configured POP3 UIDL format.
@@ -157,7 +162,7 @@ struct Printer {
 }
 
 impl Printer {
-    fn message(&mut self, source: &mut Source<'_>, values: &[Value]) -> Result<(), Failure> {
+    fn message(&mut self, source: &mut FetchSource<'_>, values: &[FetchFieldValue]) -> Result<(), Failure> {
         match self.layout {
             Layout::Pager => self.pager(source, values)?,
             Layout::Flow => {
@@ -179,11 +184,13 @@ impl Printer {
                 let mut object = serde_json::Map::new();
                 for ((name, _), value) in self.fields.iter().zip(values) {
                     let value = match value {
-                        Value::Number(number) => json!(number),
-                        Value::List(list) => json!(list),
-                        Value::Text(text) => json!(text),
-                        Value::Octets { .. } => json!(String::from_utf8_lossy(&all(source, value)?)),
-                        Value::Missing => serde_json::Value::Null,
+                        FetchFieldValue::Number(number) => json!(number),
+                        FetchFieldValue::List(list) => json!(list),
+                        FetchFieldValue::Text(text) => json!(text),
+                        FetchFieldValue::Octets { .. } => {
+                            json!(String::from_utf8_lossy(&read_all(source, value)?))
+                        }
+                        FetchFieldValue::Missing => serde_json::Value::Null,
                     };
                     object.insert(name.clone(), value);
                 }
@@ -195,12 +202,12 @@ impl Printer {
         Ok(())
     }
 
-    fn pager(&self, source: &mut Source<'_>, values: &[Value]) -> Result<(), Failure> {
+    fn pager(&self, source: &mut FetchSource<'_>, values: &[FetchFieldValue]) -> Result<(), Failure> {
         if self.printed > 0 {
             self.out.print("\u{c}\n")?;
         }
         for ((name, _), value) in self.fields.iter().zip(values) {
-            if let Value::Octets { offset, length } = value {
+            if let FetchFieldValue::Octets { offset, length } = value {
                 self.out.print(format!("{name}:\n"))?;
                 self.octets(source, *offset, *length)?;
             } else {
@@ -211,7 +218,7 @@ impl Printer {
     }
 
     /// Streams a byte range unchanged, and adds a final newline if it has none.
-    fn octets(&self, source: &mut Source<'_>, mut offset: u64, mut left: u64) -> Result<(), Failure> {
+    fn octets(&self, source: &mut FetchSource<'_>, mut offset: u64, mut left: u64) -> Result<(), Failure> {
         let mut last = b'\n';
         while left > 0 {
             let octets = source.read(offset, left)?;
@@ -229,13 +236,13 @@ impl Printer {
 }
 
 /// Formats a value on one line. Control characters are escaped as in JSON, and no quotes are added.
-fn one_line(source: &mut Source<'_>, value: &Value) -> Result<String, Failure> {
+fn one_line(source: &mut FetchSource<'_>, value: &FetchFieldValue) -> Result<String, Failure> {
     let text = match value {
-        Value::Text(text) => text.clone(),
-        Value::Number(number) => number.to_string(),
-        Value::List(list) => list.join(" "),
-        Value::Octets { .. } => String::from_utf8_lossy(&all(source, value)?).into_owned(),
-        Value::Missing => String::new(),
+        FetchFieldValue::Text(text) => text.clone(),
+        FetchFieldValue::Number(number) => number.to_string(),
+        FetchFieldValue::List(list) => list.join(" "),
+        FetchFieldValue::Octets { .. } => String::from_utf8_lossy(&read_all(source, value)?).into_owned(),
+        FetchFieldValue::Missing => String::new(),
     };
     let escape = |character: char| match character {
         '\n' => "\\n".to_owned(),
@@ -248,9 +255,9 @@ fn one_line(source: &mut Source<'_>, value: &Value) -> Result<String, Failure> {
 }
 
 /// Reads a whole byte range into memory, for the formats that cannot stream.
-fn all(source: &mut Source<'_>, value: &Value) -> Result<Vec<u8>, Failure> {
+fn read_all(source: &mut FetchSource<'_>, value: &FetchFieldValue) -> Result<Vec<u8>, Failure> {
     let mut octets = Vec::new();
-    if let Value::Octets { offset, length } = value {
+    if let FetchFieldValue::Octets { offset, length } = value {
         while (octets.len() as u64) < *length {
             let more = source.read(offset + octets.len() as u64, length - octets.len() as u64)?;
             if more.is_empty() {

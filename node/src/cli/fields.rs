@@ -1,10 +1,10 @@
 //! Parses and evaluates the FIELDS of `roost fetch`. The names are the same as in doveadm.
 
 use account::uidl::UidlFormat;
-use account::{Described, Fields, Reader};
+use account::{CachedFields, Fields, Reader};
 use account::{MailboxView, MessageView};
 use bytes::Bytes;
-use message::section::{self, Kind};
+use message::section::{self, SectionKind};
 use message::{Envelope, Limits};
 use model::MailboxName;
 use store::body::Body;
@@ -30,11 +30,11 @@ pub(crate) enum Field {
     Headers,
     Header(String),
     Body,
-    Section(Vec<u32>, Kind),
+    Section(Vec<u32>, SectionKind),
     Text,
     SizePhysical,
     SizeVirtual,
-    Date(Moment, Written),
+    Date(FetchDateKind, FetchDateFormat),
     Envelope,
     BodyShort,
     BodyStructure,
@@ -43,14 +43,14 @@ pub(crate) enum Field {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Moment {
+pub(crate) enum FetchDateKind {
     Received,
     Sent,
     Saved,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Written {
+pub(crate) enum FetchDateFormat {
     ForEyes,
     UnixTime,
 }
@@ -83,13 +83,13 @@ fn field(name: &str) -> Option<Field> {
         return parse_section(section);
     }
     let (base, written) = match lower.strip_suffix(".unixtime") {
-        Some(base) => (base, Written::UnixTime),
-        None => (lower.as_str(), Written::ForEyes),
+        Some(base) => (base, FetchDateFormat::UnixTime),
+        None => (lower.as_str(), FetchDateFormat::ForEyes),
     };
     let moment = match base {
-        "date.received" => Some(Moment::Received),
-        "date.sent" => Some(Moment::Sent),
-        "date.saved" => Some(Moment::Saved),
+        "date.received" => Some(FetchDateKind::Received),
+        "date.sent" => Some(FetchDateKind::Sent),
+        "date.saved" => Some(FetchDateKind::Saved),
         _ => None,
     };
     if let Some(moment) = moment {
@@ -121,17 +121,17 @@ fn field(name: &str) -> Option<Field> {
 /// Parses a body section such as `1.2`, `1.2.mime` or `header`.
 fn parse_section(text: &str) -> Option<Field> {
     let mut path = Vec::new();
-    let mut kind = Kind::Whole;
+    let mut kind = SectionKind::Whole;
     for part in text.split('.') {
         match part.parse::<u32>() {
-            Ok(number) if number > 0 && kind == Kind::Whole && path.len() < 100 => path.push(number),
+            Ok(number) if number > 0 && kind == SectionKind::Whole && path.len() < 100 => path.push(number),
             Ok(_) => return None,
-            Err(_) if kind != Kind::Whole => return None,
+            Err(_) if kind != SectionKind::Whole => return None,
             Err(_) => {
                 kind = match part {
-                    "header" => Kind::Header,
-                    "text" => Kind::Text,
-                    "mime" => Kind::Mime,
+                    "header" => SectionKind::Header,
+                    "text" => SectionKind::Text,
+                    "mime" => SectionKind::Mime,
                     _ => return None,
                 }
             }
@@ -141,7 +141,7 @@ fn parse_section(text: &str) -> Option<Field> {
 }
 
 /// The value of a field for one message.
-pub(crate) enum Value {
+pub(crate) enum FetchFieldValue {
     Text(String),
     Number(u64),
     List(Vec<String>),
@@ -155,7 +155,7 @@ pub(crate) enum Value {
 }
 
 /// Reads the fields of one message.
-pub(crate) struct Source<'a> {
+pub(crate) struct FetchSource<'a> {
     pub(crate) user: &'a str,
     pub(crate) name: &'a MailboxName,
     pub(crate) view: &'a MailboxView,
@@ -165,37 +165,39 @@ pub(crate) struct Source<'a> {
     pub(crate) body: Option<Body>,
 }
 
-impl Source<'_> {
-    pub(crate) fn value(&mut self, field: &Field) -> Result<Value, Failure> {
+impl FetchSource<'_> {
+    pub(crate) fn value(&mut self, field: &Field) -> Result<FetchFieldValue, Failure> {
         let message = self.message;
         Ok(match field {
-            Field::User => Value::Text(self.user.to_owned()),
-            Field::Mailbox => Value::Text(self.name.as_str().to_owned()),
-            Field::MailboxGuid => Value::Text(self.view.id.to_string()),
-            Field::Seq => Value::Number(self.view.rank_of(message.uid).map_or(0, |rank| u64::from(rank) + 1)),
-            Field::Uid => Value::Number(u64::from(message.uid.get())),
-            Field::Guid => Value::Text(message.message.to_string()),
-            Field::Flags => Value::List(flags(message)),
-            Field::ModSeq => Value::Number(message.modseq.0),
-            Field::SizePhysical => Value::Number(message.size),
-            Field::SizeVirtual => Value::Number(message.wire_size),
-            Field::Date(Moment::Sent, written) => self.sent(*written)?,
-            Field::Date(Moment::Received, written) => date(message.internal_date, *written),
-            Field::Date(Moment::Saved, written) => date(message.save_date, *written),
-            Field::Uidl => Value::Text(self.uidl.uidl(self.view.uid_validity, message)),
-            Field::StorageId => Value::Text(message.base.to_string()),
-            Field::Text => Value::Octets { offset: 0, length: message.wire_size },
-            Field::Headers => self.section(&[], Kind::Header)?,
-            Field::Body => self.section(&[], Kind::Text)?,
+            Field::User => FetchFieldValue::Text(self.user.to_owned()),
+            Field::Mailbox => FetchFieldValue::Text(self.name.as_str().to_owned()),
+            Field::MailboxGuid => FetchFieldValue::Text(self.view.id.to_string()),
+            Field::Seq => {
+                FetchFieldValue::Number(self.view.rank_of(message.uid).map_or(0, |rank| u64::from(rank) + 1))
+            }
+            Field::Uid => FetchFieldValue::Number(u64::from(message.uid.get())),
+            Field::Guid => FetchFieldValue::Text(message.message.to_string()),
+            Field::Flags => FetchFieldValue::List(flags(message)),
+            Field::ModSeq => FetchFieldValue::Number(message.modseq.0),
+            Field::SizePhysical => FetchFieldValue::Number(message.size),
+            Field::SizeVirtual => FetchFieldValue::Number(message.wire_size),
+            Field::Date(FetchDateKind::Sent, written) => self.sent(*written)?,
+            Field::Date(FetchDateKind::Received, written) => date(message.internal_date, *written),
+            Field::Date(FetchDateKind::Saved, written) => date(message.save_date, *written),
+            Field::Uidl => FetchFieldValue::Text(self.uidl.uidl(self.view.uid_validity, message)),
+            Field::StorageId => FetchFieldValue::Text(message.base.to_string()),
+            Field::Text => FetchFieldValue::Octets { offset: 0, length: message.wire_size },
+            Field::Headers => self.section(&[], SectionKind::Header)?,
+            Field::Body => self.section(&[], SectionKind::Text)?,
             Field::Section(path, kind) => self.section(path, *kind)?,
             Field::Header(name) => self.header(name)?,
             Field::Envelope | Field::BodyShort | Field::BodyStructure => self.structure(field)?,
         })
     }
 
-    fn describe(&self, fields: Fields) -> Result<Described, Failure> {
+    fn describe(&self, fields: Fields) -> Result<CachedFields, Failure> {
         let message = std::slice::from_ref(self.message);
-        let described = self.reader.describe(time::wall(), self.view.id, message, fields).pop();
+        let described = self.reader.fetch_fields(time::wall(), self.view.id, message, fields).pop();
         described
             .unwrap_or(Err(account::ReadError::Gone))
             .map_err(|error| unreadable(self.name, self.message, error))
@@ -213,22 +215,25 @@ impl Source<'_> {
         body.read_wire(offset, length).map_err(|error| unreadable(self.name, self.message, error.into()))
     }
 
-    fn section(&mut self, path: &[u32], kind: Kind) -> Result<Value, Failure> {
+    fn section(&mut self, path: &[u32], kind: SectionKind) -> Result<FetchFieldValue, Failure> {
         let parts = self.describe(Fields::PARTS)?.parts;
         let span = parts.and_then(|parts| section::span(&parts, path, kind));
-        Ok(span.map_or(Value::Missing, |span| Value::Octets { offset: span.offset, length: span.len }))
+        Ok(span.map_or(FetchFieldValue::Missing, |span| FetchFieldValue::Octets {
+            offset: span.offset,
+            length: span.len,
+        }))
     }
 
     /// Returns all header fields with this name, unfolded, one per line. MIME encoded words are not decoded.
-    fn header(&mut self, name: &str) -> Result<Value, Failure> {
+    fn header(&mut self, name: &str) -> Result<FetchFieldValue, Failure> {
         /// Longer values are truncated.
         const VALUE_BYTES_MAX: usize = 64 << 10;
         let header = self.header_with(name)?;
         let fields = message::header::fields(&header).filter(|field| field.is(name.as_bytes()));
         let values: Vec<_> = fields.map(|field| field.unfolded(VALUE_BYTES_MAX)).collect();
         Ok(match values.as_slice() {
-            [] => Value::Missing,
-            values => Value::Text(String::from_utf8_lossy(&values.join(&b'\n')).into_owned()),
+            [] => FetchFieldValue::Missing,
+            values => FetchFieldValue::Text(String::from_utf8_lossy(&values.join(&b'\n')).into_owned()),
         })
     }
 
@@ -250,18 +255,20 @@ impl Source<'_> {
         Ok(octets.into())
     }
 
-    fn sent(&mut self, written: Written) -> Result<Value, Failure> {
-        let envelope = Envelope::of_fields(&self.header_with("date")?, &[b"date"], &Limits::default());
+    fn sent(&mut self, written: FetchDateFormat) -> Result<FetchFieldValue, Failure> {
+        let envelope = Envelope::from_fields(&self.header_with("date")?, &[b"date"], &Limits::default());
         let date = envelope.date.as_deref().and_then(message::date::parse);
         Ok(match (date, written) {
-            (None, _) => Value::Missing,
-            (Some(date), Written::UnixTime) => unix_time(date.unix),
-            (Some(date), Written::ForEyes) => Value::Text(when::text_in_zone(date.unix, date.zone_minutes)),
+            (None, _) => FetchFieldValue::Missing,
+            (Some(date), FetchDateFormat::UnixTime) => unix_time(date.unix),
+            (Some(date), FetchDateFormat::ForEyes) => {
+                FetchFieldValue::Text(when::text_in_zone(date.unix, date.zone_minutes))
+            }
         })
     }
 
     /// Returns ENVELOPE, BODY or BODYSTRUCTURE as in a FETCH response, without the item name.
-    fn structure(&mut self, field: &Field) -> Result<Value, Failure> {
+    fn structure(&mut self, field: &Field) -> Result<FetchFieldValue, Failure> {
         let text = if *field == Field::Envelope {
             self.describe(Fields::ENVELOPE)?.envelope().to_vec()
         } else if *field == Field::BodyShort {
@@ -272,7 +279,7 @@ impl Source<'_> {
         } else {
             self.describe(Fields::STRUCTURE)?.body_structure().to_vec()
         };
-        Ok(Value::Text(String::from_utf8_lossy(&text).into_owned()))
+        Ok(FetchFieldValue::Text(String::from_utf8_lossy(&text).into_owned()))
     }
 }
 
@@ -282,16 +289,16 @@ pub(crate) fn flags(message: &MessageView) -> Vec<String> {
     system.chain(keywords.map(|keyword| keyword.as_str().to_owned())).collect()
 }
 
-fn date(unix_s: i64, written: Written) -> Value {
+fn date(unix_s: i64, written: FetchDateFormat) -> FetchFieldValue {
     match written {
-        Written::ForEyes => Value::Text(when::text(unix_s)),
-        Written::UnixTime => unix_time(unix_s),
+        FetchDateFormat::ForEyes => FetchFieldValue::Text(when::text(unix_s)),
+        FetchDateFormat::UnixTime => unix_time(unix_s),
     }
 }
 
-/// A time before 1970 is returned as text, because `Number` is unsigned. Real mail is not that old.
-fn unix_time(unix_s: i64) -> Value {
-    u64::try_from(unix_s).map_or_else(|_| Value::Text(unix_s.to_string()), Value::Number)
+/// A time before 1970 is returned as text, because `QuotaValue` is unsigned. Real mail is not that old.
+fn unix_time(unix_s: i64) -> FetchFieldValue {
+    u64::try_from(unix_s).map_or_else(|_| FetchFieldValue::Text(unix_s.to_string()), FetchFieldValue::Number)
 }
 
 #[cfg(test)]
@@ -305,9 +312,9 @@ mod tests {
         let expected = [
             Field::Uid,
             Field::Header("subject".into()),
-            Field::Section(vec![1, 2], Kind::Mime),
-            Field::Section(vec![], Kind::Header),
-            Field::Date(Moment::Saved, Written::UnixTime),
+            Field::Section(vec![1, 2], SectionKind::Mime),
+            Field::Section(vec![], SectionKind::Header),
+            Field::Date(FetchDateKind::Saved, FetchDateFormat::UnixTime),
             Field::Text,
         ];
         assert_eq!(fields, expected);

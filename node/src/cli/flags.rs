@@ -7,12 +7,14 @@ use futures::FutureExt as _;
 use model::Flag;
 use serde_json::json;
 
-use super::about::{About, Shape};
-use super::choose::{One, Place, Told, Whom, choose, tell_each};
+use super::about::{CommandTarget, OutputShape};
+use super::choose::{
+    SelectedAccount, UserOutput, UserPosition, UserSelector, for_each_account, resolve_users,
+};
 use super::exit::{Exit, Failure};
-use super::found::{CHANGE_BATCH, search_of};
+use super::found::{CHANGE_BATCH, search_account};
 use super::output::Context;
-use super::query::Typed;
+use super::query::ParsedQuery;
 use crate::time;
 
 #[derive(Debug, Subcommand)]
@@ -31,16 +33,21 @@ pub(crate) enum FlagsCommand {
 #[derive(Debug, Args)]
 pub(crate) struct FlagsArgs {
     #[command(flatten)]
-    whom: Whom,
+    whom: UserSelector,
     /// The user, flags such as '\Seen Work', then IMAP search keys and MAILBOX NAME
     #[arg(value_names = ["USER", "FLAGS", "QUERY"], num_args = 1.., required = true)]
     words: Vec<String>,
 }
 
 impl FlagsCommand {
-    pub(crate) fn about(&self) -> About<'_> {
+    pub(crate) fn target(&self) -> CommandTarget<'_> {
         let (Self::Add(args) | Self::Remove(args) | Self::Replace(args)) = self;
-        About::Chosen { whom: &args.whom, words: &args.words, place: Place::First, shape: Shape::MapIfJson }
+        CommandTarget::Chosen {
+            whom: &args.whom,
+            words: &args.words,
+            place: UserPosition::First,
+            shape: OutputShape::MapIfJson,
+        }
     }
 }
 
@@ -50,7 +57,7 @@ pub(crate) async fn run(context: &Context, command: FlagsCommand) -> Result<Exit
         FlagsCommand::Remove(args) => (FlagEdit::Remove, args),
         FlagsCommand::Replace(args) => (FlagEdit::Replace, args),
     };
-    let chosen = choose(context, &args.whom, &args.words, Place::First).await?;
+    let chosen = resolve_users(context, &args.whom, &args.words, UserPosition::First).await?;
     let Some((flags, query)) = chosen.rest.split_first() else {
         return Err(Failure::usage("specify FLAGS, such as '\\Seen Work'"));
     };
@@ -58,8 +65,8 @@ pub(crate) async fn run(context: &Context, command: FlagsCommand) -> Result<Exit
     if flags.is_empty() && edit != FlagEdit::Replace {
         return Err(Failure::usage("specify FLAGS, such as '\\Seen Work'"));
     }
-    let typed = Typed::parse(query, time::unix_s())?;
-    tell_each(context, chosen, |one| {
+    let typed = ParsedQuery::parse(query, time::unix_s())?;
+    for_each_account(context, chosen, |one| {
         let (typed, flags) = (typed.clone(), flags.clone());
         async move { change(&one, &typed, edit, &flags).await }.boxed()
     })
@@ -68,20 +75,26 @@ pub(crate) async fn run(context: &Context, command: FlagsCommand) -> Result<Exit
 
 fn parse(text: &str) -> Result<Vec<Flag>, Failure> {
     let words = text.split([' ', ',', '(', ')']).filter(|word| !word.is_empty());
-    let flag = |word: &str| Flag::parse(word).ok_or_else(|| Failure::usage(format!("{word} is not a valid flag")));
+    let flag =
+        |word: &str| Flag::parse(word).ok_or_else(|| Failure::usage(format!("{word} is not a valid flag")));
     words.map(flag).collect()
 }
 
-async fn change(one: &One, typed: &Typed, edit: FlagEdit, flags: &[Flag]) -> Result<Told, Failure> {
+async fn change(
+    one: &SelectedAccount,
+    typed: &ParsedQuery,
+    edit: FlagEdit,
+    flags: &[Flag],
+) -> Result<UserOutput, Failure> {
     let mut messages = 0;
-    for found in search_of(one, typed).await? {
+    for found in search_account(one, typed).await? {
         for uids in found.uids().chunks(CHANGE_BATCH) {
             let mailbox = (&*found.view).into();
             let flags = flags.to_vec();
             let edit = EditFlags { mailbox, uids: uids.to_vec(), edit, flags, unchanged_since: None };
-            one.account.ask(Request::EditFlags(edit)).await?;
+            one.account.request(Request::EditFlags(edit)).await?;
             messages += uids.len();
         }
     }
-    Ok(Told { text: one.line(&format!("{messages} changed")), value: json!({ "changed": messages }) })
+    Ok(UserOutput { text: one.line(&format!("{messages} changed")), value: json!({ "changed": messages }) })
 }

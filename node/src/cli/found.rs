@@ -9,11 +9,11 @@ use account::{MailboxView, MessageView};
 use clap::Args;
 use model::{MailboxName, Uid};
 
-use super::choose::{One, Whom};
+use super::choose::{SelectedAccount, UserSelector};
 use super::exit::{Exit, Failure};
 use super::output::Context;
-use super::query::Typed;
-use super::undelete::{restored, unasked};
+use super::query::ParsedQuery;
+use super::undelete::{request_restore, unexpected_reply};
 use crate::time;
 
 /// Messages per search call.
@@ -25,53 +25,57 @@ pub(crate) const CHANGE_BATCH: usize = 1000;
 #[derive(Debug, Args)]
 pub(crate) struct UserAndQuery {
     #[command(flatten)]
-    pub(crate) whom: Whom,
+    pub(crate) whom: UserSelector,
     /// The user, then IMAP search keys and MAILBOX NAME, such as: mailbox INBOX from ada since 2026-01-01
     #[arg(value_names = ["USER", "QUERY"], num_args = 1.., required = true)]
     pub(crate) words: Vec<String>,
 }
 
 /// The matching messages of one mailbox.
-pub(crate) struct Found {
+pub(crate) struct MailboxMatches {
     pub(crate) name: MailboxName,
     pub(crate) view: Arc<MailboxView>,
     /// In ascending UID order.
     pub(crate) messages: Vec<MessageView>,
 }
 
-impl Found {
+impl MailboxMatches {
     pub(crate) fn uids(&self) -> Vec<Uid> {
         self.messages.iter().map(|message| message.uid).collect()
     }
 }
 
 /// The mailboxes to search: either the current views, or views of retained expunged messages.
-pub(crate) type Mailboxes = Vec<(MailboxName, Arc<MailboxView>)>;
+pub(crate) type SearchedMailboxes = Vec<(MailboxName, Arc<MailboxView>)>;
 
-pub(crate) fn listed(one: &One) -> Result<Mailboxes, Failure> {
+pub(crate) fn current_mailboxes(one: &SelectedAccount) -> Result<SearchedMailboxes, Failure> {
     let snapshot = one.snapshot()?;
     let all = snapshot.mailboxes.iter();
     Ok(all.filter_map(|(name, entry)| Some((name.clone(), Arc::clone(entry.view.as_ref()?)))).collect())
 }
 
 /// Returns the retained expunged messages, under their former mailbox names and UIDs.
-pub(crate) async fn expunged(context: &Context, one: &One) -> Result<Mailboxes, Failure> {
+pub(crate) async fn expunged(context: &Context, one: &SelectedAccount) -> Result<SearchedMailboxes, Failure> {
     if context.running.config.mail.hold_expunged.is_zero() {
         let why = "expunged messages are not kept here: mail.hold_expunged is \"0s\"";
         return Err(Failure::new(Exit::NotFound, why));
     }
-    let Restored::Expunged(ExpungedMail(mailboxes)) = restored(one, Restore::Expunged).await? else {
-        return Err(unasked());
+    let Restored::Expunged(ExpungedMail(mailboxes)) = request_restore(one, Restore::Expunged).await? else {
+        return Err(unexpected_reply());
     };
     Ok(mailboxes.into_iter().collect())
 }
 
 /// Searches the mailboxes, blocking the thread. If the query needs a message's content, a missing file is a
 /// non-match and any other read failure is an error.
-pub(crate) fn search(mailboxes: &Mailboxes, reader: &Reader, typed: &Typed) -> Result<Vec<Found>, Failure> {
+pub(crate) fn search(
+    mailboxes: &SearchedMailboxes,
+    reader: &Reader,
+    typed: &ParsedQuery,
+) -> Result<Vec<MailboxMatches>, Failure> {
     let mut all = Vec::new();
     for (name, view) in mailboxes {
-        let query = typed.query(name, view, time::unix_s())?;
+        let query = typed.for_mailbox(name, view, time::unix_s())?;
         let mut messages = Vec::new();
         let mut unsure: Vec<MessageView> = Vec::new();
         for message in view.iter() {
@@ -93,18 +97,25 @@ pub(crate) fn search(mailboxes: &Mailboxes, reader: &Reader, typed: &Typed) -> R
         }
         if !messages.is_empty() {
             messages.sort_by_key(|message| message.uid);
-            all.push(Found { name: name.clone(), view: Arc::clone(view), messages });
+            all.push(MailboxMatches { name: name.clone(), view: Arc::clone(view), messages });
         }
     }
     Ok(all)
 }
 
 /// Searches the account's current mailboxes on an I/O thread.
-pub(crate) async fn search_of(one: &One, typed: &Typed) -> Result<Vec<Found>, Failure> {
-    search_in(one, listed(one)?, typed).await
+pub(crate) async fn search_account(
+    one: &SelectedAccount,
+    typed: &ParsedQuery,
+) -> Result<Vec<MailboxMatches>, Failure> {
+    search_in(one, current_mailboxes(one)?, typed).await
 }
 
-pub(crate) async fn search_in(one: &One, mailboxes: Mailboxes, typed: &Typed) -> Result<Vec<Found>, Failure> {
+pub(crate) async fn search_in(
+    one: &SelectedAccount,
+    mailboxes: SearchedMailboxes,
+    typed: &ParsedQuery,
+) -> Result<Vec<MailboxMatches>, Failure> {
     let (reader, typed) = (one.reader()?, typed.clone());
     one.services.threads.run_command(move || search(&mailboxes, &reader, &typed)).await?
 }

@@ -6,8 +6,8 @@ use clap::Args;
 use futures::FutureExt as _;
 use serde_json::json;
 
-use super::about::{About, Shape};
-use super::choose::{Place, Told, Whom, choose, tell_each};
+use super::about::{CommandTarget, OutputShape};
+use super::choose::{UserOutput, UserPosition, UserSelector, for_each_account, resolve_users};
 use super::exit::{Exit, Failure};
 use super::output::Context;
 
@@ -17,20 +17,25 @@ use super::output::Context;
 )]
 pub(crate) struct HomeArgs {
     #[command(flatten)]
-    whom: Whom,
+    whom: UserSelector,
     /// The user, and the site that should take over assigning UIDs for the mailboxes whose home is this site
     #[arg(value_names = ["USER", "SITE"], num_args = 1..=2, required = true)]
     words: Vec<String>,
 }
 
 impl HomeArgs {
-    pub(crate) fn about(&self) -> About<'_> {
-        About::Chosen { whom: &self.whom, words: &self.words, place: Place::First, shape: Shape::MapIfJson }
+    pub(crate) fn target(&self) -> CommandTarget<'_> {
+        CommandTarget::Chosen {
+            whom: &self.whom,
+            words: &self.words,
+            place: UserPosition::First,
+            shape: OutputShape::MapIfJson,
+        }
     }
 }
 
 pub(crate) async fn run(context: &Context, args: &HomeArgs) -> Result<Exit, Failure> {
-    let chosen = choose(context, &args.whom, &args.words, Place::First).await?;
+    let chosen = resolve_users(context, &args.whom, &args.words, UserPosition::First).await?;
     let [name] = &chosen.rest[..] else {
         return Err(Failure::usage("specify the SITE that should assign UIDs to new messages"));
     };
@@ -43,12 +48,15 @@ pub(crate) async fn run(context: &Context, args: &HomeArgs) -> Result<Exit, Fail
         let why = format!("site {name} may not be home here (replication.site.may)");
         return Err(Failure::usage(why));
     }
-    tell_each(context, chosen, |one| {
+    for_each_account(context, chosen, |one| {
         let name = name.clone();
         async move {
-            let done = one.account.ask(Request::MoveHomes { to }).await?;
+            let done = one.account.request(Request::MoveHomes { to }).await?;
             let Reply::HomesMoved { moved, staying } = done.reply else {
-                return Err(Failure::new(Exit::Software, "internal error: unexpected reply from the account"));
+                return Err(Failure::new(
+                    Exit::Software,
+                    "internal error: unexpected reply from the account",
+                ));
             };
             let stay = match staying {
                 0 => String::new(),
@@ -57,7 +65,7 @@ pub(crate) async fn run(context: &Context, args: &HomeArgs) -> Result<Exit, Fail
                 ),
             };
             let text = one.line(&format!("{moved} mailboxes are numbered at site {name} from now on{stay}"));
-            Ok(Told { text, value: json!({ "site": name, "moved": moved, "staying": staying }) })
+            Ok(UserOutput { text, value: json!({ "site": name, "moved": moved, "staying": staying }) })
         }
         .boxed()
     })

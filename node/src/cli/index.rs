@@ -5,8 +5,8 @@ use clap::{Args, Subcommand};
 use futures::FutureExt as _;
 use serde_json::json;
 
-use super::about::{About, Shape};
-use super::choose::{Place, Told, Whom, choose, tell_each};
+use super::about::{CommandTarget, OutputShape};
+use super::choose::{UserOutput, UserPosition, UserSelector, for_each_account, resolve_users};
 use super::exit::{Exit, Failure};
 use super::output::Context;
 
@@ -20,31 +20,36 @@ pub(crate) enum IndexCommand {
 #[command(override_usage = "roost index rebuild [OPTIONS] <USER>\n       roost index rebuild [OPTIONS] -A")]
 pub(crate) struct RebuildArgs {
     #[command(flatten)]
-    whom: Whom,
+    whom: UserSelector,
     #[arg(value_name = "USER", required_unless_present_any = ["all", "pattern"])]
     user: Option<String>,
 }
 
 impl IndexCommand {
-    pub(crate) fn about(&self) -> About<'_> {
+    pub(crate) fn target(&self) -> CommandTarget<'_> {
         let Self::Rebuild(args) = self;
         let words = args.user.as_slice();
-        About::Chosen { whom: &args.whom, words, place: Place::First, shape: Shape::MapIfJson }
+        CommandTarget::Chosen {
+            whom: &args.whom,
+            words,
+            place: UserPosition::First,
+            shape: OutputShape::MapIfJson,
+        }
     }
 }
 
 pub(crate) async fn rebuild(context: &Context, args: &RebuildArgs) -> Result<Exit, Failure> {
     let words: Vec<String> = args.user.iter().cloned().collect();
-    let chosen = choose(context, &args.whom, &words, Place::First).await?;
-    tell_each(context, chosen, |one| {
+    let chosen = resolve_users(context, &args.whom, &words, UserPosition::First).await?;
+    for_each_account(context, chosen, |one| {
         async move {
-            let done = one.account.ask(Request::RebuildIndex).await?;
+            let done = one.account.request(Request::RebuildIndex).await?;
             let messages = done.snapshot.messages;
             let text = one.line(&format!(
                 "rebuilt: {messages} messages in {} mailboxes",
                 done.snapshot.mailboxes.len()
             ));
-            Ok(Told {
+            Ok(UserOutput {
                 text,
                 value: json!({ "messages": messages, "mailboxes": done.snapshot.mailboxes.len() }),
             })

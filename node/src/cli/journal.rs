@@ -4,21 +4,21 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use clap::{Args, Subcommand};
-use journal::{Entry, Show, Shown};
+use journal::{Entry, JournalItem, JournalListing};
 use model::{AccountId, Epoch};
 use nfs_compat::Fs;
 use serde_json::{Value, json};
 use store::paths::Home;
 
-use super::about::About;
-use super::choose::find;
+use super::about::CommandTarget;
+use super::choose::find_user;
 use super::exit::{Exit, Failure};
-use super::output::{Blocking, Context};
+use super::output::{BlockingOutput, Context};
 use super::{journal_text, when};
 use crate::users::account_id;
 
 /// Lines buffered per write.
-const LINES: usize = 200;
+const LINES_PER_WRITE: usize = 200;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum JournalCommand {
@@ -31,27 +31,27 @@ pub(crate) struct ShowArgs {
     #[arg(value_name = "USER")]
     user: String,
     /// Start at this epoch and sequence number, such as 7/120
-    #[arg(long, value_name = "EPOCH/SEQ", value_parser = From::parse)]
-    from: Option<From>,
+    #[arg(long, value_name = "EPOCH/SEQ", value_parser = StartPosition::parse)]
+    from: Option<StartPosition>,
 }
 
 /// The journal position given with `--from`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct From {
+pub(crate) struct StartPosition {
     /// `None` means the current incarnation.
     incarnation: Option<u32>,
     counter: u32,
     lsn: u64,
 }
 
-impl From {
+impl StartPosition {
     /// Parses `7/120`, `1.7/120` or `0000000100000007/120`.
     fn parse(text: &str) -> Result<Self, String> {
         let wrong = || format!("{text:?}: write EPOCH/SEQ as it is printed, such as 7/120 or 1.7/120");
         let (epoch, lsn) = text.split_once('/').ok_or_else(wrong)?;
         let lsn = lsn.parse().map_err(|_| wrong())?;
         if let Some(epoch) = Epoch::parse_hex(epoch) {
-            let (incarnation, counter) = parts(epoch);
+            let (incarnation, counter) = split_epoch(epoch);
             return Ok(Self { incarnation: Some(incarnation), counter, lsn });
         }
         let (incarnation, counter) = match epoch.split_once('.') {
@@ -62,19 +62,19 @@ impl From {
     }
 }
 
-fn parts(epoch: Epoch) -> (u32, u32) {
+fn split_epoch(epoch: Epoch) -> (u32, u32) {
     (epoch.incarnation(), (epoch.get() & u64::from(u32::MAX)) as u32)
 }
 
 impl JournalCommand {
-    pub(crate) fn about(&self) -> About<'_> {
+    pub(crate) fn target(&self) -> CommandTarget<'_> {
         let Self::Show(args) = self;
-        About::User(&args.user)
+        CommandTarget::User(&args.user)
     }
 }
 
 pub(crate) async fn show(context: &Context, args: &ShowArgs) -> Result<Exit, Failure> {
-    let record = find(context, &args.user).await?;
+    let record = find_user(context, &args.user).await?;
     let running = &context.running;
     let home = running.services.homes.home(&record);
     let home = home.map_err(|error| Failure::new(Exit::Config, error.to_string()))?;
@@ -92,12 +92,12 @@ fn print(
     home: PathBuf,
     account: AccountId,
     from: Option<(Epoch, u64)>,
-    out: &Blocking,
+    out: &BlockingOutput,
     json: bool,
 ) -> Result<Exit, Failure> {
     let directory = Home::recognise(fs, &home)?.journal();
     let damaged = |error: journal::ReadError| Failure::new(Exit::Data, error.to_string());
-    let show = match Show::new(fs, &directory, account) {
+    let show = match JournalListing::new(fs, &directory, account) {
         // An account that was never used has no journal.
         Err(_) if !fs.exists(&directory)? => None,
         show => Some(show.map_err(damaged)?),
@@ -107,9 +107,9 @@ fn print(
     for shown in show.into_iter().flatten() {
         let shown = shown.map_err(damaged)?;
         let position = match &shown {
-            Shown::Record(entry) => Some((entry.segment.epoch, entry.lsn)),
-            Shown::Torn(_) | Shown::Orphan(_) => None,
-            Shown::Garbled { .. } => {
+            JournalItem::Record(entry) => Some((entry.segment.epoch, entry.lsn)),
+            JournalItem::Torn(_) | JournalItem::Orphan(_) => None,
+            JournalItem::Garbled { .. } => {
                 exit = Exit::Data;
                 None
             }
@@ -124,7 +124,7 @@ fn print(
             text.push_str(&line(&shown));
         }
         lines += 1;
-        if lines % LINES == 0 {
+        if lines % LINES_PER_WRITE == 0 {
             out.print(std::mem::take(&mut text))?;
         }
     }
@@ -135,24 +135,24 @@ fn print(
     Ok(exit)
 }
 
-fn line(shown: &Shown) -> String {
+fn line(shown: &JournalItem) -> String {
     match shown {
-        Shown::Record(entry) => {
+        JournalItem::Record(entry) => {
             let (name, fields) = journal_text::describe(&entry.record.op);
-            let time = moment(entry);
+            let time = format_time(entry);
             let fields: String = fields.iter().map(|(key, value)| format!(" {key}={value}")).collect();
             format!("{} {time} {name}{fields}\n", position(entry))
         }
-        Shown::Torn(torn) => {
+        JournalItem::Torn(torn) => {
             format!(
                 "-- {} at {}: {} bytes that were never synced, or are being written\n",
                 torn.segment, torn.offset, torn.bytes
             )
         }
-        Shown::Garbled { segment, offset } => {
+        JournalItem::Garbled { segment, offset } => {
             format!("-- {segment} at {offset}: synced bytes that cannot be read\n")
         }
-        Shown::Orphan(orphan) => {
+        JournalItem::Orphan(orphan) => {
             format!(
                 "-- {}: a segment that nobody continues from, with {} records\n",
                 orphan.name, orphan.records
@@ -161,33 +161,37 @@ fn line(shown: &Shown) -> String {
     }
 }
 
-fn value(shown: &Shown) -> Value {
+fn value(shown: &JournalItem) -> Value {
     match shown {
-        Shown::Record(entry) => {
+        JournalItem::Record(entry) => {
             let (name, fields) = journal_text::describe(&entry.record.op);
             let fields: serde_json::Map<_, _> =
                 fields.into_iter().map(|(key, value)| (key.to_owned(), Value::String(value))).collect();
-            let (incarnation, counter) = parts(entry.segment.epoch);
+            let (incarnation, counter) = split_epoch(entry.segment.epoch);
             json!({
                 "position": position(entry), "incarnation": incarnation, "epoch": counter, "seq": entry.lsn,
-                "segment": entry.segment.to_string(), "offset": entry.offset, "time": moment(entry),
+                "segment": entry.segment.to_string(), "offset": entry.offset, "time": format_time(entry),
                 "stamp": entry.record.stamp.get(), "modseq": entry.record.modseq.0, "op": name, "fields": fields,
             })
         }
-        Shown::Torn(torn) => {
+        JournalItem::Torn(torn) => {
             json!({ "torn": torn.segment.to_string(), "offset": torn.offset, "bytes": torn.bytes })
         }
-        Shown::Garbled { segment, offset } => json!({ "garbled": segment.to_string(), "offset": offset }),
-        Shown::Orphan(orphan) => json!({ "orphan": orphan.name.to_string(), "records": orphan.records }),
+        JournalItem::Garbled { segment, offset } => {
+            json!({ "garbled": segment.to_string(), "offset": offset })
+        }
+        JournalItem::Orphan(orphan) => {
+            json!({ "orphan": orphan.name.to_string(), "records": orphan.records })
+        }
     }
 }
 
 fn position(entry: &Entry) -> String {
-    let (incarnation, counter) = parts(entry.segment.epoch);
+    let (incarnation, counter) = split_epoch(entry.segment.epoch);
     format!("{incarnation}.{counter}/{}", entry.lsn)
 }
 
-fn moment(entry: &Entry) -> String {
+fn format_time(entry: &Entry) -> String {
     when::text(i64::try_from(entry.record.stamp.unix_ms() / 1000).unwrap_or(i64::MAX))
 }
 
@@ -197,12 +201,12 @@ mod tests {
 
     #[test]
     fn a_position_is_read_as_it_is_printed() {
-        let from = From { incarnation: Some(1), counter: 7, lsn: 120 };
-        assert_eq!(From::parse("1.7/120"), Ok(from));
-        assert_eq!(From::parse("0000000100000007/120"), Ok(from));
-        assert_eq!(From::parse("7/120"), Ok(From { incarnation: None, ..from }));
+        let from = StartPosition { incarnation: Some(1), counter: 7, lsn: 120 };
+        assert_eq!(StartPosition::parse("1.7/120"), Ok(from));
+        assert_eq!(StartPosition::parse("0000000100000007/120"), Ok(from));
+        assert_eq!(StartPosition::parse("7/120"), Ok(StartPosition { incarnation: None, ..from }));
         for bad in ["", "7", "7/", "/1", "a/1", "1.2.3/4", "-1/2"] {
-            assert!(From::parse(bad).is_err(), "{bad}");
+            assert!(StartPosition::parse(bad).is_err(), "{bad}");
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Formats journal operations for `roost journal show`.
 
-use model::op::{Append, Claim};
+use model::op::{Append, MailboxClaim};
 use model::{Dot, EntryId, Flag, Op, UidValidity};
 
 type Fields = Vec<(&'static str, String)>;
@@ -8,15 +8,15 @@ type Fields = Vec<(&'static str, String)>;
 /// Returns the operation's name and fields. Only user-supplied names can contain spaces.
 pub(crate) fn describe(op: &Op) -> (&'static str, Fields) {
     match op {
-        Op::Append(append) => ("append", appended(append)),
+        Op::Append(append) => ("append", append_fields(append)),
         Op::Copy { source, append } => {
             let mut fields = vec![("source", source.to_string())];
-            fields.extend(appended(append));
+            fields.extend(append_fields(append));
             ("copy", fields)
         }
         Op::Move { entry, to, uid, .. } => {
             let mut fields = vec![("entry", entry.to_string()), ("to", to.to_string())];
-            fields.extend(numbered(*uid));
+            fields.extend(uid_field(*uid));
             ("move", fields)
         }
         Op::Expunge { entries } => {
@@ -51,9 +51,9 @@ pub(crate) fn describe(op: &Op) -> (&'static str, Fields) {
                 ("horizon", horizon.to_string()),
             ],
         ),
-        Op::MailboxCreate(claim) => ("mailbox-create", claimed(claim)),
-        Op::MailboxRename(claim) => ("mailbox-rename", claimed(claim)),
-        Op::MailboxUndelete(claim) => ("mailbox-undelete", claimed(claim)),
+        Op::MailboxCreate(claim) => ("mailbox-create", claim_fields(claim)),
+        Op::MailboxRename(claim) => ("mailbox-rename", claim_fields(claim)),
+        Op::MailboxUndelete(claim) => ("mailbox-undelete", claim_fields(claim)),
         Op::MailboxDelete { mailbox, gone, .. } => {
             ("mailbox-delete", vec![("mailbox", mailbox.to_string()), ("name", gone.level.clone())])
         }
@@ -98,10 +98,10 @@ pub(crate) fn describe(op: &Op) -> (&'static str, Fields) {
     }
 }
 
-fn appended(append: &Append) -> Fields {
+fn append_fields(append: &Append) -> Fields {
     let Append { entry, mailbox, header, flags, uid } = append;
     let mut fields = vec![("entry", entry.to_string()), ("mailbox", mailbox.to_string())];
-    fields.extend(numbered(*uid));
+    fields.extend(uid_field(*uid));
     fields.push(("bytes", header.size.to_string()));
     fields.push(("file", header.base.to_string()));
     fields.extend((!flags.is_empty()).then(|| ("flags", list::<&Flag>(flags))));
@@ -109,11 +109,11 @@ fn appended(append: &Append) -> Fields {
     fields
 }
 
-fn numbered(uid: Option<(UidValidity, model::Uid)>) -> Option<(&'static str, String)> {
+fn uid_field(uid: Option<(UidValidity, model::Uid)>) -> Option<(&'static str, String)> {
     uid.map(|(validity, uid)| ("uid", format!("{validity}/{uid}")))
 }
 
-fn claimed(claim: &Claim) -> Fields {
+fn claim_fields(claim: &MailboxClaim) -> Fields {
     let mut fields = vec![("mailbox", claim.mailbox.to_string()), ("name", claim.path.level.clone())];
     fields.extend(claim.path.parent.map(|parent| ("below", parent.to_string())));
     fields.extend(claim.left.as_ref().map(|left| ("was", left.level.clone())));

@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 use clap::Args;
 use serde_json::{Value, json};
 
-use super::elsewhere::{self, Part};
+use super::elsewhere::{self, NodeReply};
 use super::exit::{Exit, Failure};
 use super::output::Context;
 use super::{choose, wildcard};
-use crate::live::{Via, Who};
+use crate::live::{LiveSessionInfo, ProxyLink};
 
 /// Disconnect a user's sessions, for all protocols and on all nodes of the site
 ///
@@ -22,12 +22,14 @@ pub(crate) struct KickArgs {
 }
 
 pub(crate) async fn run(context: &Context, args: &KickArgs) -> Result<Exit, Failure> {
-    let mut ended = own(context, args).await;
+    let mut ended = kick_local(context, args).await;
     if context.carried.is_some() {
-        return context.say("", json!({ "ended": ended })).await;
+        return context.respond("", json!({ "ended": ended })).await;
     }
     let mut untold = Vec::new();
-    for Part { node, said } in elsewhere::parts(context, &["kick", "--json", "--", &args.user]).await {
+    for NodeReply { node, said } in
+        elsewhere::query_other_nodes(context, &["kick", "--json", "--", &args.user]).await
+    {
         match said {
             Ok(value) => {
                 let theirs = value["ended"].as_array().into_iter().flatten().filter_map(Value::as_str);
@@ -41,7 +43,7 @@ pub(crate) async fn run(context: &Context, args: &KickArgs) -> Result<Exit, Fail
         }
     }
     if ended.is_empty() && untold.is_empty() && !args.user.contains(['*', '?']) {
-        choose::find(context, &args.user).await?;
+        choose::find_user(context, &args.user).await?;
     }
     let kicked = ended.len();
     let text =
@@ -50,7 +52,7 @@ pub(crate) async fn run(context: &Context, args: &KickArgs) -> Result<Exit, Fail
     if !untold.is_empty() {
         value["unreachable"] = Value::from(untold.clone());
     }
-    context.say(text, value).await?;
+    context.respond(text, value).await?;
     Ok(if untold.is_empty() { Exit::Ok } else { Exit::TryAgain })
 }
 
@@ -58,7 +60,7 @@ pub(crate) async fn run(context: &Context, args: &KickArgs) -> Result<Exit, Fail
 ///
 /// A proxied session exists on two nodes, and either end may close first. Both ends return the ID from the
 /// client's node, so that the session is counted once.
-async fn own(context: &Context, args: &KickArgs) -> BTreeSet<String> {
+async fn kick_local(context: &Context, args: &KickArgs) -> BTreeSet<String> {
     let (live, me) = (&context.running.services.live, context.running.config.node.id);
     let sessions = live.list();
     let mut users = BTreeSet::new();
@@ -67,14 +69,14 @@ async fn own(context: &Context, args: &KickArgs) -> BTreeSet<String> {
         users.extend(connected.filter(|user| wildcard::matches(&args.user, user)));
     } else {
         // A user who was removed from the database can still have sessions.
-        let known = choose::find(context, &args.user).await.ok().map(|record| record.user);
+        let known = choose::find_user(context, &args.user).await.ok().map(|record| record.user);
         let typed = context.running.services.auth.name(&args.user);
         users.extend(known.into_iter().chain(typed).map(|user| user.as_str().to_owned()));
     }
     let theirs = sessions.iter().filter(|who| who.user.as_ref().is_some_and(|user| users.contains(user)));
-    let name = |who: &Who| match &who.via {
-        Some(Via::From { node, session }) => format!("{node}/{session}"),
-        Some(Via::To { .. }) | None => format!("{me}/{}", who.session),
+    let name = |who: &LiveSessionInfo| match &who.via {
+        Some(ProxyLink::From { node, session }) => format!("{node}/{session}"),
+        Some(ProxyLink::To { .. }) | None => format!("{me}/{}", who.session),
     };
     let ended = theirs.map(name).collect();
     for user in &users {

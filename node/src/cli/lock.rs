@@ -5,11 +5,11 @@ use locking::{BUCKETS, Bucket, BucketStatus};
 use model::AccountId;
 use serde_json::{Value, json};
 
-use super::choose::find;
+use super::choose::find_user;
 use super::exit::{Exit, Failure};
 use super::output::Context;
-use crate::serve::Running;
-use crate::tenure::{self, Witnessing};
+use crate::serve::NodeContext;
+use crate::tenure::{self, AcceptedWitness};
 use crate::users::account_id;
 
 #[derive(Debug, Subcommand)]
@@ -27,23 +27,23 @@ pub(crate) struct ShowArgs {
 }
 
 pub(crate) async fn show(context: &Context, args: &ShowArgs) -> Result<Exit, Failure> {
-    let Some(key) = &args.key else { return all(context).await };
+    let Some(key) = &args.key else { return show_all(context).await };
     let account = match key.parse::<Bucket>() {
-        Ok(bucket) => return one(context, bucket, None).await,
+        Ok(bucket) => return show_bucket(context, bucket, None).await,
         Err(_) => match AccountId::parse_hex(key) {
             Some(account) => account,
-            None => account_id(&find(context, key).await?.account),
+            None => account_id(&find_user(context, key).await?.account),
         },
     };
-    one(context, account.bucket(), Some(account)).await
+    show_bucket(context, account.bucket(), Some(account)).await
 }
 
 /// Prints one bucket, and the witness of `account` if given.
-async fn one(context: &Context, bucket: Bucket, account: Option<AccountId>) -> Result<Exit, Failure> {
+async fn show_bucket(context: &Context, bucket: Bucket, account: Option<AccountId>) -> Result<Exit, Failure> {
     let running = &context.running;
     let status = running.locking.bucket(bucket);
     let (mut text, mut value) =
-        (format!("bucket {bucket} {}\n", sentence(running, &status)), value(running, &status));
+        (format!("bucket {bucket} {}\n", status_text(running, &status)), value(running, &status));
     value["bucket"] = json!(bucket);
     if let Some(account) = account {
         let witness = witness(running, account).await?;
@@ -51,11 +51,11 @@ async fn one(context: &Context, bucket: Bucket, account: Option<AccountId>) -> R
         value["account"] = json!(account.to_string());
         value["witness"] = witness_value(witness.as_ref());
     }
-    context.say(text, json!([value])).await
+    context.respond(text, json!([value])).await
 }
 
 /// Prints all buckets that have ever had an owner, merging adjacent ones with the same status into ranges.
-async fn all(context: &Context) -> Result<Exit, Failure> {
+async fn show_all(context: &Context) -> Result<Exit, Failure> {
     let running = &context.running;
     let mut runs: Vec<(Bucket, Bucket, BucketStatus)> = Vec::new();
     for bucket in (0..BUCKETS).filter_map(|bucket| Bucket::try_from(bucket).ok()) {
@@ -70,20 +70,20 @@ async fn all(context: &Context) -> Result<Exit, Failure> {
     for (first, last, status) in &runs {
         let buckets =
             if first == last { format!("bucket {first}") } else { format!("buckets {first} to {last}") };
-        text.push_str(&format!("{buckets} {}\n", sentence(running, status)));
+        text.push_str(&format!("{buckets} {}\n", status_text(running, status)));
         let mut value = value(running, status);
         (value["bucket"], value["last"]) = (json!(first), json!(last));
         values.push(value);
     }
-    context.say(text, json!(values)).await
+    context.respond(text, json!(values)).await
 }
 
 /// The display name of a node: its name for the local node, and `node N` for others.
-pub(crate) fn node_name(running: &Running, node: u8) -> String {
+pub(crate) fn node_name(running: &NodeContext, node: u8) -> String {
     if node == running.config.node.id { running.name.clone() } else { format!("node {node}") }
 }
 
-pub(crate) fn sentence(running: &Running, status: &BucketStatus) -> String {
+pub(crate) fn status_text(running: &NodeContext, status: &BucketStatus) -> String {
     let owner = status.owner.map_or_else(|| "nobody".to_owned(), |node| node_name(running, node.0));
     let dash = |text: Option<String>| text.unwrap_or_else(|| "-".to_owned());
     let mut text = format!(
@@ -100,7 +100,7 @@ pub(crate) fn sentence(running: &Running, status: &BucketStatus) -> String {
     text
 }
 
-pub(crate) fn value(running: &Running, status: &BucketStatus) -> Value {
+pub(crate) fn value(running: &NodeContext, status: &BucketStatus) -> Value {
     json!({
         "owner": status.owner.map(|node| node_name(running, node.0)), "owner_id": status.owner.map(|node| node.0),
         "epoch": status.epoch.map(|epoch| epoch.to_string()), "session": status.session.map(|session| session.0),
@@ -109,13 +109,16 @@ pub(crate) fn value(running: &Running, status: &BucketStatus) -> Value {
 }
 
 /// Reads the account's witness (its commit point). The result is at least as recent as the start of the call.
-pub(crate) async fn witness(running: &Running, account: AccountId) -> Result<Option<Witnessing>, Failure> {
+pub(crate) async fn witness(
+    running: &NodeContext,
+    account: AccountId,
+) -> Result<Option<AcceptedWitness>, Failure> {
     let read = tenure::witness(&running.locking, account).await;
     read.map_err(|error| Failure::try_again(error.to_string()))
 }
 
-pub(crate) fn witness_text(witness: Option<&Witnessing>) -> String {
-    let Some(Witnessing { epoch, witnessed }) = witness else { return "none yet".to_owned() };
+pub(crate) fn witness_text(witness: Option<&AcceptedWitness>) -> String {
+    let Some(AcceptedWitness { epoch, witnessed }) = witness else { return "none yet".to_owned() };
     format!(
         "segment {} length {} lsn {} hash {:016x} accepted under epoch {epoch}",
         witnessed.segment_name(),
@@ -125,8 +128,8 @@ pub(crate) fn witness_text(witness: Option<&Witnessing>) -> String {
     )
 }
 
-pub(crate) fn witness_value(witness: Option<&Witnessing>) -> Value {
-    let Some(Witnessing { epoch, witnessed }) = witness else { return Value::Null };
+pub(crate) fn witness_value(witness: Option<&AcceptedWitness>) -> Value {
+    let Some(AcceptedWitness { epoch, witnessed }) = witness else { return Value::Null };
     json!({
         "epoch": witnessed.epoch.to_string(), "segment": witnessed.segment, "file": witnessed.segment_name(),
         "length": witnessed.length, "lsn": witnessed.lsn, "hash": format!("{:016x}", witnessed.hash),

@@ -8,11 +8,13 @@ use futures::FutureExt as _;
 use model::{MailboxName, SpecialUse};
 use serde_json::{Map, Value, json};
 
-use super::about::{About, Shape};
-use super::choose::{Chosen, One, Place, Told, Whom, choose, tell_each};
+use super::about::{CommandTarget, OutputShape};
+use super::choose::{
+    SelectedAccount, SelectedUsers, UserOutput, UserPosition, UserSelector, for_each_account, resolve_users,
+};
 use super::exit::{Exit, Failure};
 use super::output::Context;
-use super::query::is_mailbox;
+use super::query::mailbox_matches;
 use super::undelete;
 
 const ITEMS: [&str; 9] = [
@@ -35,13 +37,13 @@ pub(crate) enum MailboxCommand {
     /// Print mailbox status items: messages recent uidnext uidvalidity unseen highestmodseq vsize guid
     /// firstsaved
     #[command(override_usage = "roost mailbox status [OPTIONS] <USER> [ITEMS] [PATTERN]...")]
-    Status(WordsArgs),
+    Status(UserAndOperands),
     /// Create mailboxes
     #[command(override_usage = "roost mailbox create [OPTIONS] <USER> <MAILBOX>...")]
     Create(CreateArgs),
     /// Delete mailboxes and their messages; `undelete` can restore them within `mail.hold`
     #[command(override_usage = "roost mailbox delete [OPTIONS] <USER> <MAILBOX>...")]
-    Delete(WordsArgs),
+    Delete(UserAndOperands),
     /// Restore a deleted mailbox with its messages, UIDs and flags
     ///
     /// `roost mailbox list --deleted` lists the candidates. If several had the same name, the most recently
@@ -49,22 +51,22 @@ pub(crate) enum MailboxCommand {
     /// mailbox gets a new UIDVALIDITY, so that clients resynchronize it. Its ACL and metadata are not
     /// restored. Quotas are not enforced.
     #[command(override_usage = "roost mailbox undelete [OPTIONS] <USER> <MAILBOX> [NEW]")]
-    Undelete(WordsArgs),
+    Undelete(UserAndOperands),
     /// Rename a mailbox and its children
     #[command(override_usage = "roost mailbox rename [OPTIONS] <USER> <OLD> <NEW>")]
-    Rename(WordsArgs),
+    Rename(UserAndOperands),
     /// Subscribe to mailboxes
     #[command(override_usage = "roost mailbox subscribe [OPTIONS] <USER> <MAILBOX>...")]
-    Subscribe(WordsArgs),
+    Subscribe(UserAndOperands),
     /// Unsubscribe from mailboxes
     #[command(override_usage = "roost mailbox unsubscribe [OPTIONS] <USER> <MAILBOX>...")]
-    Unsubscribe(WordsArgs),
+    Unsubscribe(UserAndOperands),
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct WordsArgs {
+pub(crate) struct UserAndOperands {
     #[command(flatten)]
-    whom: Whom,
+    whom: UserSelector,
     /// The user (first or last) and the other arguments shown in the usage line
     #[arg(value_names = ["USER", "WORDS"], num_args = 0..)]
     words: Vec<String>,
@@ -73,7 +75,7 @@ pub(crate) struct WordsArgs {
 #[derive(Debug, Args)]
 pub(crate) struct ListArgs {
     #[command(flatten)]
-    words: WordsArgs,
+    words: UserAndOperands,
     /// List subscriptions, including those to mailboxes that do not exist
     #[arg(short = 's', long)]
     subscribed: bool,
@@ -85,7 +87,7 @@ pub(crate) struct ListArgs {
 #[derive(Debug, Args)]
 pub(crate) struct CreateArgs {
     #[command(flatten)]
-    words: WordsArgs,
+    words: UserAndOperands,
     /// Also subscribe to the new mailboxes
     #[arg(short = 's', long)]
     subscribe: bool,
@@ -95,8 +97,8 @@ pub(crate) struct CreateArgs {
 }
 
 impl MailboxCommand {
-    pub(crate) fn about(&self) -> About<'_> {
-        let WordsArgs { whom, words } = match self {
+    pub(crate) fn target(&self) -> CommandTarget<'_> {
+        let UserAndOperands { whom, words } = match self {
             Self::List(args) => &args.words,
             Self::Create(args) => &args.words,
             Self::Status(args)
@@ -106,38 +108,38 @@ impl MailboxCommand {
             | Self::Subscribe(args)
             | Self::Unsubscribe(args) => args,
         };
-        About::Chosen { whom, words, place: Place::FirstOrLast, shape: Shape::MapIfJson }
+        CommandTarget::Chosen { whom, words, place: UserPosition::FirstOrLast, shape: OutputShape::MapIfJson }
     }
 }
 
 pub(crate) async fn run(context: &Context, command: MailboxCommand) -> Result<Exit, Failure> {
     match command {
         MailboxCommand::List(args) if args.deleted => {
-            undelete::list(context, chosen(context, &args.words).await?).await
+            undelete::list(context, selected_users(context, &args.words).await?).await
         }
         MailboxCommand::List(args) => list(context, &args).await,
         MailboxCommand::Status(args) => status(context, &args).await,
         MailboxCommand::Create(args) => create(context, &args).await,
         MailboxCommand::Delete(args) => {
-            let chosen = chosen(context, &args).await?;
+            let chosen = selected_users(context, &args).await?;
             let delete = |name: &MailboxName| vec![Request::Delete { name: name.clone() }];
             change(context, chosen, "deleted", delete).await
         }
-        MailboxCommand::Undelete(args) => undelete::run(context, chosen(context, &args).await?).await,
+        MailboxCommand::Undelete(args) => undelete::run(context, selected_users(context, &args).await?).await,
         MailboxCommand::Rename(args) => rename(context, &args).await,
         MailboxCommand::Subscribe(args) => subscribe(context, &args, true).await,
         MailboxCommand::Unsubscribe(args) => subscribe(context, &args, false).await,
     }
 }
 
-async fn chosen(context: &Context, args: &WordsArgs) -> Result<Chosen, Failure> {
-    choose(context, &args.whom, &args.words, Place::FirstOrLast).await
+async fn selected_users(context: &Context, args: &UserAndOperands) -> Result<SelectedUsers, Failure> {
+    resolve_users(context, &args.whom, &args.words, UserPosition::FirstOrLast).await
 }
 
 async fn list(context: &Context, args: &ListArgs) -> Result<Exit, Failure> {
-    let chosen = chosen(context, &args.words).await?;
+    let chosen = selected_users(context, &args.words).await?;
     let (patterns, subscribed) = (chosen.rest.clone(), args.subscribed);
-    tell_each(context, chosen, |one| {
+    for_each_account(context, chosen, |one| {
         let patterns = patterns.clone();
         async move {
             let snapshot = one.snapshot()?;
@@ -147,22 +149,23 @@ async fn list(context: &Context, args: &ListArgs) -> Result<Exit, Failure> {
                 let real = snapshot.mailboxes.iter().filter(|(_, entry)| entry.view.is_some());
                 real.map(|(name, _)| name).collect()
             };
-            let names = names.into_iter().filter(|name| is_wanted(&patterns, name)).map(MailboxName::as_str);
+            let names =
+                names.into_iter().filter(|name| matches_patterns(&patterns, name)).map(MailboxName::as_str);
             let names: Vec<_> = names.collect();
             let text = names.iter().map(|name| one.line(name)).collect();
-            Ok(Told { text, value: json!(names) })
+            Ok(UserOutput { text, value: json!(names) })
         }
         .boxed()
     })
     .await
 }
 
-pub(super) fn is_wanted(patterns: &[String], name: &MailboxName) -> bool {
-    patterns.is_empty() || patterns.iter().any(|pattern| is_mailbox(pattern, name))
+pub(super) fn matches_patterns(patterns: &[String], name: &MailboxName) -> bool {
+    patterns.is_empty() || patterns.iter().any(|pattern| mailbox_matches(pattern, name))
 }
 
-async fn status(context: &Context, args: &WordsArgs) -> Result<Exit, Failure> {
-    let mut chosen = chosen(context, args).await?;
+async fn status(context: &Context, args: &UserAndOperands) -> Result<Exit, Failure> {
+    let mut chosen = selected_users(context, args).await?;
     let mut items: Vec<String> = ITEMS.map(str::to_owned).to_vec();
     if let Some(first) = chosen.rest.first() {
         let words: Vec<String> = first.split([' ', ',']).map(str::to_ascii_lowercase).collect();
@@ -174,14 +177,14 @@ async fn status(context: &Context, args: &WordsArgs) -> Result<Exit, Failure> {
         }
     }
     let patterns = chosen.rest.clone();
-    tell_each(context, chosen, |one| {
+    for_each_account(context, chosen, |one| {
         let (patterns, items) = (patterns.clone(), items.clone());
         async move { status_of(&one, &patterns, &items) }.boxed()
     })
     .await
 }
 
-fn status_of(one: &One, patterns: &[String], items: &[String]) -> Result<Told, Failure> {
+fn status_of(one: &SelectedAccount, patterns: &[String], items: &[String]) -> Result<UserOutput, Failure> {
     let snapshot = one.snapshot()?;
     for pattern in patterns.iter().filter(|pattern| !pattern.contains(['*', '%', '?'])) {
         let named = MailboxName::new(pattern).ok();
@@ -192,7 +195,7 @@ fn status_of(one: &One, patterns: &[String], items: &[String]) -> Result<Told, F
         }
     }
     let (mut text, mut value) = (String::new(), Map::new());
-    for (name, entry) in snapshot.mailboxes.iter().filter(|(name, _)| is_wanted(patterns, name)) {
+    for (name, entry) in snapshot.mailboxes.iter().filter(|(name, _)| matches_patterns(patterns, name)) {
         let Some(view) = &entry.view else { continue };
         let values: Map<String, Value> =
             items.iter().map(|item| (item.clone(), item_of(view, item))).collect();
@@ -201,7 +204,7 @@ fn status_of(one: &One, patterns: &[String], items: &[String]) -> Result<Told, F
         text.push_str(&one.line(&format!("{name} {}", pairs.join(" "))));
         value.insert(name.as_str().to_owned(), Value::Object(values));
     }
-    Ok(Told { text, value: Value::Object(value) })
+    Ok(UserOutput { text, value: Value::Object(value) })
 }
 
 fn item_of(view: &MailboxView, item: &str) -> Value {
@@ -231,7 +234,7 @@ async fn create(context: &Context, args: &CreateArgs) -> Result<Exit, Failure> {
     };
     let special_use = args.special_use.as_ref().map(purpose).transpose()?;
     let subscribe = args.subscribe;
-    let chosen = chosen(context, &args.words).await?;
+    let chosen = selected_users(context, &args.words).await?;
     change(context, chosen, "created", move |name| {
         let mut requests = vec![Request::Create { name: name.clone(), special_use }];
         requests.extend(subscribe.then(|| Request::Subscribe { name: name.clone(), on: true }));
@@ -240,8 +243,8 @@ async fn create(context: &Context, args: &CreateArgs) -> Result<Exit, Failure> {
     .await
 }
 
-async fn subscribe(context: &Context, args: &WordsArgs, on: bool) -> Result<Exit, Failure> {
-    let chosen = chosen(context, args).await?;
+async fn subscribe(context: &Context, args: &UserAndOperands, on: bool) -> Result<Exit, Failure> {
+    let chosen = selected_users(context, args).await?;
     let done = if on { "subscribed" } else { "unsubscribed" };
     change(context, chosen, done, move |name| vec![Request::Subscribe { name: name.clone(), on }]).await
 }
@@ -249,48 +252,48 @@ async fn subscribe(context: &Context, args: &WordsArgs, on: bool) -> Result<Exit
 /// Sends `requests` for each named mailbox. Within an account, it stops at the first failure.
 async fn change(
     context: &Context,
-    chosen: Chosen,
+    chosen: SelectedUsers,
     done: &'static str,
     requests: impl Fn(&MailboxName) -> Vec<Request>,
 ) -> Result<Exit, Failure> {
-    let names = names(&chosen.rest)?;
+    let names = parse_names(&chosen.rest)?;
     if names.is_empty() {
         return Err(Failure::usage("specify a MAILBOX"));
     }
-    tell_each(context, chosen, |one| {
+    for_each_account(context, chosen, |one| {
         let requests: Vec<_> = names.iter().flat_map(&requests).collect();
         let names: Vec<_> = names.iter().map(|name| name.as_str().to_owned()).collect();
         async move {
             for request in requests {
-                one.account.ask(request).await?;
+                one.account.request(request).await?;
             }
             let text = names.iter().map(|name| one.line(&format!("{name} {done}"))).collect();
-            Ok(Told { text, value: json!({ done: names }) })
+            Ok(UserOutput { text, value: json!({ done: names }) })
         }
         .boxed()
     })
     .await
 }
 
-async fn rename(context: &Context, args: &WordsArgs) -> Result<Exit, Failure> {
-    let chosen = chosen(context, args).await?;
-    let names = names(&chosen.rest)?;
+async fn rename(context: &Context, args: &UserAndOperands) -> Result<Exit, Failure> {
+    let chosen = selected_users(context, args).await?;
+    let names = parse_names(&chosen.rest)?;
     let [from, to] = names.as_slice() else {
         return Err(Failure::usage("specify the OLD and NEW mailbox names"));
     };
-    tell_each(context, chosen, |one| {
+    for_each_account(context, chosen, |one| {
         let (from, to) = (from.clone(), to.clone());
         async move {
-            one.account.ask(Request::Rename { from: from.clone(), to: to.clone() }).await?;
+            one.account.request(Request::Rename { from: from.clone(), to: to.clone() }).await?;
             let text = one.line(&format!("{from} is {to} now"));
-            Ok(Told { text, value: json!({ "from": from.as_str(), "to": to.as_str() }) })
+            Ok(UserOutput { text, value: json!({ "from": from.as_str(), "to": to.as_str() }) })
         }
         .boxed()
     })
     .await
 }
 
-pub(super) fn names(words: &[String]) -> Result<Vec<MailboxName>, Failure> {
+pub(super) fn parse_names(words: &[String]) -> Result<Vec<MailboxName>, Failure> {
     let name =
         |word: &String| MailboxName::new(word).map_err(|error| Failure::usage(format!("{word}: {error}")));
     words.iter().map(name).collect()

@@ -115,7 +115,7 @@ pub(crate) struct Globals {
 
 impl Cli {
     /// Parses arguments received from another process.
-    pub(crate) fn of_words(words: &[String]) -> Result<Self, Failure> {
+    pub(crate) fn from_arguments(words: &[String]) -> Result<Self, Failure> {
         let words = std::iter::once("roost").chain(words.iter().map(String::as_str));
         // The sender has already parsed them, so this fails only if it runs a different version.
         Self::try_parse_from(words).map_err(|error| Failure::usage(error.to_string()))
@@ -282,7 +282,7 @@ fn run(cli: Cli, words: Vec<OsString>) -> ExitCode {
         | Command::Cluster(_)
         | Command::Replication(_)) => client::run(&command, &cli.globals, words),
     };
-    outcome.unwrap_or_else(|failure| failure.tell()).into()
+    outcome.unwrap_or_else(|failure| failure.report()).into()
 }
 
 /// Runs a command inside the node.
@@ -358,7 +358,7 @@ pub(crate) fn definitions() -> clap::Command {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn the_definitions_are_sound() {
+    fn clap_definitions_are_valid() {
         super::definitions().debug_assert();
     }
 }

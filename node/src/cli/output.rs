@@ -3,16 +3,16 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rpc::admin::{Carried, Event, Events, Input, Progress};
+use rpc::admin::{Event, Events, ForwardContext, Input, Progress};
 use serde_json::Value;
 use tokio::runtime::Handle;
 
 use super::exit::{Exit, Failure};
-use crate::serve::Running;
+use crate::serve::NodeContext;
 
 /// The state of one command invocation.
 pub(crate) struct Context {
-    pub(crate) running: Arc<Running>,
+    pub(crate) running: Arc<NodeContext>,
     pub(crate) out: Output,
     /// Standard input. `None` in a step of a multi-user command.
     pub(crate) input: Option<Input>,
@@ -20,22 +20,22 @@ pub(crate) struct Context {
     /// The unparsed arguments, kept for forwarding.
     pub(crate) words: Vec<String>,
     /// Set if the command was forwarded by another node or is one step of a multi-user command.
-    pub(crate) carried: Option<Carried>,
+    pub(crate) carried: Option<ForwardContext>,
 }
 
 impl Context {
     /// The user to process, if this is one step of a multi-user command.
-    pub(crate) fn one_of_many(&self) -> Option<&str> {
+    pub(crate) fn step_user(&self) -> Option<&str> {
         self.carried.as_ref()?.user.as_deref()
     }
 
     /// Whether an earlier step has already printed output.
-    pub(crate) fn is_continued(&self) -> bool {
+    pub(crate) fn has_prior_output(&self) -> bool {
         self.carried.as_ref().is_some_and(|carried| carried.continued)
     }
 
     /// Prints `value` with `--json` and `text` otherwise, then returns success.
-    pub(crate) async fn say(&self, text: impl Into<String>, value: Value) -> Result<Exit, Failure> {
+    pub(crate) async fn respond(&self, text: impl Into<String>, value: Value) -> Result<Exit, Failure> {
         if self.json {
             self.out.value(&value).await?;
         } else {
@@ -78,7 +78,7 @@ impl Output {
     }
 
     /// Passes on an event from a forwarded command. The exit code is left to the caller.
-    pub(crate) async fn repeat(&self, event: Event) -> Result<(), Failure> {
+    pub(crate) async fn relay(&self, event: Event) -> Result<(), Failure> {
         match event {
             Event::Stdout(bytes) => self.0.stdout(bytes).await?,
             Event::Stderr(bytes) => self.0.stderr(bytes).await?,
@@ -94,18 +94,18 @@ impl Output {
     }
 
     /// Returns a handle for printing from a blocking thread. Must be called on the Tokio runtime.
-    pub(crate) fn blocking(&self) -> Blocking {
-        Blocking { out: self.clone(), runtime: Handle::current() }
+    pub(crate) fn blocking(&self) -> BlockingOutput {
+        BlockingOutput { out: self.clone(), runtime: Handle::current() }
     }
 }
 
 /// Prints from a blocking thread. A slow client blocks that thread.
-pub(crate) struct Blocking {
+pub(crate) struct BlockingOutput {
     out: Output,
     runtime: Handle,
 }
 
-impl Blocking {
+impl BlockingOutput {
     pub(crate) fn print(&self, text: impl Into<Bytes>) -> Result<(), Failure> {
         self.runtime.block_on(self.out.print(text))
     }

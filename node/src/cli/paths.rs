@@ -7,14 +7,14 @@ use std::path::{Component, Path, PathBuf};
 use super::exit::Failure;
 
 /// Makes the path absolute and returns it as a command argument.
-pub(super) fn from_root(path: &Path) -> Result<String, Failure> {
+pub(super) fn absolute_argument(path: &Path) -> Result<String, Failure> {
     let whole =
         std::path::absolute(path).map_err(|error| Failure::usage(format!("{}: {error}", path.display())))?;
     whole.into_os_string().into_string().map_err(|path| Failure::usage(format!("{path:?} is not UTF-8")))
 }
 
 /// Makes the path absolute and resolves `..` lexically, for comparisons.
-pub(super) fn plain(path: &Path) -> PathBuf {
+pub(super) fn normalize(path: &Path) -> PathBuf {
     let mut plain = PathBuf::new();
     for part in std::path::absolute(path).as_deref().unwrap_or(path).components() {
         if part == Component::ParentDir {

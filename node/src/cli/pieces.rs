@@ -5,7 +5,7 @@ use serde_json::json;
 use super::exit::Failure;
 
 /// Strips the outer brackets from each step's value and encloses all entries in one pair.
-pub(crate) struct Pieces {
+pub(crate) struct JsonMerger {
     open: char,
     close: char,
     /// True once the merged value's opening bracket has been written.
@@ -18,13 +18,13 @@ pub(crate) struct Pieces {
     held: Vec<u8>,
 }
 
-impl Pieces {
+impl JsonMerger {
     pub(crate) fn new(open: char, close: char) -> Self {
         Self { open, close, begun: false, opened: false, entered: false, held: Vec::new() }
     }
 
     /// Consumes a chunk of the current step's output and returns the bytes to print.
-    pub(crate) fn take(&mut self, bytes: &[u8]) -> Vec<u8> {
+    pub(crate) fn push(&mut self, bytes: &[u8]) -> Vec<u8> {
         self.held.extend_from_slice(bytes);
         if !self.opened {
             let Some(at) = self.held.iter().position(|byte| !byte.is_ascii_whitespace()) else {
@@ -42,29 +42,29 @@ impl Pieces {
         }
         let mut text = Vec::new();
         if !std::mem::replace(&mut self.entered, true) {
-            text = self.before().into_bytes();
+            text = self.next_separator().into_bytes();
         }
         text.extend_from_slice(&ready);
         text
     }
 
     /// Ends the current step and discards its closing bracket.
-    pub(crate) fn turn_ended(&mut self) {
+    pub(crate) fn end_step(&mut self) {
         (self.opened, self.entered) = (false, false);
         self.held.clear();
     }
 
     /// Returns an error entry for a user whose step failed without output. Returns `None` if the merged value
     /// is an array.
-    pub(crate) fn failed(&mut self, user: &str, failure: &Failure) -> Option<String> {
+    pub(crate) fn error_entry(&mut self, user: &str, failure: &Failure) -> Option<String> {
         if self.open != '{' {
             return None;
         }
         let value = json!({ "error": failure.message, "exit": failure.exit.code() });
-        Some(format!("{}\n  {}: {value}", self.before(), json!(user)))
+        Some(format!("{}\n  {}: {value}", self.next_separator(), json!(user)))
     }
 
-    fn before(&mut self) -> String {
+    fn next_separator(&mut self) -> String {
         if std::mem::replace(&mut self.begun, true) { ",".to_owned() } else { self.open.to_string() }
     }
 
@@ -72,7 +72,7 @@ impl Pieces {
         if self.begun {
             return format!("\n{}\n", self.close);
         }
-        format!("{}{}\n", self.before(), self.close)
+        format!("{}{}\n", self.next_separator(), self.close)
     }
 }
 
@@ -84,13 +84,13 @@ mod tests {
     use super::*;
 
     fn joined(open: char, close: char, turns: &[&str], step: usize) -> Value {
-        let mut pieces = Pieces::new(open, close);
+        let mut pieces = JsonMerger::new(open, close);
         let mut text = Vec::new();
         for turn in turns {
             for piece in turn.as_bytes().chunks(step) {
-                text.extend(pieces.take(piece));
+                text.extend(pieces.push(piece));
             }
-            pieces.turn_ended();
+            pieces.end_step();
         }
         text.extend(pieces.end().into_bytes());
         serde_json::from_slice(&text)
@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn turns_become_one_value_however_they_come() {
+    fn steps_merge_into_one_value_for_any_chunk_size() {
         for step in [1, 2, 3, 1000] {
             let lists = ["[\n  {\"a\": [1]},\n  {}\n]\n", "[]\n", "[]", "[2, []]\n"];
             assert_eq!(joined('[', ']', &lists, step), json!([{"a": [1]}, {}, 2, []]));
@@ -110,14 +110,14 @@ mod tests {
     }
 
     #[test]
-    fn a_turn_that_failed_is_an_entry() {
-        let mut pieces = Pieces::new('{', '}');
-        let mut text = pieces.failed("ada", &Failure::new(Exit::TryAgain, "gone")).unwrap();
-        text.push_str(&String::from_utf8(pieces.take(b"{\"bob\": 1}\n")).unwrap());
-        pieces.turn_ended();
+    fn a_failed_step_becomes_an_error_entry() {
+        let mut pieces = JsonMerger::new('{', '}');
+        let mut text = pieces.error_entry("ada", &Failure::new(Exit::TryAgain, "gone")).unwrap();
+        text.push_str(&String::from_utf8(pieces.push(b"{\"bob\": 1}\n")).unwrap());
+        pieces.end_step();
         text.push_str(&pieces.end());
         let value: Value = serde_json::from_str(&text).unwrap();
         assert_eq!(value, json!({"ada": {"error": "gone", "exit": 75}, "bob": 1}));
-        assert!(Pieces::new('[', ']').failed("ada", &Failure::usage("x")).is_none());
+        assert!(JsonMerger::new('[', ']').error_entry("ada", &Failure::usage("x")).is_none());
     }
 }

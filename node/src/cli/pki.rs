@@ -6,10 +6,10 @@ use clap::{Args, Subcommand};
 use nfs_compat::publish::publish_new;
 use nfs_compat::{DiskFs, Fs};
 use rpc::PeerIdentity;
-use rpc::pki::{self, Pair, PkiError};
+use rpc::pki::{self, CertificateAndKey, PkiError};
 use serde_json::json;
 
-use super::exit::{Exit, Failure, say};
+use super::exit::{Exit, Failure, print_line};
 
 const CA: &str = "ca.pem";
 const CA_KEY: &str = "ca.key";
@@ -65,9 +65,9 @@ fn init(fs: &dyn Fs, args: &InitArgs, json: bool) -> Result<Exit, Failure> {
     write(fs, directory, CA, CA_KEY, &pair)?;
     let (ca, key) = (directory.join(CA), directory.join(CA_KEY));
     if json {
-        say(format_args!("{:#}", json!({ "ca": ca, "key": key })));
+        print_line(format_args!("{:#}", json!({ "ca": ca, "key": key })));
     } else {
-        say(format_args!(
+        print_line(format_args!(
             "{}: for every node, as cluster.tls.ca\n{}: signs certificates of nodes; keep it away from them",
             ca.display(),
             key.display()
@@ -77,7 +77,7 @@ fn init(fs: &dyn Fs, args: &InitArgs, json: bool) -> Result<Exit, Failure> {
 }
 
 fn issue(fs: &dyn Fs, args: &IssueArgs, json: bool) -> Result<Exit, Failure> {
-    let ca = Pair {
+    let ca = CertificateAndKey {
         certificate: read(fs, &args.directory.join(CA))?,
         key: read(fs, &args.directory.join(CA_KEY))?,
     };
@@ -89,9 +89,9 @@ fn issue(fs: &dyn Fs, args: &IssueArgs, json: bool) -> Result<Exit, Failure> {
     write(fs, out, &name("pem"), &name("key"), &pair)?;
     let (certificate, key) = (out.join(name("pem")), out.join(name("key")));
     if json {
-        say(format_args!("{:#}", json!({ "certificate": certificate, "key": key })));
+        print_line(format_args!("{:#}", json!({ "certificate": certificate, "key": key })));
     } else {
-        say(format_args!(
+        print_line(format_args!(
             "{}: cluster.tls.certificate of {identity}\n{}: its cluster.tls.key",
             certificate.display(),
             key.display()
@@ -102,16 +102,22 @@ fn issue(fs: &dyn Fs, args: &IssueArgs, json: bool) -> Result<Exit, Failure> {
 
 /// Writes a key and its certificate, and fails if either file exists. The key goes first, because a
 /// certificate without its key is useless, while a leftover key is harmless.
-fn write(fs: &dyn Fs, directory: &Path, certificate: &str, key: &str, pair: &Pair) -> Result<(), Failure> {
+fn write(
+    fs: &dyn Fs,
+    directory: &Path,
+    certificate: &str,
+    key: &str,
+    pair: &CertificateAndKey,
+) -> Result<(), Failure> {
     for name in [certificate, key] {
         let path = directory.join(name);
         if fs.exists(&path).map_err(|error| cannot_create(&error))? {
-            return Err(exists(&path));
+            return Err(already_exists(&path));
         }
     }
     for (name, text) in [(key, &pair.key), (certificate, &pair.certificate)] {
         match publish_new(fs, directory, name, text.as_bytes()) {
-            Err(error) if error.is_exists() => return Err(exists(&directory.join(name))),
+            Err(error) if error.is_exists() => return Err(already_exists(&directory.join(name))),
             written => written.map_err(|error| cannot_create(&error))?,
         }
     }
@@ -130,7 +136,7 @@ fn read(fs: &dyn Fs, path: &Path) -> Result<String, Failure> {
         .map_err(|_| Failure::new(Exit::Config, format!("{} is not a PEM file", path.display())))
 }
 
-fn exists(path: &Path) -> Failure {
+fn already_exists(path: &Path) -> Failure {
     let advice = "already exists and nodes may depend on it; remove it manually, or choose another directory";
     Failure::new(Exit::CannotCreate, format!("{} {advice}", path.display()))
 }

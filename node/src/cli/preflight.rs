@@ -19,7 +19,7 @@ use crate::{bind, options, peer, privileges, tls};
 const SOCKET_PATH_BYTES_MAX: usize = 107;
 
 #[derive(Default)]
-pub(super) struct Report {
+pub(super) struct PreflightReport {
     pub(super) mistakes: Vec<String>,
     pub(super) warnings: Vec<String>,
     pub(super) users: usize,
@@ -28,15 +28,15 @@ pub(super) struct Report {
 }
 
 /// Runs all checks. If the process runs as root, it permanently switches to the user in `node.run_as`.
-pub(super) fn examine(config: &Config) -> Report {
-    let (mut report, fs) = (Report::default(), DiskFs::new());
+pub(super) fn examine(config: &Config) -> PreflightReport {
+    let (mut report, fs) = (PreflightReport::default(), DiskFs::new());
     if config.listen.all().next().is_none()
         && config.listen.peer.is_none()
         && config.listen.admin_http.is_empty()
     {
         report.mistakes.push("the node would serve nothing: add a listener to [listen]".to_owned());
     }
-    report.sockets(config, &fs);
+    report.check_sockets(config, &fs);
     descriptors::raise_limit();
     let shortage = FileLimit::current().shortage(config.limits.connections);
     report.warnings.extend(shortage.map(|(what, change)| format!("in this shell, {what}: {change}")));
@@ -50,31 +50,37 @@ pub(super) fn examine(config: &Config) -> Report {
     });
     let setting = config.node.run_as.as_deref();
     let run_as = setting.map(privileges::look_up).transpose().and_then(|_| privileges::run_as(setting));
-    report.note("", run_as.and_then(|run_as| run_as.map_or(Ok(()), privileges::RunAs::become_it)));
+    report.record_error(
+        "",
+        run_as.and_then(|run_as| run_as.map_or(Ok(()), privileges::RunAs::drop_privileges)),
+    );
     for (key, path) in directories {
-        report.path(key, path, EntryKind::Directory, AccessFlags::W_OK | AccessFlags::X_OK);
+        report.check_path(key, path, EntryKind::Directory, AccessFlags::W_OK | AccessFlags::X_OK);
     }
     let certificates = options::tls(config, &options::node_name(config));
-    report.note("tls: ", tls::acceptor(&certificates, Arc::new(DiskFs::new()), Arc::clone(&keys)).map(drop));
+    report.record_error(
+        "tls: ",
+        tls::acceptor(&certificates, Arc::new(DiskFs::new()), Arc::clone(&keys)).map(drop),
+    );
     if config.cluster.tls.certificate.is_some() {
-        report.note("cluster.tls: ", peer::tls(config, &fs, &keys).map(drop));
+        report.record_error("cluster.tls: ", peer::tls(config, &fs, &keys).map(drop));
     }
     for (key, scripts) in [("sieve.before", &config.sieve.before), ("sieve.after", &config.sieve.after)] {
-        scripts.iter().for_each(|script| report.path(key, script, EntryKind::File, AccessFlags::R_OK));
+        scripts.iter().for_each(|script| report.check_path(key, script, EntryKind::File, AccessFlags::R_OK));
     }
     if let Some(global) = &config.sieve.global {
-        report.path("sieve.global", global, EntryKind::Directory, AccessFlags::X_OK);
+        report.check_path("sieve.global", global, EntryKind::Directory, AccessFlags::X_OK);
     }
-    report.users(config, &fs);
+    report.check_users(config, &fs);
     report
 }
 
-impl Report {
-    fn note(&mut self, prefix: &str, outcome: anyhow::Result<()>) {
+impl PreflightReport {
+    fn record_error(&mut self, prefix: &str, outcome: anyhow::Result<()>) {
         self.mistakes.extend(outcome.err().map(|error| format!("{prefix}{error:#}")));
     }
 
-    fn path(&mut self, key: &str, path: &Path, kind: EntryKind, needed: AccessFlags) {
+    fn check_path(&mut self, key: &str, path: &Path, kind: EntryKind, needed: AccessFlags) {
         let what = if kind == EntryKind::File { "a file" } else { "a directory" };
         let mistake = match (DiskFs::new().metadata(path), access(path, needed)) {
             (Err(error), _) => error.to_string(),
@@ -87,10 +93,10 @@ impl Report {
         self.mistakes.push(format!("{key}: {mistake}"));
     }
 
-    fn sockets(&mut self, config: &Config, fs: &dyn Fs) {
+    fn check_sockets(&mut self, config: &Config, fs: &dyn Fs) {
         let mut paths = vec![("node.admin_socket".to_owned(), &config.node.admin_socket)];
         for (name, listener) in config.listen.all() {
-            self.note(&format!("listen.{name}: "), bind::owner(listener).map(drop));
+            self.record_error(&format!("listen.{name}: "), bind::owner(listener).map(drop));
             if let Endpoint::Unix(path) = &listener.address {
                 paths.push((format!("listen.{name}"), path));
             }
@@ -110,7 +116,7 @@ impl Report {
         }
     }
 
-    fn users(&mut self, config: &Config, fs: &dyn Fs) {
+    fn check_users(&mut self, config: &Config, fs: &dyn Fs) {
         let mut weak = BTreeMap::<&str, usize>::new();
         for passdb in config.auth.options([0; 32]).passdbs {
             let PassdbOptions::PasswdFile(file) = passdb else { continue };

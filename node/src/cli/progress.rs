@@ -11,13 +11,13 @@ const BAR_CHARACTERS: usize = 30;
 
 /// The state of the progress display.
 #[derive(Default)]
-pub(crate) struct Display {
+pub(crate) struct ProgressDisplay {
     last: Option<Instant>,
     /// True if the bar is on screen and must be erased before other output.
     drawn: bool,
 }
 
-impl Display {
+impl ProgressDisplay {
     pub(crate) fn show(&mut self, progress: &Progress, now: Instant) {
         let mut stderr = std::io::stderr();
         let terminal = stderr.is_terminal();
@@ -70,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_bar_fills_with_what_is_done() {
+    fn the_bar_shows_the_completed_fraction() {
         let progress =
             Progress { done: 15, total: Some(30), unit: "messages".into(), label: "verify".into() };
         assert_eq!(bar(&progress), "[###############---------------]  50% verify: 15 of 30 messages");

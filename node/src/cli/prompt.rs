@@ -4,12 +4,12 @@ use std::io::{BufRead as _, IsTerminal as _, Write as _};
 
 use nix::sys::termios::{LocalFlags, SetArg, Termios, tcgetattr, tcsetattr};
 
-use super::exit::{Failure, complain};
+use super::exit::{Failure, eprint_line};
 
 /// Prompts on the terminal. Without a terminal, reads the first line of standard input.
 pub(crate) fn password(question: &str) -> Result<String, Failure> {
     let stdin = std::io::stdin();
-    let hidden = if stdin.is_terminal() { Some(Hidden::begin()?) } else { None };
+    let hidden = if stdin.is_terminal() { Some(EchoGuard::begin()?) } else { None };
     if hidden.is_some() {
         let mut stderr = std::io::stderr();
         write!(stderr, "{question}")?;
@@ -18,7 +18,7 @@ pub(crate) fn password(question: &str) -> Result<String, Failure> {
     let mut line = String::new();
     let read = stdin.lock().read_line(&mut line);
     if hidden.is_some() {
-        complain("");
+        eprint_line("");
     }
     drop(hidden);
     if read? == 0 {
@@ -29,14 +29,15 @@ pub(crate) fn password(question: &str) -> Result<String, Failure> {
 }
 
 /// Disables terminal echo until dropped.
-struct Hidden {
+struct EchoGuard {
     before: Termios,
 }
 
-impl Hidden {
+impl EchoGuard {
     fn begin() -> Result<Self, Failure> {
-        let failed =
-            |error: nix::Error| Failure::usage(format!("cannot disable terminal echo for the password: {error}"));
+        let failed = |error: nix::Error| {
+            Failure::usage(format!("cannot disable terminal echo for the password: {error}"))
+        };
         let before = tcgetattr(std::io::stdin()).map_err(failed)?;
         let mut silent = before.clone();
         silent.local_flags.remove(LocalFlags::ECHO);
@@ -45,7 +46,7 @@ impl Hidden {
     }
 }
 
-impl Drop for Hidden {
+impl Drop for EchoGuard {
     fn drop(&mut self) {
         // If the terminal has closed, there is nothing to restore.
         let _ = tcsetattr(std::io::stdin(), SetArg::TCSAFLUSH, &self.before);

@@ -6,11 +6,13 @@ use futures::FutureExt as _;
 use serde_json::json;
 use store::format::dbox::Freed;
 
-use super::about::{About, Shape};
-use super::choose::{One, Place, Told, Whom, choose, tell_each};
+use super::about::{CommandTarget, OutputShape};
+use super::choose::{
+    SelectedAccount, UserOutput, UserPosition, UserSelector, for_each_account, resolve_users,
+};
 use super::exit::{Exit, Failure};
 use super::output::Context;
-use super::undelete::unasked;
+use super::undelete::unexpected_reply;
 
 /// Reclaim the space of expunged messages in an mdbox or sdbox
 ///
@@ -21,21 +23,26 @@ use super::undelete::unasked;
 #[command(override_usage = "roost purge [OPTIONS] <USER>\n       roost purge [OPTIONS] -A")]
 pub(crate) struct PurgeArgs {
     #[command(flatten)]
-    whom: Whom,
+    whom: UserSelector,
     #[arg(value_name = "USER", required_unless_present_any = ["all", "pattern"])]
     user: Option<String>,
 }
 
 impl PurgeArgs {
-    pub(crate) fn about(&self) -> About<'_> {
+    pub(crate) fn target(&self) -> CommandTarget<'_> {
         let words = self.user.as_slice();
-        About::Chosen { whom: &self.whom, words, place: Place::First, shape: Shape::MapIfJson }
+        CommandTarget::Chosen {
+            whom: &self.whom,
+            words,
+            place: UserPosition::First,
+            shape: OutputShape::MapIfJson,
+        }
     }
 }
 
 pub(crate) async fn run(context: &Context, args: &PurgeArgs) -> Result<Exit, Failure> {
-    let chosen = choose(context, &args.whom, args.user.as_slice(), Place::First).await?;
-    tell_each(context, chosen, |one| {
+    let chosen = resolve_users(context, &args.whom, args.user.as_slice(), UserPosition::First).await?;
+    for_each_account(context, chosen, |one| {
         async move {
             let Freed { octets, waiting_octets, is_early } = purge(&one).await?;
             let mut text = one.line(&format!("{octets} bytes are free"));
@@ -48,7 +55,7 @@ pub(crate) async fn run(context: &Context, args: &PurgeArgs) -> Result<Exit, Fai
                     "{waiting_octets} bytes have to wait: they left within the last five minutes"
                 ));
             }
-            Ok(Told {
+            Ok(UserOutput {
                 text,
                 value: json!({ "bytes": octets, "waiting_bytes": waiting_octets, "all_wait": is_early }),
             })
@@ -59,11 +66,11 @@ pub(crate) async fn run(context: &Context, args: &PurgeArgs) -> Result<Exit, Fai
 }
 
 /// Purges in several requests, so that deliveries can run in between.
-async fn purge(one: &One) -> Result<Freed, Failure> {
+async fn purge(one: &SelectedAccount) -> Result<Freed, Failure> {
     let mut octets = 0;
     loop {
-        let Reply::Purged(freed) = one.account.ask(Request::Purge).await?.reply else {
-            return Err(unasked());
+        let Reply::Purged(freed) = one.account.request(Request::Purge).await?.reply else {
+            return Err(unexpected_reply());
         };
         if freed.octets == 0 {
             return Ok(Freed { octets, ..freed });

@@ -5,7 +5,7 @@ use auth::scheme;
 use clap::Args;
 use serde_json::json;
 
-use super::exit::{Exit, Failure, say};
+use super::exit::{Exit, Failure, print_line};
 use super::prompt;
 
 /// Hash a password, for a user database: {SCHEME}hash
@@ -23,9 +23,9 @@ pub(crate) fn run(args: &PwArgs, json: bool) -> Result<Exit, Failure> {
     let names = || Scheme::all().map(Scheme::name).collect::<Vec<_>>();
     if args.scheme.eq_ignore_ascii_case("list") {
         if json {
-            say(format_args!("{:#}", json!(names())));
+            print_line(format_args!("{:#}", json!(names())));
         } else {
-            say(format_args!("{}", names().join(" ")));
+            print_line(format_args!("{}", names().join(" ")));
         }
         return Ok(Exit::Ok);
     }
@@ -39,9 +39,9 @@ pub(crate) fn run(args: &PwArgs, json: bool) -> Result<Exit, Failure> {
     };
     let hash = scheme::hash(scheme, &password).map_err(|error| Failure::usage(error.to_string()))?;
     if json {
-        say(format_args!("{:#}", json!({ "hash": hash })));
+        print_line(format_args!("{:#}", json!({ "hash": hash })));
     } else {
-        say(hash);
+        print_line(hash);
     }
     Ok(Exit::Ok)
 }

@@ -23,10 +23,10 @@ const DAY_S: i64 = 86_400;
 
 /// A parsed QUERY that is not yet bound to a mailbox.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Typed {
-    And(Vec<Typed>),
-    Or(Box<Typed>, Box<Typed>),
-    Not(Box<Typed>),
+pub(crate) enum ParsedQuery {
+    And(Vec<ParsedQuery>),
+    Or(Box<ParsedQuery>, Box<ParsedQuery>),
+    Not(Box<ParsedQuery>),
     /// Matches all messages in mailboxes whose name matches the pattern.
     Mailbox(String),
     MailboxGuid(String),
@@ -34,13 +34,13 @@ pub(crate) enum Typed {
     Query(Query),
 }
 
-impl Typed {
+impl ParsedQuery {
     /// Parses the arguments. At least one key is required, so selecting every message takes an explicit ALL.
     pub(crate) fn parse(words: &[String], now_unix_s: i64) -> Result<Self, Failure> {
         if words.is_empty() {
             return Err(Failure::usage("a QUERY is missing: write search keys, or ALL"));
         }
-        let mut parser = Parser { words: words.iter().cloned().map(Word::Typed).collect(), now_unix_s };
+        let mut parser = Parser { words: words.iter().cloned().map(QueryToken::Typed).collect(), now_unix_s };
         let mut keys = Vec::new();
         while parser.split_next()? {
             keys.push(parser.key(0)?);
@@ -49,7 +49,7 @@ impl Typed {
     }
 
     /// Compiles the query for one mailbox. A mailbox condition that does not match becomes `Query::None`.
-    pub(crate) fn query(
+    pub(crate) fn for_mailbox(
         &self,
         name: &MailboxName,
         view: &MailboxView,
@@ -70,7 +70,7 @@ impl Typed {
             }
             Self::Or(a, b) => Ok(Query::Or(vec![a.compile(name, criteria)?, b.compile(name, criteria)?])),
             Self::Not(one) => Ok(Query::Not(Box::new(one.compile(name, criteria)?))),
-            Self::Mailbox(pattern) => whether(is_mailbox(pattern, name)),
+            Self::Mailbox(pattern) => whether(mailbox_matches(pattern, name)),
             Self::MailboxGuid(guid) => whether(criteria.view.id.to_string().eq_ignore_ascii_case(guid)),
             Self::Key(key) => criteria.query(key).map_err(|error| Failure::usage(error.to_string())),
             Self::Query(query) => Ok(query.clone()),
@@ -79,14 +79,14 @@ impl Typed {
 }
 
 /// Matches a mailbox name against a pattern. `INBOX` is case-insensitive, and `*` and `%` work as in LIST.
-pub(crate) fn is_mailbox(pattern: &str, name: &MailboxName) -> bool {
+pub(crate) fn mailbox_matches(pattern: &str, name: &MailboxName) -> bool {
     if pattern.contains(['*', '%', '?']) {
         return wildcard::matches(pattern, name.as_str());
     }
     MailboxName::new(pattern).is_ok_and(|wanted| wanted == *name)
 }
 
-enum Word {
+enum QueryToken {
     /// A shell argument that has not been split.
     Typed(String),
     /// A token from a split argument. It is not split again.
@@ -96,15 +96,15 @@ enum Word {
 }
 
 struct Parser {
-    words: VecDeque<Word>,
+    words: VecDeque<QueryToken>,
     now_unix_s: i64,
 }
 
 impl Parser {
     /// Splits the next argument into tokens. Returns `false` at the end of the input.
     fn split_next(&mut self) -> Result<bool, Failure> {
-        while let Some(Word::Typed(word)) = self.words.front() {
-            let pieces = pieces(word)?;
+        while let Some(QueryToken::Typed(word)) = self.words.front() {
+            let pieces = tokenize(word)?;
             self.words.pop_front();
             for piece in pieces.into_iter().rev() {
                 self.words.push_front(piece);
@@ -113,7 +113,7 @@ impl Parser {
         Ok(!self.words.is_empty())
     }
 
-    fn key(&mut self, depth: usize) -> Result<Typed, Failure> {
+    fn key(&mut self, depth: usize) -> Result<ParsedQuery, Failure> {
         if depth >= DEPTH_MAX {
             return Err(Failure::usage("the QUERY is nested too deeply"));
         }
@@ -121,40 +121,40 @@ impl Parser {
             return Err(Failure::usage("the QUERY ends where a search key is expected"));
         }
         let name = match self.words.pop_front() {
-            Some(Word::Open) => return self.list(depth),
-            Some(Word::Close) => return Err(Failure::usage("the QUERY has an unmatched )")),
-            Some(Word::Piece(name) | Word::Typed(name)) => name,
+            Some(QueryToken::Open) => return self.list(depth),
+            Some(QueryToken::Close) => return Err(Failure::usage("the QUERY has an unmatched )")),
+            Some(QueryToken::Piece(name) | QueryToken::Typed(name)) => name,
             None => return Err(Failure::usage("the QUERY ends where a search key is expected")),
         };
         let upper = name.to_ascii_uppercase();
         match upper.as_str() {
-            "NOT" => Ok(Typed::Not(Box::new(self.key(depth + 1)?))),
-            "OR" => Ok(Typed::Or(Box::new(self.key(depth + 1)?), Box::new(self.key(depth + 1)?))),
-            "MAILBOX" => Ok(Typed::Mailbox(self.argument(&name)?)),
-            "MAILBOX-GUID" => Ok(Typed::MailboxGuid(self.argument(&name)?)),
-            "BEFORE" => Ok(Typed::Query(Query::ReceivedBefore(self.moment(&name)?))),
-            "SINCE" => Ok(Typed::Query(Query::ReceivedFrom(self.moment(&name)?))),
-            "SAVEDBEFORE" => Ok(Typed::Query(Query::SavedBefore(self.moment(&name)?))),
-            "SAVEDSINCE" => Ok(Typed::Query(Query::SavedFrom(self.moment(&name)?))),
+            "NOT" => Ok(ParsedQuery::Not(Box::new(self.key(depth + 1)?))),
+            "OR" => Ok(ParsedQuery::Or(Box::new(self.key(depth + 1)?), Box::new(self.key(depth + 1)?))),
+            "MAILBOX" => Ok(ParsedQuery::Mailbox(self.argument(&name)?)),
+            "MAILBOX-GUID" => Ok(ParsedQuery::MailboxGuid(self.argument(&name)?)),
+            "BEFORE" => Ok(ParsedQuery::Query(Query::ReceivedBefore(self.time_argument(&name)?))),
+            "SINCE" => Ok(ParsedQuery::Query(Query::ReceivedFrom(self.time_argument(&name)?))),
+            "SAVEDBEFORE" => Ok(ParsedQuery::Query(Query::SavedBefore(self.time_argument(&name)?))),
+            "SAVEDSINCE" => Ok(ParsedQuery::Query(Query::SavedFrom(self.time_argument(&name)?))),
             "ON" => {
-                let from = self.moment(&name)?;
+                let from = self.time_argument(&name)?;
                 Ok(during(Query::ReceivedFrom(from), Query::ReceivedBefore(from.saturating_add(DAY_S))))
             }
             "SAVEDON" => {
-                let from = self.moment(&name)?;
+                let from = self.time_argument(&name)?;
                 Ok(during(Query::SavedFrom(from), Query::SavedBefore(from.saturating_add(DAY_S))))
             }
             _ => self.imap_key(&name, &upper),
         }
     }
 
-    fn list(&mut self, depth: usize) -> Result<Typed, Failure> {
+    fn list(&mut self, depth: usize) -> Result<ParsedQuery, Failure> {
         let mut keys = Vec::new();
         loop {
             if !self.split_next()? {
                 return Err(Failure::usage("the QUERY has an unmatched ("));
             }
-            if matches!(self.words.front(), Some(Word::Close)) {
+            if matches!(self.words.front(), Some(QueryToken::Close)) {
                 self.words.pop_front();
                 break;
             }
@@ -169,7 +169,7 @@ impl Parser {
 
     /// Parses a standard search key with the IMAP parser. Strings are passed as literals, so that they are
     /// searched for verbatim.
-    fn imap_key(&mut self, name: &str, upper: &str) -> Result<Typed, Failure> {
+    fn imap_key(&mut self, name: &str, upper: &str) -> Result<ParsedQuery, Failure> {
         let mut line = name.as_bytes().to_vec();
         let texts = match upper {
             "BCC" | "BODY" | "CC" | "FROM" | "SUBJECT" | "TEXT" | "TO" => 1,
@@ -188,33 +188,33 @@ impl Parser {
             }
             "SENTBEFORE" | "SENTON" | "SENTSINCE" => {
                 let typed = self.argument(name)?;
-                let day = when::day(&typed).ok_or_else(|| not_a_day(name, &typed))?;
+                let day = when::parse_date(&typed).ok_or_else(|| invalid_date(name, &typed))?;
                 line.extend_from_slice(format!(" {day}").as_bytes());
             }
             _ => {}
         }
-        imap(&line)
-            .map(|key| Typed::Key(Box::new(key)))
+        parse_search_key(&line)
+            .map(|key| ParsedQuery::Key(Box::new(key)))
             .map_err(|error| Failure::usage(format!("QUERY: {error}")))
     }
 
     /// Takes the next argument or token without splitting it.
     fn argument(&mut self, key: &str) -> Result<String, Failure> {
         match self.words.pop_front() {
-            Some(Word::Typed(text) | Word::Piece(text)) => Ok(text),
-            Some(Word::Open | Word::Close) | None => {
+            Some(QueryToken::Typed(text) | QueryToken::Piece(text)) => Ok(text),
+            Some(QueryToken::Open | QueryToken::Close) | None => {
                 Err(Failure::usage(format!("{} needs an argument", key.to_ascii_uppercase())))
             }
         }
     }
 
-    fn moment(&mut self, key: &str) -> Result<i64, Failure> {
+    fn time_argument(&mut self, key: &str) -> Result<i64, Failure> {
         let typed = self.argument(key)?;
-        when::parse(&typed, self.now_unix_s).ok_or_else(|| not_a_day(key, &typed))
+        when::parse(&typed, self.now_unix_s).ok_or_else(|| invalid_date(key, &typed))
     }
 }
 
-fn not_a_day(key: &str, typed: &str) -> Failure {
+fn invalid_date(key: &str, typed: &str) -> Failure {
     let key = key.to_ascii_uppercase();
     Failure::usage(format!(
         "{key}: {typed:?} is not a date; use 2026-02-01, 1-Feb-2026 or, except with SENT..., an \
@@ -222,27 +222,27 @@ fn not_a_day(key: &str, typed: &str) -> Failure {
     ))
 }
 
-fn during(from: Query, before: Query) -> Typed {
-    Typed::And(vec![Typed::Query(from), Typed::Query(before)])
+fn during(from: Query, before: Query) -> ParsedQuery {
+    ParsedQuery::And(vec![ParsedQuery::Query(from), ParsedQuery::Query(before)])
 }
 
-fn all_of(mut keys: Vec<Typed>) -> Typed {
+fn all_of(mut keys: Vec<ParsedQuery>) -> ParsedQuery {
     if keys.len() == 1
         && let Some(only) = keys.pop()
     {
         return only;
     }
-    Typed::And(keys)
+    ParsedQuery::And(keys)
 }
 
 /// Splits an argument at spaces and parentheses. Text in double quotes is one token.
-fn pieces(word: &str) -> Result<Vec<Word>, Failure> {
+fn tokenize(word: &str) -> Result<Vec<QueryToken>, Failure> {
     let mut pieces = Vec::new();
     let mut characters = word.chars().peekable();
     while let Some(character) = characters.next() {
         match character {
-            '(' => pieces.push(Word::Open),
-            ')' => pieces.push(Word::Close),
+            '(' => pieces.push(QueryToken::Open),
+            ')' => pieces.push(QueryToken::Close),
             '"' => {
                 let mut text = String::new();
                 loop {
@@ -255,7 +255,7 @@ fn pieces(word: &str) -> Result<Vec<Word>, Failure> {
                         }
                     }
                 }
-                pieces.push(Word::Piece(text));
+                pieces.push(QueryToken::Piece(text));
             }
             character if character.is_whitespace() => {}
             character => {
@@ -264,7 +264,7 @@ fn pieces(word: &str) -> Result<Vec<Word>, Failure> {
                 while let Some(next) = characters.next_if(more) {
                     text.push(next);
                 }
-                pieces.push(Word::Piece(text));
+                pieces.push(QueryToken::Piece(text));
             }
         }
     }
@@ -272,7 +272,7 @@ fn pieces(word: &str) -> Result<Vec<Word>, Failure> {
 }
 
 /// Parses one search key with the server's IMAP command parser.
-fn imap(key: &[u8]) -> Result<SearchKey, String> {
+fn parse_search_key(key: &[u8]) -> Result<SearchKey, String> {
     let mut framer = Framer::new(Limits::AFTER_LOGIN);
     framer.push(b"q SEARCH ");
     framer.push(key);
@@ -299,29 +299,29 @@ fn imap(key: &[u8]) -> Result<SearchKey, String> {
 mod tests {
     use super::*;
 
-    fn parse(words: &[&str]) -> Result<Typed, Failure> {
+    fn parse(words: &[&str]) -> Result<ParsedQuery, Failure> {
         let words: Vec<String> = words.iter().map(|word| (*word).to_owned()).collect();
-        Typed::parse(&words, 1_000_000)
+        ParsedQuery::parse(&words, 1_000_000)
     }
 
-    fn key(key: SearchKey) -> Typed {
-        Typed::Key(Box::new(key))
+    fn key(key: SearchKey) -> ParsedQuery {
+        ParsedQuery::Key(Box::new(key))
     }
 
     #[test]
-    fn words_of_the_shell_stand_for_themselves() {
-        let expected = Typed::And(vec![
-            Typed::Mailbox("Sent Items".into()),
+    fn shell_arguments_are_taken_literally() {
+        let expected = ParsedQuery::And(vec![
+            ParsedQuery::Mailbox("Sent Items".into()),
             key(SearchKey::Subject(b"two \"words\" (x)".to_vec())),
         ]);
         assert_eq!(parse(&["mailbox", "Sent Items", "subject", "two \"words\" (x)"]).unwrap(), expected);
     }
 
     #[test]
-    fn a_quoted_query_is_cut_up_as_imap_does() {
-        let expected = Typed::And(vec![
-            Typed::Or(Box::new(key(SearchKey::Seen)), Box::new(Typed::Mailbox("a b".into()))),
-            Typed::Not(Box::new(key(SearchKey::From(b"ada".to_vec())))),
+    fn a_quoted_query_is_split_as_in_imap() {
+        let expected = ParsedQuery::And(vec![
+            ParsedQuery::Or(Box::new(key(SearchKey::Seen)), Box::new(ParsedQuery::Mailbox("a b".into()))),
+            ParsedQuery::Not(Box::new(key(SearchKey::From(b"ada".to_vec())))),
         ]);
         assert_eq!(parse(&["OR (SEEN) MAILBOX \"a b\" NOT FROM ada"]).unwrap(), expected);
         assert_eq!(
@@ -331,13 +331,13 @@ mod tests {
     }
 
     #[test]
-    fn days_can_be_counted_back() {
-        assert_eq!(parse(&["savedbefore", "1d"]).unwrap(), Typed::Query(Query::SavedBefore(913_600)));
+    fn dates_can_be_relative() {
+        assert_eq!(parse(&["savedbefore", "1d"]).unwrap(), ParsedQuery::Query(Query::SavedBefore(913_600)));
         assert!(parse(&["sentsince", "2026-02-01"]).is_ok());
     }
 
     #[test]
-    fn what_is_no_query_is_a_usage_error() {
+    fn an_invalid_query_is_a_usage_error() {
         let deep = "(".repeat(10_000);
         let not = "not ".repeat(10_000);
         for bad in [

@@ -1,13 +1,15 @@
 //! `roost quota get|recalc`
 
 use account::Request;
-use account::allowance::Amount;
+use account::allowance::QuotaAmount;
 use clap::{Args, Subcommand};
 use futures::FutureExt as _;
 use serde_json::{Value, json};
 
-use super::about::{About, Shape};
-use super::choose::{One, Place, Told, Whom, choose, tell_each};
+use super::about::{CommandTarget, OutputShape};
+use super::choose::{
+    SelectedAccount, UserOutput, UserPosition, UserSelector, for_each_account, resolve_users,
+};
 use super::exit::{Exit, Failure};
 use super::output::Context;
 
@@ -22,16 +24,21 @@ pub(crate) enum QuotaCommand {
 #[derive(Debug, Args)]
 pub(crate) struct QuotaArgs {
     #[command(flatten)]
-    whom: Whom,
+    whom: UserSelector,
     #[arg(value_name = "USER", required_unless_present_any = ["all", "pattern"])]
     user: Option<String>,
 }
 
 impl QuotaCommand {
-    pub(crate) fn about(&self) -> About<'_> {
+    pub(crate) fn target(&self) -> CommandTarget<'_> {
         let (Self::Get(args) | Self::Recalc(args)) = self;
         let words = args.user.as_slice();
-        About::Chosen { whom: &args.whom, words, place: Place::First, shape: Shape::MapIfJson }
+        CommandTarget::Chosen {
+            whom: &args.whom,
+            words,
+            place: UserPosition::First,
+            shape: OutputShape::MapIfJson,
+        }
     }
 }
 
@@ -41,43 +48,45 @@ pub(crate) async fn run(context: &Context, command: &QuotaCommand) -> Result<Exi
         QuotaCommand::Recalc(args) => (args, true),
     };
     let words: Vec<String> = args.user.iter().cloned().collect();
-    let chosen = choose(context, &args.whom, &words, Place::First).await?;
-    tell_each(context, chosen, |one| {
+    let chosen = resolve_users(context, &args.whom, &words, UserPosition::First).await?;
+    for_each_account(context, chosen, |one| {
         async move {
             if looks {
-                one.account.ask(Request::Observe { mailbox: None }).await?;
+                one.account.request(Request::Observe { mailbox: None }).await?;
             }
-            told(&one)
+            usage_report(&one)
         }
         .boxed()
     })
     .await
 }
 
-fn told(one: &One) -> Result<Told, Failure> {
+fn usage_report(one: &SelectedAccount) -> Result<UserOutput, Failure> {
     let snapshot = one.snapshot()?;
-    let quota = snapshot.quota.now();
-    let Amount { bytes, messages } = quota.used(&snapshot);
-    let (storage, count) =
-        (Use { used: bytes, limit: quota.bytes }, Use { used: messages, limit: quota.messages });
-    let text = one.line(&storage.words("storage", " bytes")) + &one.line(&count.words("messages", ""));
-    Ok(Told { text, value: json!({ "storage": storage.json(), "messages": count.json() }) })
+    let quota = snapshot.quota.current();
+    let QuotaAmount { bytes, messages } = quota.used(&snapshot);
+    let (storage, count) = (
+        ResourceUsage { used: bytes, limit: quota.bytes },
+        ResourceUsage { used: messages, limit: quota.messages },
+    );
+    let text = one.line(&storage.text("storage", " bytes")) + &one.line(&count.text("messages", ""));
+    Ok(UserOutput { text, value: json!({ "storage": storage.json(), "messages": count.json() }) })
 }
 
 /// Usage and limit of one quota resource.
-struct Use {
+struct ResourceUsage {
     used: u64,
     limit: Option<u64>,
 }
 
-impl Use {
+impl ResourceUsage {
     /// Rounds down, so that 100 is reported only when the limit is reached.
     fn percent(&self) -> Option<u64> {
         let percent = |limit: u64| u128::from(self.used) * 100 / u128::from(limit.max(1));
         self.limit.map(|limit| u64::try_from(percent(limit)).unwrap_or(u64::MAX))
     }
 
-    fn words(&self, what: &str, unit: &str) -> String {
+    fn text(&self, what: &str, unit: &str) -> String {
         match (self.limit, self.percent()) {
             (Some(limit), Some(percent)) => {
                 format!("{what}: {} of {limit}{unit}, {percent} %", self.used)

@@ -13,18 +13,18 @@ use model::{MailboxId, MailboxName};
 use nfs_compat::Fs;
 use serde_json::json;
 use store::body::Body;
-use store::dovecot::release::{Mailbox, Message, NotReleased, Release, SCRIPTS, To};
+use store::dovecot::release::{Mailbox, Message, Release, ReleaseError, ReleaseFormat, SCRIPTS};
 use store::dovecot::{Guids, MaildirQuota};
 
-use super::choose::{find, open};
+use super::choose::{find_user, open};
 use super::exit::{Exit, Failure};
 use super::found::unreadable;
-use super::output::{Blocking, Context};
-use super::paths::{from_root, plain};
+use super::output::{BlockingOutput, Context};
+use super::paths::{absolute_argument, normalize};
 use crate::time;
 
 /// Maximum number of missing messages listed in the error text.
-const NAMED_MAX: usize = 50;
+const LISTED_MAX: usize = 50;
 /// Messages between progress updates.
 const PROGRESS_EVERY: u64 = 100;
 
@@ -52,7 +52,7 @@ enum Format {
     Sdbox,
 }
 
-impl From<Format> for To {
+impl From<Format> for ReleaseFormat {
     fn from(format: Format) -> Self {
         match format {
             Format::Maildir => Self::Maildir,
@@ -65,8 +65,8 @@ impl From<Format> for To {
 impl ReleaseArgs {
     /// The arguments to send to the node. The path is made absolute, because the node has a different working
     /// directory.
-    pub(crate) fn words(&self) -> Result<Vec<String>, Failure> {
-        let (format, dir) = (self.format(), from_root(&self.dir)?);
+    pub(crate) fn to_arguments(&self) -> Result<Vec<String>, Failure> {
+        let (format, dir) = (self.format(), absolute_argument(&self.dir)?);
         Ok(["release", "--to", &format, "--", &self.user, &dir].map(str::to_owned).into())
     }
 
@@ -77,26 +77,31 @@ impl ReleaseArgs {
 
 pub(crate) async fn run(context: &Context, args: &ReleaseArgs) -> Result<Exit, Failure> {
     let services = &context.running.services;
-    let record = find(context, &args.user).await?;
+    let record = find_user(context, &args.user).await?;
     let home = services.homes.home(&record).map_err(|error| Failure::usage(error.to_string()))?;
     // The home is scanned for mail, so an export inside it could end up being served.
-    if plain(&args.dir).starts_with(plain(&home)) {
+    if normalize(&args.dir).starts_with(normalize(&home)) {
         let message = format!("choose a directory outside of the account's own home {}", home.display());
         return Err(Failure::usage(message));
     }
     let one = open(context, record.clone(), false).await?;
     let (snapshot, reader) = (one.snapshot()?, one.reader()?);
     if snapshot.unnumbered > 0 {
-        let message = format!("{} messages are still waiting for their UIDs from another site", snapshot.unnumbered);
+        let message =
+            format!("{} messages are still waiting for their UIDs from another site", snapshot.unnumbered);
         return Err(Failure::try_again(message));
     }
     let (fs, root, to) = (Arc::clone(&context.running.fs), args.dir.clone(), args.to.into());
     let account = Arc::clone(&one.account);
-    let guids = former_guids(context, &record).await?;
-    let all =
-        All { snapshot: Arc::clone(&snapshot), reader, guids, latest: Box::new(move || account.snapshot()) };
+    let guids = legacy_guids(context, &record).await?;
+    let all = ReleaseSource {
+        snapshot: Arc::clone(&snapshot),
+        reader,
+        guids,
+        latest: Box::new(move || account.snapshot()),
+    };
     let out = context.out.blocking();
-    let (left_out, Written { needs_fs_layout, active_script }) =
+    let (left_out, ReleaseDetails { needs_fs_layout, active_script }) =
         services.threads.run_command(move || release(fs, (&root, to), &all, &out)).await??;
     let mailboxes = views(&snapshot).count();
     let messages = snapshot.messages.saturating_sub(left_out.expunged + left_out.lost.len() as u64);
@@ -123,20 +128,22 @@ pub(crate) async fn run(context: &Context, args: &ReleaseArgs) -> Result<Exit, F
         "{messages} messages in {mailboxes} mailboxes are in {dir} now.\n{why}Dovecot 2.3 opens them with mail_location = {format}:{dir}{option}\n\
          Dovecot 2.4 with mail_driver = {format}, mail_path = {dir}{setting} and no mail_inbox_path\n{}{}",
         special_uses(&uses),
-        scripts.as_ref().map_or_else(String::new, |scripts| sieve(scripts, active_script.as_deref()))
+        scripts
+            .as_ref()
+            .map_or_else(String::new, |scripts| sieve_instructions(scripts, active_script.as_deref()))
     );
     let value = json!({
         "format": format, "dir": dir.to_string(), "mailboxes": mailboxes, "messages": messages, "lost": left_out.lost,
         "special_use": uses.into_iter().collect::<BTreeMap<_, _>>(),
         "mail_location": format!("{format}:{dir}{option}"), "scripts": scripts, "active_script": active_script,
     });
-    let said = context.say(text, value).await?;
+    let said = context.respond(text, value).await?;
     if left_out.lost.is_empty() {
         return Ok(said);
     }
     let (count, mut lost) = (left_out.lost.len(), left_out.lost);
-    if count > NAMED_MAX {
-        lost.truncate(NAMED_MAX);
+    if count > LISTED_MAX {
+        lost.truncate(LISTED_MAX);
         lost.push("and more: --json lists them all".to_owned());
     }
     let lost = lost.join("\n");
@@ -147,7 +154,7 @@ pub(crate) async fn run(context: &Context, args: &ReleaseArgs) -> Result<Exit, F
 }
 
 /// Reads the GUIDs that the legacy server gave to the user's messages. The account must be open.
-pub(super) async fn former_guids(context: &Context, record: &UserRecord) -> Result<Guids, Failure> {
+pub(super) async fn legacy_guids(context: &Context, record: &UserRecord) -> Result<Guids, Failure> {
     let (services, fs) = (&context.running.services, Arc::clone(&context.running.fs));
     let home = services.homes.home(record).map_err(|error| Failure::usage(error.to_string()))?;
     let guids = services.threads.run_command(move || Guids::read(&*fs, &home)).await?;
@@ -177,7 +184,7 @@ fn special_uses(uses: &[(&str, &str)]) -> String {
 
 /// Returns instructions for installing the Sieve scripts, which Dovecot expects in the home and not in the
 /// store.
-fn sieve(scripts: &Path, active: Option<&str>) -> String {
+fn sieve_instructions(scripts: &Path, active: Option<&str>) -> String {
     let link = active.map_or_else(String::new, |name| {
         format!(", and make .dovecot.sieve there a link to sieve/{name}.sieve")
     });
@@ -185,14 +192,14 @@ fn sieve(scripts: &Path, active: Option<&str>) -> String {
 }
 
 /// Details of the export that the operator needs to configure Dovecot.
-struct Written {
+struct ReleaseDetails {
     needs_fs_layout: bool,
     /// The name of the active script in the export.
     active_script: Option<String>,
 }
 
 /// The account data to export.
-struct All {
+struct ReleaseSource {
     snapshot: Arc<Snapshot>,
     reader: Reader,
     guids: Guids,
@@ -202,7 +209,7 @@ struct All {
 
 /// Messages that were not exported.
 #[derive(Default)]
-struct LeftOut {
+struct SkippedMessages {
     /// Number of messages expunged during the export.
     expunged: u64,
     /// Messages that were not expunged but whose files are missing.
@@ -212,14 +219,14 @@ struct LeftOut {
 /// Writes the whole account. Blocking.
 fn release(
     fs: Arc<dyn Fs>,
-    (root, to): (&Path, To),
-    all: &All,
-    out: &Blocking,
-) -> Result<(LeftOut, Written), Failure> {
+    (root, to): (&Path, ReleaseFormat),
+    all: &ReleaseSource,
+    out: &BlockingOutput,
+) -> Result<(SkippedMessages, ReleaseDetails), Failure> {
     let now = u32::try_from(time::unix_s()).unwrap_or(u32::MAX);
     let names = views(&all.snapshot).map(|(name, _)| name);
     let begun = Release::begin(fs, root, to, names, now)?;
-    fill(begun, all, out).map_err(|failure| {
+    write_contents(begun, all, out).map_err(|failure| {
         let root = root.display();
         let message =
             format!("{failure}; {root} is incomplete: remove it before you release the account again");
@@ -227,17 +234,21 @@ fn release(
     })
 }
 
-fn fill(mut release: Release, all: &All, out: &Blocking) -> Result<(LeftOut, Written), Failure> {
-    let (mut left_out, mut done, mut used) = (LeftOut::default(), 0, (0, 0));
+fn write_contents(
+    mut release: Release,
+    all: &ReleaseSource,
+    out: &BlockingOutput,
+) -> Result<(SkippedMessages, ReleaseDetails), Failure> {
+    let (mut left_out, mut done, mut used) = (SkippedMessages::default(), 0, (0, 0));
     let snapshot = &all.snapshot;
     for (name, view) in views(snapshot) {
         let orders = snapshot.metadata.former.pop3_orders(view);
-        let mut mailbox = release.mailbox(&head(snapshot, name, view, !orders.is_empty()))?;
+        let mut mailbox = release.mailbox(&export_mailbox(snapshot, name, view, !orders.is_empty()))?;
         for message in view.iter() {
             match all.open(view.id, &message) {
                 Ok(Some(body)) => {
                     let (guid, order) = (all.guids.of(message.message), orders.get(&message.uid).copied());
-                    mailbox.push(&released(&message, &guid, order), &body)?;
+                    mailbox.push(&export_message(&message, &guid, order), &body)?;
                     used = (used.0 + message.size, used.1 + 1);
                 }
                 Ok(None) => left_out.expunged += 1,
@@ -251,14 +262,14 @@ fn fill(mut release: Release, all: &All, out: &Blocking) -> Result<(LeftOut, Wri
         }
         mailbox.finish()?;
     }
-    let quota = snapshot.quota.now();
+    let quota = snapshot.quota.current();
     if quota.is_limited() {
         release.quota(
             MaildirQuota { bytes: quota.bytes.unwrap_or(0), messages: quota.messages.unwrap_or(0) },
             used,
         )?;
     }
-    let mut written = Written { needs_fs_layout: release.needs_fs_layout(), active_script: None };
+    let mut written = ReleaseDetails { needs_fs_layout: release.needs_fs_layout(), active_script: None };
     for script in &snapshot.scripts.all {
         let called = release.script(&script.name, &script.text)?;
         if script.active {
@@ -270,7 +281,7 @@ fn fill(mut release: Release, all: &All, out: &Blocking) -> Result<(LeftOut, Wri
     Ok((left_out, written))
 }
 
-impl All {
+impl ReleaseSource {
     /// Opens a message's body, even if the message has moved since the snapshot. Returns `None` if it was
     /// expunged and its file, which is kept for only a few minutes, is gone.
     fn open(&self, mailbox: MailboxId, message: &MessageView) -> Result<Option<Body>, ReadError> {
@@ -292,8 +303,13 @@ fn views(snapshot: &Snapshot) -> impl Iterator<Item = (&MailboxName, &Arc<Mailbo
     snapshot.mailboxes.iter().filter_map(|(name, entry)| Some((name, entry.view.as_ref()?)))
 }
 
-fn head(snapshot: &Snapshot, name: &MailboxName, view: &MailboxView, has_pop3_orders: bool) -> Mailbox {
-    let keywords: BTreeSet<_> = view.marks_from(0).flat_map(|marks| marks.keywords().to_vec()).collect();
+fn export_mailbox(
+    snapshot: &Snapshot,
+    name: &MailboxName,
+    view: &MailboxView,
+    has_pop3_orders: bool,
+) -> Mailbox {
+    let keywords: BTreeSet<_> = view.flags_from(0).flat_map(|marks| marks.keywords().to_vec()).collect();
     Mailbox {
         name: name.clone(),
         guid: snapshot.metadata.former.guid(view),
@@ -308,7 +324,7 @@ fn head(snapshot: &Snapshot, name: &MailboxName, view: &MailboxView, has_pop3_or
     }
 }
 
-fn released<'a>(message: &'a MessageView, guid: &'a str, pop3_order: Option<u32>) -> Message<'a> {
+fn export_message<'a>(message: &'a MessageView, guid: &'a str, pop3_order: Option<u32>) -> Message<'a> {
     Message {
         uid: message.uid,
         flags: message.flags,
@@ -325,12 +341,12 @@ fn released<'a>(message: &'a MessageView, guid: &'a str, pop3_order: Option<u32>
     }
 }
 
-impl From<NotReleased> for Failure {
-    fn from(why: NotReleased) -> Self {
+impl From<ReleaseError> for Failure {
+    fn from(why: ReleaseError) -> Self {
         let exit = match &why {
-            NotReleased::NotEmpty(_) | NotReleased::Unfinished(_) => Exit::CannotCreate,
-            NotReleased::Name { .. } => Exit::Data,
-            NotReleased::Failed(_) => Exit::Disk,
+            ReleaseError::NotEmpty(_) | ReleaseError::Unfinished(_) => Exit::CannotCreate,
+            ReleaseError::Name { .. } => Exit::Data,
+            ReleaseError::Failed(_) => Exit::Disk,
         };
         Self::new(exit, why.to_string())
     }

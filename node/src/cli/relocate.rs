@@ -7,12 +7,14 @@ use futures::FutureExt as _;
 use model::MailboxName;
 use serde_json::json;
 
-use super::about::{About, Shape};
-use super::choose::{One, Place, Told, Whom, choose, tell_each};
+use super::about::{CommandTarget, OutputShape};
+use super::choose::{
+    SelectedAccount, UserOutput, UserPosition, UserSelector, for_each_account, resolve_users,
+};
 use super::exit::{Exit, Failure};
-use super::found::{CHANGE_BATCH, search_of};
+use super::found::{CHANGE_BATCH, search_account};
 use super::output::Context;
-use super::query::Typed;
+use super::query::ParsedQuery;
 use crate::time;
 
 /// Move messages to a mailbox of the same user
@@ -21,48 +23,57 @@ use crate::time;
                             roost move [OPTIONS] -A <MAILBOX> <QUERY>...")]
 pub(crate) struct MoveArgs {
     #[command(flatten)]
-    whom: Whom,
+    whom: UserSelector,
     /// The user, the mailbox to move to, then IMAP search keys and MAILBOX NAME
     #[arg(value_names = ["USER", "MAILBOX", "QUERY"], num_args = 1.., required = true)]
     words: Vec<String>,
 }
 
 impl MoveArgs {
-    pub(crate) fn about(&self) -> About<'_> {
-        About::Chosen { whom: &self.whom, words: &self.words, place: Place::First, shape: Shape::MapIfJson }
+    pub(crate) fn target(&self) -> CommandTarget<'_> {
+        CommandTarget::Chosen {
+            whom: &self.whom,
+            words: &self.words,
+            place: UserPosition::First,
+            shape: OutputShape::MapIfJson,
+        }
     }
 }
 
 pub(crate) async fn run(context: &Context, args: &MoveArgs) -> Result<Exit, Failure> {
-    let chosen = choose(context, &args.whom, &args.words, Place::First).await?;
+    let chosen = resolve_users(context, &args.whom, &args.words, UserPosition::First).await?;
     let Some((mailbox, query)) = chosen.rest.split_first() else {
         return Err(Failure::usage("specify the destination MAILBOX"));
     };
     let to = MailboxName::new(mailbox).map_err(|error| Failure::usage(format!("{mailbox}: {error}")))?;
-    let typed = Typed::parse(query, time::unix_s())?;
-    tell_each(context, chosen, |one| {
+    let typed = ParsedQuery::parse(query, time::unix_s())?;
+    for_each_account(context, chosen, |one| {
         let (typed, to) = (typed.clone(), to.clone());
         async move { relocate(&one, &typed, &to).await }.boxed()
     })
     .await
 }
 
-async fn relocate(one: &One, typed: &Typed, to: &MailboxName) -> Result<Told, Failure> {
+async fn relocate(
+    one: &SelectedAccount,
+    typed: &ParsedQuery,
+    to: &MailboxName,
+) -> Result<UserOutput, Failure> {
     if one.snapshot()?.by_name(to).is_none_or(|entry| entry.view.is_none()) {
         return Err(Failure::no_mailbox(to.as_str()));
     }
     let mut moved = 0;
-    for found in search_of(one, typed).await? {
+    for found in search_account(one, typed).await? {
         // Skip messages that are already in the destination.
         if found.name == *to {
             continue;
         }
         for uids in found.uids().chunks(CHANGE_BATCH) {
             let request = Request::Move { from: (&*found.view).into(), uids: uids.to_vec(), to: to.clone() };
-            if let Reply::Copied { uids, .. } = one.account.ask(request).await?.reply {
+            if let Reply::Copied { uids, .. } = one.account.request(request).await?.reply {
                 moved += uids.len();
             }
         }
     }
-    Ok(Told { text: one.line(&format!("{moved} moved")), value: json!({ "moved": moved }) })
+    Ok(UserOutput { text: one.line(&format!("{moved} moved")), value: json!({ "moved": moved }) })
 }

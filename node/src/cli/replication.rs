@@ -7,9 +7,9 @@ use clap::{Args, Subcommand};
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use super::choose::find;
+use super::choose::find_user;
 use super::conflicts::ConflictsArgs;
-use super::elsewhere::{self, Part};
+use super::elsewhere::{self, NodeReply};
 use super::exit::{Exit, Failure};
 use super::home::HomeArgs;
 use super::output::Context;
@@ -62,26 +62,26 @@ pub(crate) struct RetryArgs {
 
 pub(crate) async fn status(context: &Context, args: &StatusArgs) -> Result<Exit, Failure> {
     let user = match &args.user {
-        Some(user) => Some(find(context, user).await?.user.as_str().to_owned()),
+        Some(user) => Some(find_user(context, user).await?.user.as_str().to_owned()),
         None => None,
     };
     let running = &context.running;
     if context.carried.is_some() {
-        return context.say("", json!(running.sites.status(user.as_deref()))).await;
+        return context.respond("", json!(running.sites.status(user.as_deref()))).await;
     }
-    let (nodes, is_complete) = of_nodes(context, user.as_deref()).await?;
+    let (nodes, is_complete) = collect_status(context, user.as_deref()).await?;
     let text = if running.config.replication.site.is_empty() {
         "There is no other site: [[replication.site]] names none.\n".to_owned()
     } else {
-        told(&nodes, user.as_deref(), is_complete)
+        status_text(&nodes, user.as_deref(), is_complete)
     };
     let nodes: Vec<_> =
         nodes.into_iter().map(|(node, sites)| json!({ "node": node, "sites": sites })).collect();
-    context.say(text, json!(nodes)).await
+    context.respond(text, json!(nodes)).await
 }
 
 /// Collects the replication status from each node of this site. The flag is true if all nodes replied.
-async fn of_nodes(context: &Context, user: Option<&str>) -> Result<(Vec<(u8, Value)>, bool), Failure> {
+async fn collect_status(context: &Context, user: Option<&str>) -> Result<(Vec<(u8, Value)>, bool), Failure> {
     let running = &context.running;
     let here = json!(running.sites.status(user));
     let mut words = vec!["replication", "status", "--json"];
@@ -89,7 +89,7 @@ async fn of_nodes(context: &Context, user: Option<&str>) -> Result<(Vec<(u8, Val
         words.extend(["--", user]);
     }
     let (mut nodes, mut is_complete) = (vec![(running.config.node.id, here)], true);
-    for Part { node, said } in elsewhere::parts(context, &words).await {
+    for NodeReply { node, said } in elsewhere::query_other_nodes(context, &words).await {
         match said {
             Ok(theirs) => nodes.push((node, theirs)),
             Err(why) => {
@@ -104,7 +104,7 @@ async fn of_nodes(context: &Context, user: Option<&str>) -> Result<(Vec<(u8, Val
 }
 
 /// Formats the nodes' status as tables. `is_complete` is true if all nodes replied.
-fn told(nodes: &[(u8, Value)], user: Option<&str>, is_complete: bool) -> String {
+fn status_text(nodes: &[(u8, Value)], user: Option<&str>, is_complete: bool) -> String {
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let lag = |value: &Value| format!("{:.1} s", value["lag_seconds"].as_f64().unwrap_or(0.0));
     let changes = |value: &Value| value["changes"].as_u64().map_or_else(|| "?".to_owned(), |n| n.to_string());
@@ -118,7 +118,7 @@ fn told(nodes: &[(u8, Value)], user: Option<&str>, is_complete: bool) -> String 
         } else {
             format!("down: {}", text(&site["trouble"]))
         };
-        let so_far = if has_looked_at_all(site) { "" } else { " so far" };
+        let so_far = if has_checked_all(site) { "" } else { " so far" };
         let count = format!("{}{so_far}", behind.len());
         sites.push([text(&site["site"]), node.to_string(), lag(site), count, state]);
         levels.extend(site["levels"].as_array().into_iter().flatten().map(|level| {
@@ -166,7 +166,7 @@ fn verdict(nodes: &[(u8, Value)], user: Option<&str>, is_complete: bool, is_nobo
     let mut said = String::new();
     for (node, sites) in nodes {
         let Some(site) = sites.as_array().and_then(|sites| sites.first()) else { continue };
-        if has_looked_at_all(site) {
+        if has_checked_all(site) {
             continue;
         }
         let looked = &site["looked"];
@@ -189,7 +189,7 @@ fn verdict(nodes: &[(u8, Value)], user: Option<&str>, is_complete: bool, is_nobo
 }
 
 /// Whether the node has checked all its accounts. Nodes of the previous release do not report this.
-fn has_looked_at_all(site: &Value) -> bool {
+fn has_checked_all(site: &Value) -> bool {
     site["looked"]["all"].as_bool() == Some(true)
 }
 
@@ -202,8 +202,9 @@ pub(crate) async fn set_role(context: &Context, args: &RoleArgs, promote: bool) 
         return Err(Failure::usage(message));
     }
     if !standby.is_configured() {
-        let message =
-            format!("site {own} is not a standby: its configuration does not set `replication.standby = true`");
+        let message = format!(
+            "site {own} is not a standby: its configuration does not set `replication.standby = true`"
+        );
         return Err(Failure::usage(message));
     }
     let word = if promote { "promote" } else { "demote" };
@@ -211,25 +212,27 @@ pub(crate) async fn set_role(context: &Context, args: &RoleArgs, promote: bool) 
     let (nodes, is_complete) = if promote || context.carried.is_some() {
         (vec![(running.config.node.id, json!(running.sites.status(None)))], true)
     } else {
-        of_nodes(context, None).await?
+        collect_status(context, None).await?
     };
     let sites: Vec<_> = running
         .config
         .replication
         .site
         .iter()
-        .map(|site| Other::of(&site.name, &nodes, is_complete))
+        .map(|site| PeerSiteSummary::aggregate(&site.name, &nodes, is_complete))
         .collect();
     if !args.dry_run {
         let done = running.services.threads.run_command(move || standby.promote(promote)).await?;
         done.map_err(|error| Failure::try_again(error.to_string()))?;
         if context.carried.is_none() {
-            for Part { node, said } in
-                elsewhere::parts(context, &["replication", word, "--json", "--", own]).await
+            for NodeReply { node, said } in
+                elsewhere::query_other_nodes(context, &["replication", word, "--json", "--", own]).await
             {
                 if let Err(why) = said {
-                    let what = format!("cannot notify node {node}; if it is up, it applies the change within \
-                     seconds: {why}");
+                    let what = format!(
+                        "cannot notify node {node}; if it is up, it applies the change within \
+                     seconds: {why}"
+                    );
                     context.out.warn(&Failure::try_again(what)).await?;
                 }
             }
@@ -242,16 +245,16 @@ pub(crate) async fn set_role(context: &Context, args: &RoleArgs, promote: bool) 
         (false, false) => format!("site {own} stands by\n"),
     };
     for site in &sites {
-        text.push_str(&site.stands(promote));
+        text.push_str(&site.describe(promote));
     }
     context
-        .say(text, json!({ "site": own, "serves": promote, "dry_run": args.dry_run, "others": sites }))
+        .respond(text, json!({ "site": own, "serves": promote, "dry_run": args.dry_run, "others": sites }))
         .await
 }
 
 /// The status of a peer site, aggregated over this site's nodes.
 #[derive(Debug, Serialize)]
-struct Other {
+struct PeerSiteSummary {
     site: String,
     up: bool,
     /// True if every node has replied and has checked all its accounts.
@@ -260,8 +263,8 @@ struct Other {
     lag_seconds: f64,
 }
 
-impl Other {
-    fn of(site: &str, nodes: &[(u8, Value)], is_complete: bool) -> Self {
+impl PeerSiteSummary {
+    fn aggregate(site: &str, nodes: &[(u8, Value)], is_complete: bool) -> Self {
         let of_node =
             |(_, sites): &(u8, Value)| sites.as_array()?.iter().find(|one| one["site"] == site).cloned();
         let seen: Vec<Value> = nodes.iter().filter_map(of_node).collect();
@@ -269,14 +272,14 @@ impl Other {
         Self {
             site: site.to_owned(),
             up: seen.iter().any(|one| one["up"] == true),
-            is_known: is_complete && seen.iter().all(has_looked_at_all),
+            is_known: is_complete && seen.iter().all(has_checked_all),
             behind: behind.map(|accounts| accounts.len() as u64).sum(),
             lag_seconds: seen.iter().filter_map(|one| one["lag_seconds"].as_f64()).fold(0.0, f64::max),
         }
     }
 
     /// Describes what the peer's status means for a promotion or demotion.
-    fn stands(&self, promote: bool) -> String {
+    fn describe(&self, promote: bool) -> String {
         let Self { site, up, is_known, behind, lag_seconds } = self;
         match (up, promote) {
             (true, true) => {
@@ -317,8 +320,8 @@ pub(crate) async fn pause(context: &Context, args: &SiteArgs, pause: bool) -> Re
     }
     if context.carried.is_none() {
         let word = if pause { "pause" } else { "resume" };
-        for Part { node, said } in
-            elsewhere::parts(context, &["replication", word, "--json", "--", &args.site]).await
+        for NodeReply { node, said } in
+            elsewhere::query_other_nodes(context, &["replication", word, "--json", "--", &args.site]).await
         {
             if let Err(why) = said {
                 context
@@ -329,14 +332,14 @@ pub(crate) async fn pause(context: &Context, args: &SiteArgs, pause: bool) -> Re
         }
     }
     let text = if pause { "paused\n" } else { "resumed\n" };
-    context.say(text, json!({ "site": args.site, "paused": pause })).await
+    context.respond(text, json!({ "site": args.site, "paused": pause })).await
 }
 
 pub(crate) async fn retry(context: &Context, args: &RetryArgs) -> Result<Exit, Failure> {
-    let record = find(context, &args.user).await?;
+    let record = find_user(context, &args.user).await?;
     let one = super::choose::open(context, record, false).await?;
     context.running.sites.retry(&one.account);
-    context.say("offered again\n", json!({ "user": one.name() })).await
+    context.respond("offered again\n", json!({ "user": one.name() })).await
 }
 
 #[cfg(test)]
@@ -348,13 +351,13 @@ mod tests {
     }
 
     #[test]
-    fn nobody_is_said_to_be_behind_only_when_all_accounts_of_all_nodes_were_looked_at() {
+    fn no_account_is_behind_is_reported_only_after_all_nodes_checked_all_accounts() {
         let whole = site(&json!({ "all": true, "at": 4, "of": 4 }), &json!([]));
         let part = site(&json!({ "all": false, "at": 1, "of": 40, "trouble": "eve: no" }), &json!([]));
         let former = json!([{ "site": "b", "up": true, "lag_seconds": 0.0, "behind": [] }]);
         let said = |nodes: &[&Value], user, is_complete| {
             let nodes: Vec<_> = (1..).zip(nodes.iter().map(|said| (*said).clone())).collect();
-            told(&nodes, user, is_complete)
+            status_text(&nodes, user, is_complete)
         };
         assert!(said(&[&whole, &whole], None, true).ends_with("\nno account is behind\n"));
         assert!(said(&[&whole], Some("ada"), true).ends_with("\nada is not behind\n"));
@@ -374,14 +377,14 @@ mod tests {
     }
 
     #[test]
-    fn before_a_demotion_all_nodes_say_what_the_other_site_lacks() {
+    fn demotion_reports_the_peer_lag_of_all_nodes() {
         let ada = json!([{ "user": "ada", "lag_seconds": 61.5 }]);
         let known = json!({ "all": true });
         let mut behind = site(&known, &ada);
         behind[0]["lag_seconds"] = 61.5.into();
         let other = |nodes: &[&Value], is_complete| {
             let nodes: Vec<_> = (1..).zip(nodes.iter().map(|sites| (*sites).clone())).collect();
-            Other::of("b", &nodes, is_complete).stands(false)
+            PeerSiteSummary::aggregate("b", &nodes, is_complete).describe(false)
         };
         let level = site(&known, &json!([]));
         assert!(other(&[&level, &level], true).contains("lacks nothing of any account"));
@@ -391,13 +394,13 @@ mod tests {
     }
 
     #[test]
-    fn whoever_is_behind_is_listed_with_what_is_on_its_way_and_how() {
+    fn lagging_accounts_are_listed_with_pending_changes_and_level() {
         let ada = json!({ "user": "ada", "lag_seconds": 61.5, "changes": 7, "level": "incremental", "parked": false });
         let eve = json!({ "user": "eve", "lag_seconds": 1.0, "parked": true, "why": "it is full" });
         let mut site = site(&json!({ "all": true }), &json!([ada, eve]));
         site[0]["levels"] =
             json!([{ "level": "incremental", "accounts": 1, "changes": 7, "lag_seconds": 61.5 }]);
-        let said = told(&[(1, site)], None, true);
+        let said = status_text(&[(1, site)], None, true);
         let rows: Vec<Vec<_>> = said.lines().map(|line| line.split_whitespace().collect()).collect();
         assert_eq!(rows[4], ["b", "1", "incremental", "1", "7", "61.5", "s"]);
         let rows = &rows[3..];

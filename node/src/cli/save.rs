@@ -8,8 +8,8 @@ use serde_json::json;
 use std::sync::Arc;
 use store::spool::{Incoming, Spooled};
 
-use super::about::About;
-use super::choose::{find, open};
+use super::about::CommandTarget;
+use super::choose::{find_user, open};
 use super::exit::{Exit, Failure};
 use super::output::Context;
 
@@ -24,27 +24,27 @@ pub(crate) struct SaveArgs {
 }
 
 impl SaveArgs {
-    pub(crate) fn about(&self) -> About<'_> {
-        About::User(&self.user)
+    pub(crate) fn target(&self) -> CommandTarget<'_> {
+        CommandTarget::User(&self.user)
     }
 }
 
 pub(crate) async fn run(context: &mut Context, args: &SaveArgs) -> Result<Exit, Failure> {
     let mailbox = MailboxName::new(&args.mailbox);
     let mailbox = mailbox.map_err(|error| Failure::usage(format!("{}: {error}", args.mailbox)))?;
-    let record = find(context, &args.user).await?;
+    let record = find_user(context, &args.user).await?;
     let one = open(context, record, false).await?;
     let body = Arc::new(receive(context).await?);
     let message = NewMessage { body, flags: Vec::new(), internal_date: None };
     let append = Append { mailbox: mailbox.clone(), create: false, messages: vec![message], delivery: None };
-    let done = one.account.ask(Request::Append(append)).await?;
+    let done = one.account.request(Request::Append(append)).await?;
     let Reply::Appended { uid_validity, uids, .. } = done.reply else {
         return Err(Failure::new(Exit::Software, "internal error: unexpected reply from the account"));
     };
     let uid = uids.first().map_or(0, |uid| uid.get());
     let text = format!("saved to {mailbox}, UID {uid}\n");
     let value = json!({ "mailbox": mailbox.as_str(), "uidvalidity": uid_validity.get(), "uid": uid });
-    context.say(text, value).await
+    context.respond(text, value).await
 }
 
 /// Spools standard input. Fails if the stream is interrupted, so that a partial message is never saved.

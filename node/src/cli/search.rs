@@ -3,12 +3,12 @@
 use clap::Args;
 use serde_json::json;
 
-use super::about::{About, Shape};
-use super::choose::{Place, choose, open};
+use super::about::{CommandTarget, OutputShape};
+use super::choose::{UserPosition, open, resolve_users};
 use super::exit::{Exit, Failure};
-use super::found::{UserAndQuery, search_of};
+use super::found::{UserAndQuery, search_account};
 use super::output::Context;
-use super::query::Typed;
+use super::query::ParsedQuery;
 use crate::time;
 
 /// Find messages and print the mailbox GUID and UID of each
@@ -22,20 +22,20 @@ pub(crate) struct SearchArgs {
 }
 
 impl SearchArgs {
-    pub(crate) fn about(&self) -> About<'_> {
-        About::query(&self.which, Shape::ListIfJson)
+    pub(crate) fn target(&self) -> CommandTarget<'_> {
+        CommandTarget::query(&self.which, OutputShape::ListIfJson)
     }
 }
 
 pub(crate) async fn run(context: &Context, args: &SearchArgs) -> Result<Exit, Failure> {
-    let chosen = choose(context, &args.which.whom, &args.which.words, Place::First).await?;
-    let typed = Typed::parse(&chosen.rest, time::unix_s())?;
+    let chosen = resolve_users(context, &args.which.whom, &args.which.words, UserPosition::First).await?;
+    let typed = ParsedQuery::parse(&chosen.rest, time::unix_s())?;
     let mut exit = Exit::Ok;
     let mut separator = "[";
     for record in chosen.users {
         let one = open(context, record, chosen.many).await;
         let found = match &one {
-            Ok(one) => search_of(one, &typed).await,
+            Ok(one) => search_account(one, &typed).await,
             Err(failure) => Err(failure.clone()),
         };
         let (one, found) = match (one, found) {

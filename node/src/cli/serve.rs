@@ -33,7 +33,7 @@ pub(crate) fn run(args: &ServeArgs, globals: &Globals) -> Result<Exit, Failure> 
         Err(error) => {
             tracing::error!("{error:#}");
             let is_config =
-                error.is::<crate::mail_volume::Unfit>() || error.is::<crate::serve::Misconfigured>();
+                error.is::<crate::mail_volume::UnsafeVolume>() || error.is::<crate::serve::Misconfigured>();
             Ok(if is_config { Exit::Config } else { Exit::Software })
         }
     }

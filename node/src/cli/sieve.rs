@@ -6,8 +6,10 @@ use clap::{Args, Subcommand};
 use futures::FutureExt as _;
 use serde_json::json;
 
-use super::about::{About, Shape};
-use super::choose::{One, Place, Told, Whom, choose, find, open, tell_each};
+use super::about::{CommandTarget, OutputShape};
+use super::choose::{
+    SelectedAccount, UserOutput, UserPosition, UserSelector, find_user, for_each_account, open, resolve_users,
+};
 use super::exit::{Exit, Failure};
 use super::output::Context;
 
@@ -17,26 +19,26 @@ pub(crate) enum SieveCommand {
     #[command(override_usage = "roost sieve list [OPTIONS] <USER>")]
     List(ListArgs),
     /// Print a script
-    Get(OneArgs),
+    Get(ScriptArgs),
     /// Read a script from standard input, validate it and store it
     Put(PutArgs),
     /// Set or clear the active script
     Activate(ActivateArgs),
     /// Delete a script
-    Delete(OneArgs),
+    Delete(ScriptArgs),
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct ListArgs {
     #[command(flatten)]
-    whom: Whom,
+    whom: UserSelector,
     /// The user
     #[arg(value_name = "USER", num_args = 0..=1)]
     words: Vec<String>,
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct OneArgs {
+pub(crate) struct ScriptArgs {
     user: String,
     script: String,
 }
@@ -58,14 +60,17 @@ pub(crate) struct ActivateArgs {
 }
 
 impl SieveCommand {
-    pub(crate) fn about(&self) -> About<'_> {
+    pub(crate) fn target(&self) -> CommandTarget<'_> {
         match self {
-            Self::List(ListArgs { whom, words }) => {
-                About::Chosen { whom, words, place: Place::First, shape: Shape::MapIfJson }
-            }
-            Self::Get(args) | Self::Delete(args) => About::User(&args.user),
-            Self::Put(args) => About::User(&args.user),
-            Self::Activate(args) => About::User(&args.user),
+            Self::List(ListArgs { whom, words }) => CommandTarget::Chosen {
+                whom,
+                words,
+                place: UserPosition::First,
+                shape: OutputShape::MapIfJson,
+            },
+            Self::Get(args) | Self::Delete(args) => CommandTarget::User(&args.user),
+            Self::Put(args) => CommandTarget::User(&args.user),
+            Self::Activate(args) => CommandTarget::User(&args.user),
         }
     }
 }
@@ -86,14 +91,14 @@ pub(crate) async fn run(context: &mut Context, command: SieveCommand) -> Result<
                 None => "no script is active\n".to_owned(),
             };
             let active = args.script;
-            one.account.ask(Request::Script(EditScript::Activate { name: script })).await?;
-            context.say(text, json!({ "active": active })).await
+            one.account.request(Request::Script(EditScript::Activate { name: script })).await?;
+            context.respond(text, json!({ "active": active })).await
         }
         SieveCommand::Delete(args) => {
             let script = name(&args.script)?;
             let one = account(context, &args.user).await?;
-            one.account.ask(Request::Script(EditScript::Delete { name: script })).await?;
-            context.say(format!("{} deleted\n", args.script), json!({ "deleted": args.script })).await
+            one.account.request(Request::Script(EditScript::Delete { name: script })).await?;
+            context.respond(format!("{} deleted\n", args.script), json!({ "deleted": args.script })).await
         }
     }
 }
@@ -102,13 +107,13 @@ fn name(text: &str) -> Result<ScriptName, Failure> {
     ScriptName::new(text).map_err(|error| Failure::usage(format!("{text}: {error}")))
 }
 
-async fn account(context: &Context, user: &str) -> Result<One, Failure> {
-    open(context, find(context, user).await?, false).await
+async fn account(context: &Context, user: &str) -> Result<SelectedAccount, Failure> {
+    open(context, find_user(context, user).await?, false).await
 }
 
 async fn list(context: &Context, args: &ListArgs) -> Result<Exit, Failure> {
-    let chosen = choose(context, &args.whom, &args.words, Place::First).await?;
-    tell_each(context, chosen, |one| {
+    let chosen = resolve_users(context, &args.whom, &args.words, UserPosition::First).await?;
+    for_each_account(context, chosen, |one| {
         async move {
             let snapshot = one.snapshot()?;
             let scripts = &snapshot.scripts;
@@ -121,24 +126,26 @@ async fn list(context: &Context, args: &ListArgs) -> Result<Exit, Failure> {
             let value = |script: &account::scripts::ShownScript| {
                 json!({ "name": script.name, "active": script.active, "bytes": script.text.len() })
             };
-            Ok(Told { text, value: scripts.all.iter().map(value).collect() })
+            Ok(UserOutput { text, value: scripts.all.iter().map(value).collect() })
         }
         .boxed()
     })
     .await
 }
 
-async fn get(context: &Context, args: &OneArgs) -> Result<Exit, Failure> {
+async fn get(context: &Context, args: &ScriptArgs) -> Result<Exit, Failure> {
     let one = account(context, &args.user).await?;
     let text = text_of(&one, &name(&args.script)?)?;
     if context.json {
-        return context.say("", json!({ "name": args.script, "text": String::from_utf8_lossy(&text) })).await;
+        return context
+            .respond("", json!({ "name": args.script, "text": String::from_utf8_lossy(&text) }))
+            .await;
     }
     context.out.print(text).await?;
     Ok(Exit::Ok)
 }
 
-fn text_of(one: &One, name: &ScriptName) -> Result<Vec<u8>, Failure> {
+fn text_of(one: &SelectedAccount, name: &ScriptName) -> Result<Vec<u8>, Failure> {
     let snapshot = one.snapshot()?;
     let script = snapshot.scripts.get(name.as_str());
     let missing = || Failure::new(Exit::NotFound, format!("no script {}", name.as_str()));
@@ -151,13 +158,13 @@ async fn put(context: &mut Context, args: &PutArgs) -> Result<Exit, Failure> {
     let text = receive(context).await?;
     check(&text)?;
     let edit = EditScript::Put { name: script.clone(), text: text.into() };
-    one.account.ask(Request::Script(edit)).await?;
+    one.account.request(Request::Script(edit)).await?;
     if args.activate {
-        one.account.ask(Request::Script(EditScript::Activate { name: Some(script) })).await?;
+        one.account.request(Request::Script(EditScript::Activate { name: Some(script) })).await?;
     }
     let more = if args.activate { ", and is active" } else { "" };
     let value = json!({ "name": args.script, "activated": args.activate });
-    context.say(format!("{} stored{more}\n", args.script), value).await
+    context.respond(format!("{} stored{more}\n", args.script), value).await
 }
 
 async fn receive(context: &mut Context) -> Result<Vec<u8>, Failure> {

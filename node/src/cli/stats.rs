@@ -13,8 +13,8 @@ use super::output::Context;
 pub(crate) struct StatsArgs {}
 
 pub(crate) async fn run(context: &Context) -> Result<Exit, Failure> {
-    let facts = context.running.facts();
-    let metrics = read(&context.running.metrics_text());
+    let facts = context.running.status_rows();
+    let metrics = parse_metrics(&context.running.metrics_text());
     let mut text = String::new();
     for (name, value) in &facts {
         text.push_str(&format!("{name:24} {value}\n"));
@@ -32,17 +32,17 @@ pub(crate) async fn run(context: &Context) -> Result<Exit, Failure> {
         }
     }
     let facts: serde_json::Map<_, _> = facts.into_iter().map(|(name, value)| (name, json!(value))).collect();
-    let series = |series: &BTreeMap<String, Measure>| -> serde_json::Map<String, Value> {
+    let series = |series: &BTreeMap<String, SeriesValue>| -> serde_json::Map<String, Value> {
         series.iter().map(|(labels, value)| (labels.clone(), value.json())).collect()
     };
     let metrics: serde_json::Map<_, _> =
         metrics.iter().map(|(name, measures)| (name.clone(), json!(series(measures)))).collect();
-    context.say(text, json!({ "facts": facts, "metrics": metrics })).await
+    context.respond(text, json!({ "facts": facts, "metrics": metrics })).await
 }
 
 /// The value of one metric series.
 #[derive(Clone, Debug, PartialEq)]
-enum Measure {
+enum SeriesValue {
     Number(f64),
     /// A histogram, without its buckets.
     Spread {
@@ -51,7 +51,7 @@ enum Measure {
     },
 }
 
-impl Measure {
+impl SeriesValue {
     fn text(&self, name: &str) -> String {
         match self {
             Self::Number(number) => readable(*number, name),
@@ -90,8 +90,8 @@ fn readable(number: f64, name: &str) -> String {
 }
 
 /// Parses the node's own metrics exposition, with lines like `name{label="x"} 3`.
-fn read(text: &str) -> BTreeMap<String, BTreeMap<String, Measure>> {
-    let mut metrics: BTreeMap<String, BTreeMap<String, Measure>> = BTreeMap::new();
+fn parse_metrics(text: &str) -> BTreeMap<String, BTreeMap<String, SeriesValue>> {
+    let mut metrics: BTreeMap<String, BTreeMap<String, SeriesValue>> = BTreeMap::new();
     for line in text.lines().filter(|line| !line.starts_with('#')) {
         let Some((series, number)) = line.rsplit_once(' ') else { continue };
         let Ok(number) = number.parse::<f64>() else { continue };
@@ -106,13 +106,13 @@ fn read(text: &str) -> BTreeMap<String, BTreeMap<String, Measure>> {
         match spread.or_else(|| name.strip_suffix("_count").map(|name| (name, false))) {
             Some((name, is_sum)) => {
                 let series = metrics.entry(name.to_owned()).or_default();
-                let measure = series.entry(labels).or_insert(Measure::Spread { count: 0.0, sum: 0.0 });
-                if let Measure::Spread { count, sum } = measure {
+                let measure = series.entry(labels).or_insert(SeriesValue::Spread { count: 0.0, sum: 0.0 });
+                if let SeriesValue::Spread { count, sum } = measure {
                     *(if is_sum { sum } else { count }) = number;
                 }
             }
             None => {
-                metrics.entry(name.to_owned()).or_default().insert(labels, Measure::Number(number));
+                metrics.entry(name.to_owned()).or_default().insert(labels, SeriesValue::Number(number));
             }
         }
     }
@@ -125,11 +125,11 @@ mod tests {
 
     #[test]
     fn metrics_become_readable() {
-        let metrics = read(
+        let metrics = parse_metrics(
             "# HELP roost_x x\nroost_logins_total{protocol=\"imap\",result=\"ok\"} 3\nroost_fs_seconds_sum 0.5\n\
              roost_fs_seconds_count 10\nroost_fs_seconds_bucket{le=\"1\"} 10\n# EOF\n",
         );
-        assert_eq!(metrics["roost_logins_total"]["protocol=imap result=ok"], Measure::Number(3.0));
+        assert_eq!(metrics["roost_logins_total"]["protocol=imap result=ok"], SeriesValue::Number(3.0));
         assert_eq!(metrics["roost_fs_seconds"][""].text("fs_seconds"), "10 times, 50.0 ms on average");
         assert_eq!(readable(1_572_864.0, "received_bytes_total"), "1.5 MiB");
         assert_eq!(readable(2.0, "sessions"), "2");

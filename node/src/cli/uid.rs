@@ -2,14 +2,14 @@
 
 use account::Request;
 use account::door::Reply;
-use account::exchange::{Ask, Told};
+use account::exchange::{SyncReply, SyncRequest};
 use account::snapshot::MailboxView;
 use clap::{Args, Subcommand};
 use model::MailboxName;
 use serde_json::json;
 
-use super::about::About;
-use super::choose::{One, find, open};
+use super::about::CommandTarget;
+use super::choose::{SelectedAccount, find_user, open};
 use super::exit::{Exit, Failure};
 use super::output::Context;
 
@@ -28,16 +28,16 @@ pub(crate) struct ShowArgs {
 }
 
 impl UidCommand {
-    pub(crate) fn about(&self) -> About<'_> {
+    pub(crate) fn target(&self) -> CommandTarget<'_> {
         let Self::Show(args) = self;
-        About::User(&args.user)
+        CommandTarget::User(&args.user)
     }
 }
 
 pub(crate) async fn show(context: &Context, args: &ShowArgs) -> Result<Exit, Failure> {
     let name = MailboxName::new(&args.mailbox);
     let name = name.map_err(|error| Failure::usage(format!("{}: {error}", args.mailbox)))?;
-    let one = open(context, find(context, &args.user).await?, false).await?;
+    let one = open(context, find_user(context, &args.user).await?, false).await?;
     let snapshot = one.snapshot()?;
     let Some(view) = snapshot.by_name(&name).and_then(|entry| entry.view.as_ref()) else {
         return Err(Failure::no_mailbox(name.as_str()));
@@ -73,19 +73,23 @@ pub(crate) async fn show(context: &Context, args: &ShowArgs) -> Result<Exit, Fai
         "uidnext": view.uid_next.get(), "highestmodseq": view.highest_modseq.0, "messages": view.len(), "uids": uids,
         "home": home.map(|(site, up_to)| json!({ "site": site, "up_to": up_to })),
     });
-    context.say(text, value).await
+    context.respond(text, value).await
 }
 
 /// Returns the mailbox's home site and the upper limit of the UIDs that it assigns. Returns `None` if there
 /// is no peer site, or none knows this mailbox yet.
-async fn home(context: &Context, one: &One, view: &MailboxView) -> Result<Option<(String, u32)>, Failure> {
+async fn home(
+    context: &Context,
+    one: &SelectedAccount,
+    view: &MailboxView,
+) -> Result<Option<(String, u32)>, Failure> {
     if context.running.config.replication.site.is_empty() {
         return Ok(None);
     }
-    let done = one.account.ask(Request::Exchange(Ask::State)).await?;
-    let Reply::Exchanged(Told::State(state)) = done.reply else {
+    let done = one.account.request(Request::Exchange(SyncRequest::State)).await?;
+    let Reply::Exchanged(SyncReply::State(state)) = done.reply else {
         return Err(Failure::new(Exit::Software, "internal error: unexpected reply from the account"));
     };
     let home = state.mailbox(view.id).and_then(|mailbox| mailbox.home(view.uid_validity));
-    Ok(home.map(|(site, up_to)| (context.running.sites.called(site), up_to)))
+    Ok(home.map(|(site, up_to)| (context.running.sites.site_name(site), up_to)))
 }

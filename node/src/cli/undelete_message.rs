@@ -6,13 +6,13 @@ use futures::FutureExt as _;
 use model::{EntryId, MailboxName};
 use serde_json::json;
 
-use super::about::{About, Shape};
-use super::choose::{One, Place, Told, choose, tell_each};
+use super::about::{CommandTarget, OutputShape};
+use super::choose::{SelectedAccount, UserOutput, UserPosition, for_each_account, resolve_users};
 use super::exit::{Exit, Failure};
 use super::found::{CHANGE_BATCH, UserAndQuery, expunged, search_in};
 use super::output::Context;
-use super::query::Typed;
-use super::undelete::{restored, unasked};
+use super::query::ParsedQuery;
+use super::undelete::{request_restore, unexpected_reply};
 use crate::time;
 
 /// Restore messages expunged within `mail.hold_expunged`; `roost fetch --expunged` lists them
@@ -29,8 +29,8 @@ pub(crate) struct UndeleteArgs {
 }
 
 impl UndeleteArgs {
-    pub(crate) fn about(&self) -> About<'_> {
-        About::query(&self.which, Shape::MapIfJson)
+    pub(crate) fn target(&self) -> CommandTarget<'_> {
+        CommandTarget::query(&self.which, OutputShape::MapIfJson)
     }
 }
 
@@ -38,23 +38,23 @@ pub(crate) async fn run(context: &Context, args: &UndeleteArgs) -> Result<Exit, 
     let name =
         |name: &String| MailboxName::new(name).map_err(|error| Failure::usage(format!("{name}: {error}")));
     let into = args.into.as_ref().map(name).transpose()?;
-    let chosen = choose(context, &args.which.whom, &args.which.words, Place::First).await?;
-    let typed = Typed::parse(&chosen.rest, time::unix_s())?;
-    tell_each(context, chosen, |one| {
+    let chosen = resolve_users(context, &args.which.whom, &args.which.words, UserPosition::First).await?;
+    let typed = ParsedQuery::parse(&chosen.rest, time::unix_s())?;
+    for_each_account(context, chosen, |one| {
         let (typed, into) = (typed.clone(), into.clone());
-        async move { bring_back(context, &one, &typed, into).await }.boxed()
+        async move { restore_messages(context, &one, &typed, into).await }.boxed()
     })
     .await
 }
 
 /// Restores the matching messages. Search keys, including UID, match a message's state before it was
 /// expunged.
-async fn bring_back(
+async fn restore_messages(
     context: &Context,
-    one: &One,
-    typed: &Typed,
+    one: &SelectedAccount,
+    typed: &ParsedQuery,
     into: Option<MailboxName>,
-) -> Result<Told, Failure> {
+) -> Result<UserOutput, Failure> {
     let found = search_in(one, expunged(context, one).await?, typed).await?;
     let snapshot = one.snapshot()?;
     let is_there = |name: &MailboxName| snapshot.by_name(name).is_some_and(|entry| entry.view.is_some());
@@ -73,9 +73,11 @@ async fn bring_back(
         for entries in entries.chunks(CHANGE_BATCH) {
             let into = into.as_ref().unwrap_or(&found.name).clone();
             let wanted = Restore::Unexpunge { messages: entries.to_vec(), into };
-            let Restored::Undeleted(count) = restored(one, wanted).await? else { return Err(unasked()) };
+            let Restored::Undeleted(count) = request_restore(one, wanted).await? else {
+                return Err(unexpected_reply());
+            };
             back += count;
         }
     }
-    Ok(Told { text: one.line(&format!("{back} are back")), value: json!({ "undeleted": back }) })
+    Ok(UserOutput { text: one.line(&format!("{back} are back")), value: json!({ "undeleted": back }) })
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use account::Request;
-use account::bookmark::Bookmark;
+use account::bookmark::VerifyProgress;
 use account::restore::{Restore, Restored};
 use account::verify::{Problem, Verified};
 use auth::UserRecord;
@@ -17,25 +17,25 @@ use nfs_compat::publish;
 use serde_json::json;
 use store::paths::Home;
 
-use super::about::{About, Shape};
-use super::choose::{One, Place, Whom, choose, open};
-use super::each::{Said, each};
+use super::about::{CommandTarget, OutputShape};
+use super::choose::{SelectedAccount, UserPosition, UserSelector, open, resolve_users};
+use super::each::{UserOutcome, for_each_user};
 use super::exit::{Exit, Failure};
 use super::output::Context;
-use super::undelete::{restored, unasked};
+use super::undelete::{request_restore, unexpected_reply};
 use super::when;
-use crate::dsync::pace::Pace;
+use crate::dsync::pace::ReadThrottle;
 use crate::time;
 
 /// How long a repair waits for the next message body from a peer site.
-const COMING: Duration = Duration::from_secs(10);
-const LOOK: Duration = Duration::from_millis(100);
+const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Bytes read between progress updates.
 const READ_BYTES: u64 = 4 << 20;
 /// Interval at which the position is saved, so that an interrupted run can resume.
-const NOTE_EVERY: Duration = Duration::from_secs(5);
+const SAVE_INTERVAL: Duration = Duration::from_secs(5);
 /// Size limit of a state file, enough for an account with a million mailboxes.
-const NOTE_BYTES_MAX: u64 = 64 << 20;
+const STATE_BYTES_MAX: u64 = 64 << 20;
 
 /// Read every byte of an account and report differences from the journal and index
 ///
@@ -44,7 +44,7 @@ const NOTE_BYTES_MAX: u64 = 64 << 20;
 #[command(override_usage = "roost verify [OPTIONS] <USER>\n       roost verify [OPTIONS] --all")]
 pub(crate) struct VerifyArgs {
     #[command(flatten)]
-    whom: Whom,
+    whom: UserSelector,
     #[arg(value_name = "USER", required_unless_present_any = ["all", "pattern"])]
     user: Option<String>,
     /// Rebuild derived files, fetch damaged or missing messages from a peer site, then verify again
@@ -60,17 +60,26 @@ pub(crate) struct VerifyArgs {
 }
 
 impl VerifyArgs {
-    pub(crate) fn about(&self) -> About<'_> {
+    pub(crate) fn target(&self) -> CommandTarget<'_> {
         let words = self.user.as_slice();
-        About::Chosen { whom: &self.whom, words, place: Place::First, shape: Shape::MapIfJson }
+        CommandTarget::Chosen {
+            whom: &self.whom,
+            words,
+            place: UserPosition::First,
+            shape: OutputShape::MapIfJson,
+        }
     }
 }
 
 pub(crate) async fn run(context: &Context, args: &VerifyArgs) -> Result<Exit, Failure> {
     let words: Vec<String> = args.user.iter().cloned().collect();
-    let chosen = choose(context, &args.whom, &words, Place::First).await?;
+    let chosen = resolve_users(context, &args.whom, &words, UserPosition::First).await?;
     let since = args.unless_since.as_ref().map(|typed| {
-        when::parse(typed, time::unix_s()).ok_or_else(|| Failure::usage(format!("invalid time {typed}; use a date such as 2026-02-01 or an age such as 7d")))
+        when::parse(typed, time::unix_s()).ok_or_else(|| {
+            Failure::usage(format!(
+                "invalid time {typed}; use a date such as 2026-02-01 or an age such as 7d"
+            ))
+        })
     });
     let since = since.transpose()?;
     let many = chosen.many;
@@ -81,20 +90,20 @@ pub(crate) async fn run(context: &Context, args: &VerifyArgs) -> Result<Exit, Fa
             Ok(verified.map(|verified| {
                 let is_sound = verified.problems.iter().all(is_healed);
                 let exit = if is_sound { Exit::Ok } else { Exit::Data };
-                Said { text: text(&user, &verified), value: json!(verified), exit }
+                UserOutcome { text: text(&user, &verified), value: json!(verified), exit }
             }))
         }
         .boxed()
     };
-    each(context, chosen, "verify", turn).await
+    for_each_user(context, chosen, "verify", turn).await
 }
 
 /// Selects one of the files in which verification keeps state between runs.
-type Note = fn(&Home) -> PathBuf;
+type VerifyStateFile = fn(&Home) -> PathBuf;
 
-async fn read_note(context: &Context, home: &Path, note: Note) -> Result<Vec<u8>, Failure> {
+async fn read_state(context: &Context, home: &Path, note: VerifyStateFile) -> Result<Vec<u8>, Failure> {
     let (fs, home) = (Arc::clone(&context.running.fs), home.to_owned());
-    let read = move || match fs.read(&note(&Home::recognise(&*fs, &home)?), NOTE_BYTES_MAX) {
+    let read = move || match fs.read(&note(&Home::recognise(&*fs, &home)?), STATE_BYTES_MAX) {
         Err(error) if error.is_not_found() => Ok(Vec::new()),
         text => text,
     };
@@ -103,7 +112,12 @@ async fn read_note(context: &Context, home: &Path, note: Note) -> Result<Vec<u8>
 }
 
 /// Writes a state file, or removes it if `text` is `None`.
-async fn write_note(context: &Context, home: &Path, note: Note, text: Option<String>) -> Result<(), Failure> {
+async fn write_state(
+    context: &Context,
+    home: &Path,
+    note: VerifyStateFile,
+    text: Option<String>,
+) -> Result<(), Failure> {
     let (fs, home) = (Arc::clone(&context.running.fs), home.to_owned());
     let write = move || -> nfs_compat::Result<()> {
         let file = note(&Home::recognise(&*fs, &home)?);
@@ -129,55 +143,55 @@ async fn verify(
     let home = home.map_err(|error| Failure::usage(error.to_string()))?;
     let mut from = None;
     if let Some(since) = since {
-        let sound = read_note(context, &home, Home::sound).await?;
+        let sound = read_state(context, &home, Home::last_verified).await?;
         let sound = String::from_utf8_lossy(&sound).trim_end().parse::<i64>();
         if sound.is_ok_and(|at| at >= since) {
             return Ok(None);
         }
-        let bookmark = Bookmark::parse(&read_note(context, &home, Home::verifying).await?);
+        let bookmark = VerifyProgress::parse(&read_state(context, &home, Home::verify_progress).await?);
         from = bookmark.filter(|bookmark| bookmark.began_unix_s >= since);
     }
     let one = open(context, record, many).await?;
-    let verified = repaired(context, (&one, &home), args, from).await?;
+    let verified = scan_and_repair(context, (&one, &home), args, from).await?;
     let sound = verified.problems.iter().all(is_healed).then(|| format!("{}\n", time::unix_s()));
-    write_note(context, &home, Home::sound, sound).await?;
-    write_note(context, &home, Home::verifying, None).await?;
+    write_state(context, &home, Home::last_verified, sound).await?;
+    write_state(context, &home, Home::verify_progress, None).await?;
     Ok(Some(verified))
 }
 
-async fn repaired(
+async fn scan_and_repair(
     context: &Context,
-    (one, home): (&One, &Path),
+    (one, home): (&SelectedAccount, &Path),
     args: &VerifyArgs,
-    from: Option<Bookmark>,
+    from: Option<VerifyProgress>,
 ) -> Result<Verified, Failure> {
-    let first = look(context, (one, home), args, from).await?;
+    let first = scan(context, (one, home), args, from).await?;
     if !args.repair || first.problems.is_empty() {
         return Ok(first);
     }
     fetch_again(one, &first.problems).await?;
-    one.account.ask(Request::RebuildIndex).await?;
-    let mut second = look(context, (one, home), args, None).await?;
+    one.account.request(Request::RebuildIndex).await?;
+    let mut second = scan(context, (one, home), args, None).await?;
     // Also report the problems that the first pass resolved.
     let is_settled = |problem: &Problem| is_healed(problem) || matches!(problem, Problem::Removed { .. });
     second.problems = first.problems.into_iter().filter(is_settled).chain(second.problems).collect();
     Ok(second)
 }
 
-async fn look(
+async fn scan(
     context: &Context,
-    (one, home): (&One, &Path),
+    (one, home): (&SelectedAccount, &Path),
     args: &VerifyArgs,
-    from: Option<Bookmark>,
+    from: Option<VerifyProgress>,
 ) -> Result<Verified, Failure> {
     // Marks the account as in use for the duration of the scan.
     let _session = one.account.watched.join();
     let mut check = one.account.verify().await.map_err(Failure::try_again)?;
     if let Some(bookmark) = from {
-        check.go_on_from(bookmark);
+        check.resume_from(bookmark);
     }
     let bytes_per_s = args.throttle.map(|kib| kib.saturating_mul(1024));
-    let mut pace = bytes_per_s.map(Pace::new);
+    let mut pace = bytes_per_s.map(ReadThrottle::new);
     let at_a_time = bytes_per_s.map_or(READ_BYTES, |bytes| bytes.clamp(1, READ_BYTES));
     let mut noted = time::now();
     loop {
@@ -188,11 +202,11 @@ async fn look(
         };
         let more;
         (check, more) = context.running.services.threads.run_command(read).await?;
-        if more && time::now() >= noted + NOTE_EVERY {
+        if more && time::now() >= noted + SAVE_INTERVAL {
             noted = time::now();
-            write_note(context, home, Home::verifying, Some(check.bookmark().to_string())).await?;
+            write_state(context, home, Home::verify_progress, Some(check.progress().to_string())).await?;
         }
-        let (done, total) = check.done();
+        let (done, total) = check.counts();
         if args.user.is_some() {
             context.out.progress(done, total, "messages", "verify").await?;
         }
@@ -200,27 +214,27 @@ async fn look(
             break;
         }
         if let Some(pace) = &mut pace {
-            pace.keep(check.bytes() - before).await;
+            pace.consume(check.bytes() - before).await;
         }
     }
     let shown = one.account.snapshot().ok_or_else(|| Failure::try_again("the account was closed"))?;
-    Ok(context.running.services.threads.run_command(move || check.end(&shown)).await?)
+    Ok(context.running.services.threads.run_command(move || check.finish(&shown)).await?)
 }
 
 /// Requests damaged or missing bodies from peer sites, and waits as long as they keep arriving.
-async fn fetch_again(one: &One, problems: &[Problem]) -> Result<(), Failure> {
+async fn fetch_again(one: &SelectedAccount, problems: &[Problem]) -> Result<(), Failure> {
     let damaged: Vec<_> = problems.iter().filter_map(damaged).collect();
     if damaged.is_empty() {
         return Ok(());
     }
-    let count = |lost: Lost| lost.values().sum::<u64>();
-    let mut left = count(lost(one, Restore::Fetch(damaged)).await?);
-    let mut until = time::now() + COMING;
+    let count = |lost: MissingBodyCounts| lost.values().sum::<u64>();
+    let mut left = count(missing_body_counts(one, Restore::Fetch(damaged)).await?);
+    let mut until = time::now() + FETCH_TIMEOUT;
     while left > 0 && time::now() < until {
-        tokio::time::sleep(LOOK).await;
-        let now = count(lost(one, Restore::Lost).await?);
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let now = count(missing_body_counts(one, Restore::Lost).await?);
         if now < left {
-            (left, until) = (now, time::now() + COMING);
+            (left, until) = (now, time::now() + FETCH_TIMEOUT);
         }
     }
     Ok(())
@@ -242,10 +256,13 @@ fn damaged(problem: &Problem) -> Option<(MailboxName, Uid)> {
 }
 
 /// Number of messages with missing bodies, by mailbox.
-pub(super) type Lost = BTreeMap<MailboxName, u64>;
+pub(super) type MissingBodyCounts = BTreeMap<MailboxName, u64>;
 
-pub(super) async fn lost(one: &One, wanted: Restore) -> Result<Lost, Failure> {
-    let Restored::Lost(lost) = restored(one, wanted).await? else { return Err(unasked()) };
+pub(super) async fn missing_body_counts(
+    one: &SelectedAccount,
+    wanted: Restore,
+) -> Result<MissingBodyCounts, Failure> {
+    let Restored::Lost(lost) = request_restore(one, wanted).await? else { return Err(unexpected_reply()) };
     Ok(lost)
 }
 
@@ -265,12 +282,12 @@ fn text(user: &str, verified: &Verified) -> String {
         ));
     }
     for problem in healed.into_iter().chain(wrong) {
-        text.push_str(&format!("{user}: {}\n", sentence(problem)));
+        text.push_str(&format!("{user}: {}\n", describe_problem(problem)));
     }
     text
 }
 
-fn sentence(problem: &Problem) -> String {
+fn describe_problem(problem: &Problem) -> String {
     match problem {
         Problem::Missing { mailbox, uid, base } => {
             format!("{mailbox}, UID {uid}: the file {base} is missing")

@@ -32,7 +32,7 @@ pub(crate) fn rfc5322(unix_s: i64) -> String {
 /// Parses a date (`1-Feb-2026` or `2026-02-01`), a UNIX time, or an age (`30d`, `2 weeks`) into UNIX seconds.
 /// A date means the start of that day in UTC.
 pub(crate) fn parse(typed: &str, now_unix_s: i64) -> Option<i64> {
-    if let Some(day) = day(typed) {
+    if let Some(day) = parse_date(typed) {
         return Some(day.days().saturating_mul(DAY_S));
     }
     if typed.len() > 6
@@ -54,7 +54,7 @@ pub(crate) fn parse(typed: &str, now_unix_s: i64) -> Option<i64> {
 }
 
 /// Parses a date in IMAP or ISO 8601 form.
-pub(crate) fn day(typed: &str) -> Option<Date> {
+pub(crate) fn parse_date(typed: &str) -> Option<Date> {
     Date::parse(typed.as_bytes()).or_else(|| {
         let mut parts = typed.splitn(3, '-');
         let (year, month, day) = (parts.next()?, parts.next()?, parts.next()?);
@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn moments_are_printed_in_utc() {
+    fn times_are_printed_in_utc() {
         assert_eq!(text(0), "1970-01-01 00:00:00");
         assert_eq!(text(1_795_491_600), "2026-11-24 03:40:00");
         assert_eq!(text(-1), "1969-12-31 23:59:59");
@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn days_times_and_intervals_can_be_typed() {
+    fn dates_unix_times_and_ages_are_parsed() {
         assert_eq!(parse("2026-11-24", 0), Some(1_795_478_400));
         assert_eq!(parse("24-Nov-2026", 0), Some(1_795_478_400));
         assert_eq!(parse("1795491600", 0), Some(1_795_491_600));

@@ -3,7 +3,7 @@
 use clap::Args;
 use serde_json::{Value, json};
 
-use super::elsewhere::{self, Part};
+use super::elsewhere::{self, NodeReply};
 use super::exit::{Exit, Failure};
 use super::output::Context;
 use super::table::table;
@@ -20,23 +20,23 @@ pub(crate) struct WhoArgs {
 }
 
 pub(crate) async fn run(context: &Context, args: &WhoArgs) -> Result<Exit, Failure> {
-    let here = own(context, args);
+    let here = local_sessions(context, args);
     if context.carried.is_some() {
-        return context.say("", json!(here)).await;
+        return context.respond("", json!(here)).await;
     }
     let mut words = vec!["who", "--json"];
     if let Some(pattern) = &args.pattern {
         words.extend(["--", pattern]);
     }
     let mut sessions = here;
-    for Part { node, said } in elsewhere::parts(context, &words).await {
+    for NodeReply { node, said } in elsewhere::query_other_nodes(context, &words).await {
         match said {
             Ok(Value::Array(theirs)) => sessions.extend(theirs),
-            Ok(_) => context.out.warn(&unheard(node, "the reply is not a list")).await?,
-            Err(why) => context.out.warn(&unheard(node, &why)).await?,
+            Ok(_) => context.out.warn(&node_warning(node, "the reply is not a list")).await?,
+            Err(why) => context.out.warn(&node_warning(node, &why)).await?,
         }
     }
-    let sessions = once(sessions);
+    let sessions = dedup_proxied(sessions);
     let rows: Vec<_> = sessions.iter().map(row).collect();
     let heading = [
         "SESSION",
@@ -50,20 +50,20 @@ pub(crate) async fn run(context: &Context, args: &WhoArgs) -> Result<Exit, Failu
         "MAILBOX",
         "CARRIED",
     ];
-    context.say(table(heading, &rows), json!(sessions)).await
+    context.respond(table(heading, &rows), json!(sessions)).await
 }
 
-fn unheard(node: u8, why: &str) -> Failure {
+fn node_warning(node: u8, why: &str) -> Failure {
     Failure::try_again(format!("the sessions of node {node} are not listed: {why}"))
 }
 
-fn own(context: &Context, args: &WhoArgs) -> Vec<Value> {
+fn local_sessions(context: &Context, args: &WhoArgs) -> Vec<Value> {
     let node = context.running.config.node.id;
     let mut sessions = context.running.services.live.list();
     if let Some(pattern) = &args.pattern {
         sessions.retain(|who| who.user.as_deref().is_some_and(|user| wildcard::matches(pattern, user)));
     }
-    let value = |who: &crate::live::Who| {
+    let value = |who: &crate::live::LiveSessionInfo| {
         let mut value = json!(who);
         value["node"] = json!(node);
         value
@@ -72,7 +72,7 @@ fn own(context: &Context, args: &WhoArgs) -> Vec<Value> {
 }
 
 /// Drops the client-facing end of a proxied session if the owner's end is also listed.
-fn once(sessions: Vec<Value>) -> Vec<Value> {
+fn dedup_proxied(sessions: Vec<Value>) -> Vec<Value> {
     let served: Vec<(Value, Value)> = sessions
         .iter()
         .map(|session| (session["via"]["from"]["node"].clone(), session["via"]["from"]["session"].clone()))
@@ -114,12 +114,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_carried_session_is_listed_once_where_it_is_served() {
+    fn a_proxied_session_is_listed_once_at_the_owner() {
         let edge = json!({"session": "e1", "node": 1, "via": {"to": {"node": 2}}});
         let owner = json!({"session": "o1", "node": 2, "via": {"from": {"node": 1, "session": "e1"}}});
         let lost = json!({"session": "e2", "node": 1, "via": {"to": {"node": 3}}});
         let plain = json!({"session": "e1", "node": 3, "via": null});
         let all = vec![edge, owner.clone(), lost.clone(), plain.clone()];
-        assert_eq!(once(all), [owner, lost, plain]);
+        assert_eq!(dedup_proxied(all), [owner, lost, plain]);
     }
 }

@@ -79,7 +79,7 @@ impl Layout {
                 .map_err(cannot_create)?;
         }
         if let Some(run_as) = run_as {
-            hand_over(run_as, &fs, directory)?;
+            chown_tree(run_as, &fs, directory)?;
         }
         Ok(Self { accounts, nodes, ports: Some(ports) })
     }
@@ -104,7 +104,7 @@ impl NodeLayout {
             let message = format!("{} is too long for a socket: name a shorter --dir", socket.display());
             return Err(Failure::new(Exit::CannotCreate, message));
         }
-        let mut take = |liked: u16, step: u16| ports.take(liked + site.ports + step * (u16::from(id) - 1));
+        let mut take = |liked: u16, step: u16| ports.reserve(liked + site.ports + step * (u16::from(id) - 1));
         Ok(Self {
             site: site.name,
             id,
@@ -213,15 +213,15 @@ fn users(accounts: &[Account]) -> Result<String, Failure> {
 }
 
 /// Recursively changes the owner of `directory` to the user that the nodes run as.
-fn hand_over(run_as: RunAs, fs: &dyn Fs, directory: &Path) -> Result<(), Failure> {
+fn chown_tree(run_as: RunAs, fs: &dyn Fs, directory: &Path) -> Result<(), Failure> {
     let failed = |error: anyhow::Error| Failure::new(Exit::NotPermitted, format!("{error:#}"));
-    run_as.give(directory).map_err(failed)?;
+    run_as.chown(directory).map_err(failed)?;
     for entry in fs.read_dir(directory)? {
         let path = directory.join(&entry.name);
         if entry.kind == nfs_compat::EntryKind::Directory {
-            hand_over(run_as, fs, &path)?;
+            chown_tree(run_as, fs, &path)?;
         } else {
-            run_as.give(&path).map_err(failed)?;
+            run_as.chown(&path).map_err(failed)?;
         }
     }
     Ok(())

@@ -13,9 +13,9 @@ use crate::cli::rfc5322;
 use crate::time;
 
 /// Timeout for one reply, and for replication to the other site.
-const ANSWER_WITHIN: Duration = Duration::from_secs(30);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Interval between checks for replicated messages.
-const LOOK_AGAIN: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Maximum length of a reply line. The demo's own messages are far smaller.
 const ANSWER_BYTES_MAX: u64 = 1 << 20;
 
@@ -29,7 +29,7 @@ pub(super) async fn show(nodes: &[Addresses], accounts: &[Account]) -> Result<Ve
     };
     let mut lines = deliver(&first.lmtp, &ada.user, &grace.user).await?;
     // Ask for the count, because an earlier run may have left messages.
-    let here = Client::login(&first.imap, grace).await?.count().await?;
+    let here = Client::login(&first.imap, grace).await?.inbox_status().await?;
     lines.extend(by_imap(&b.imap, grace, &here).await?);
     lines.extend(by_pop3(&third.pop3, ada).await?);
     Ok(lines)
@@ -105,12 +105,12 @@ fn messages(ada: &str, grace: &str) -> Vec<(String, Vec<String>, String)> {
 async fn by_imap(address: &str, account: &Account, there: &str) -> Result<Vec<String>, Failure> {
     let user = &account.user;
     let mut client = Client::login(address, account).await?;
-    let until = time::now() + ANSWER_WITHIN;
-    while client.count().await? != there {
+    let until = time::now() + REPLY_TIMEOUT;
+    while client.inbox_status().await? != there {
         if time::now() > until {
-            return Err(client.odd("mail delivered at site a did not reach site b"));
+            return Err(client.unexpected("mail delivered at site a did not reach site b"));
         }
-        tokio::time::sleep(LOOK_AGAIN).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     client.command("b", "EXAMINE INBOX").await?;
     let fetched =
@@ -178,7 +178,7 @@ impl Client {
     }
 
     /// Returns the raw STATUS reply with the number of messages in INBOX.
-    async fn count(&mut self) -> Result<String, Failure> {
+    async fn inbox_status(&mut self) -> Result<String, Failure> {
         self.command("s", "STATUS INBOX (MESSAGES)").await
     }
 
@@ -190,10 +190,10 @@ impl Client {
     async fn line(&mut self) -> Result<String, Failure> {
         let mut line = Vec::new();
         let mut limited = (&mut self.stream).take(ANSWER_BYTES_MAX);
-        let read = tokio::time::timeout(ANSWER_WITHIN, limited.read_until(b'\n', &mut line)).await;
-        let read = read.map_err(|_| self.odd("no answer"))??;
+        let read = tokio::time::timeout(REPLY_TIMEOUT, limited.read_until(b'\n', &mut line)).await;
+        let read = read.map_err(|_| self.unexpected("no answer"))??;
         if read == 0 {
-            return Err(self.odd("the server hung up"));
+            return Err(self.unexpected("the server hung up"));
         }
         Ok(String::from_utf8_lossy(&line).trim_end_matches(['\r', '\n']).to_owned())
     }
@@ -206,7 +206,7 @@ impl Client {
             if line.as_bytes().get(3) == Some(&b'-') && line.starts_with(start) {
                 continue;
             }
-            return if line.starts_with(start) { Ok(line) } else { Err(self.odd(&line)) };
+            return if line.starts_with(start) { Ok(line) } else { Err(self.unexpected(&line)) };
         }
     }
 
@@ -217,14 +217,14 @@ impl Client {
         loop {
             let line = self.line().await?;
             if let Some(end) = line.strip_prefix(tag).and_then(|rest| rest.strip_prefix(' ')) {
-                return if end.starts_with("OK") { Ok(answer) } else { Err(self.odd(&line)) };
+                return if end.starts_with("OK") { Ok(answer) } else { Err(self.unexpected(&line)) };
             }
             answer.push_str(&line);
             answer.push('\n');
         }
     }
 
-    fn odd(&self, what: &str) -> Failure {
+    fn unexpected(&self, what: &str) -> Failure {
         Failure::new(Exit::Software, format!("{}: unexpected: {what}", self.protocol))
     }
 }

@@ -21,7 +21,7 @@ use nfs_compat::{DiskFs, Fs};
 use serde::Serialize;
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::cli::exit::{Exit, Failure, complain, say};
+use crate::cli::exit::{Exit, Failure, eprint_line, print_line};
 use layout::Layout;
 use node::Node;
 use ports::Ports;
@@ -74,9 +74,11 @@ pub(crate) fn run(args: &DemoArgs, json: bool) -> Result<Exit, Failure> {
 }
 
 async fn demo(directory: &Directory, json: bool) -> Result<Exit, Failure> {
-    let mut stop = Stop::listen()?;
+    let mut stop = StopSignals::listen()?;
     if !json {
-        say("Starting site a, three nodes over one mail tree, and site b, one node with a tree of its own.");
+        print_line(
+            "Starting site a, three nodes over one mail tree, and site b, one node with a tree of its own.",
+        );
     }
     let (layout, mut nodes) = tokio::select! {
         started = start(directory) => started?,
@@ -87,7 +89,7 @@ async fn demo(directory: &Directory, json: bool) -> Result<Exit, Failure> {
         () = stop.wait() => Ok(Exit::Ok),
     };
     if !json {
-        say("\nStopping.");
+        print_line("\nStopping.");
     }
     stop_all(nodes).await;
     ended
@@ -97,7 +99,7 @@ async fn demo(directory: &Directory, json: bool) -> Result<Exit, Failure> {
 ///
 /// If another process takes a port before the node binds it, retries with different ports.
 async fn start(directory: &Directory) -> Result<(Layout, Vec<Node>), Failure> {
-    let mut ports = Ports::liked();
+    let mut ports = Ports::preferred();
     let mut starts = 0;
     loop {
         starts += 1;
@@ -107,7 +109,7 @@ async fn start(directory: &Directory) -> Result<(Layout, Vec<Node>), Failure> {
         let mut nodes = nodes?;
         let ready = futures::future::try_join_all(nodes.iter_mut().map(Node::wait_until_ready)).await;
         match ready {
-            Err(_) if starts < STARTS_MAX && nodes.iter().any(Node::found_a_port_taken) => {
+            Err(_) if starts < STARTS_MAX && nodes.iter().any(Node::hit_port_conflict) => {
                 stop_all(nodes).await;
                 ports = Ports::any();
             }
@@ -128,16 +130,16 @@ async fn stop_all(nodes: Vec<Node>) {
 async fn stay_up(layout: &Layout, nodes: &mut [Node], directory: &Directory, json: bool) -> Failure {
     match show(layout, nodes, directory, json).await {
         Err(failure) => failure,
-        Ok(()) => all_but_killed(nodes).await,
+        Ok(()) => watch_nodes(nodes).await,
     }
 }
 
 /// Returns when a second node has exited. The first exit is tolerated, so that the user can try failover.
-async fn all_but_killed(nodes: &mut [Node]) -> Failure {
+async fn watch_nodes(nodes: &mut [Node]) -> Failure {
     let mut ended: FuturesUnordered<_> = nodes.iter_mut().map(Node::ended).collect();
     let first = ended.next().await;
     if let Some(first) = first {
-        complain(format_args!(
+        eprint_line(format_args!(
             "{first}\nThe other nodes keep running and take over its accounts within seconds. \
              Ctrl-C stops them."
         ));
@@ -162,15 +164,15 @@ async fn show(layout: &Layout, nodes: &[Node], directory: &Directory, json: bool
     let published = nfs_compat::publish::publish(&DiskFs::new(), &directory.path, DEMO_JSON, text.as_bytes());
     published.map_err(cannot_create)?;
     if json {
-        say(text);
+        print_line(text);
     } else {
-        lines.iter().for_each(say);
-        say(told(&demo, directory));
+        lines.iter().for_each(print_line);
+        print_line(connection_details(&demo, directory));
     }
     Ok(())
 }
 
-fn told(demo: &Demo, directory: &Directory) -> String {
+fn connection_details(demo: &Demo, directory: &Directory) -> String {
     let mut text = String::new();
     for (site, node) in demo.sites.iter().flat_map(|site| site.nodes.iter().map(move |node| (site, node))) {
         let node::Addresses { id, pid, imap, imaps, pop3, lmtp, admin_http, config, .. } = node;
@@ -203,12 +205,12 @@ fn told(demo: &Demo, directory: &Directory) -> String {
 }
 
 /// Ctrl-C, or a service manager's SIGTERM.
-struct Stop {
+struct StopSignals {
     interrupt: tokio::signal::unix::Signal,
     terminate: tokio::signal::unix::Signal,
 }
 
-impl Stop {
+impl StopSignals {
     fn listen() -> Result<Self, Failure> {
         Ok(Self { interrupt: signal(SignalKind::interrupt())?, terminate: signal(SignalKind::terminate())? })
     }
@@ -262,7 +264,7 @@ impl Drop for Directory {
         if self.temporary
             && let Err(error) = nfs_compat::probe::remove_all(&DiskFs::new(), &self.path)
         {
-            complain(format_args!("roost: cannot remove {}: {error}", self.path.display()));
+            eprint_line(format_args!("roost: cannot remove {}: {error}", self.path.display()));
         }
     }
 }

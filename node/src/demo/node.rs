@@ -11,12 +11,12 @@ use tokio::process::{Child, ChildStdin, Command};
 
 use super::layout::NodeLayout;
 use super::mail::connect;
-use crate::cli::exit::{Exit, Failure, complain};
+use crate::cli::exit::{Exit, Failure, eprint_line};
 
 /// Startup fails if the node is not ready within this time.
 const READY_WITHIN: Duration = Duration::from_secs(60);
 /// Interval between readiness checks.
-const LOOK_AGAIN: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Enough time for a node with a quorum to stop. A node without one would keep waiting and is killed, which
 /// is safe because committed data is on disk.
 const STOPPED_WITHIN: Duration = Duration::from_secs(3);
@@ -78,7 +78,7 @@ impl Node {
         let address = self.addresses.admin_http.clone();
         let ready = async {
             while !is_ready(&address).await {
-                tokio::time::sleep(LOOK_AGAIN).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
         let Addresses { site, id, .. } = self.addresses;
@@ -86,17 +86,17 @@ impl Node {
         let late = Failure::new(Exit::Software, late);
         tokio::select! {
             ready = tokio::time::timeout(READY_WITHIN, ready) => ready.map_err(|_| self.with_log(&late)),
-            how = Self::wait(&mut self.child) => Err(self.with_log(&self.ended_by(&how))),
+            how = Self::wait(&mut self.child) => Err(self.with_log(&self.exit_failure(&how))),
         }
     }
 
     /// Waits for the node to exit unexpectedly, and returns an error with the end of its log.
     pub(super) async fn ended(&mut self) -> Failure {
         let how = Self::wait(&mut self.child).await;
-        self.with_log(&self.ended_by(&how))
+        self.with_log(&self.exit_failure(&how))
     }
 
-    fn ended_by(&self, how: &str) -> Failure {
+    fn exit_failure(&self, how: &str) -> Failure {
         let Addresses { site, id, .. } = self.addresses;
         Failure::new(Exit::Software, format!("node {site}{id} ended: {how}"))
     }
@@ -110,7 +110,7 @@ impl Node {
 
     /// Whether the node logged `EADDRINUSE`. The log is truncated at each start, so earlier attempts do not
     /// match.
-    pub(super) fn found_a_port_taken(&self) -> bool {
+    pub(super) fn hit_port_conflict(&self) -> bool {
         self.log().contains(nix::errno::Errno::EADDRINUSE.desc())
     }
 
@@ -136,7 +136,7 @@ impl Node {
         if tokio::time::timeout(STOPPED_WITHIN, self.child.wait()).await.is_err()
             && let Err(error) = self.child.kill().await
         {
-            complain(format_args!("roost: cannot stop process {}: {error}", self.addresses.pid));
+            eprint_line(format_args!("roost: cannot stop process {}: {error}", self.addresses.pid));
         }
     }
 }

@@ -13,7 +13,7 @@ pub(super) struct Ports {
 
 impl Ports {
     /// Uses the preferred port numbers where they are free.
-    pub(super) fn liked() -> Self {
+    pub(super) fn preferred() -> Self {
         Self { held: Vec::new(), liked: true }
     }
 
@@ -22,7 +22,7 @@ impl Ports {
     }
 
     /// Reserves the preferred port `liked` if possible, and otherwise any free port.
-    pub(super) fn take(&mut self, liked: u16) -> Result<SocketAddr, Failure> {
+    pub(super) fn reserve(&mut self, liked: u16) -> Result<SocketAddr, Failure> {
         let at = |port| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
         let listener = bind_tcp(at(if self.liked { liked } else { 0 })).or_else(|_| bind_tcp(at(0)));
         let listener = listener.map_err(|error| Failure::new(Exit::CannotCreate, format!("{error:#}")))?;

@@ -13,7 +13,7 @@ use rustls::{ClientConfig, DigitallySignedStruct, Error, RootCertStore, Signatur
 use tokio_rustls::TlsConnector;
 
 /// Common locations of the system CA bundle.
-const SYSTEM: [&str; 4] = [
+const SYSTEM_CA_PATHS: [&str; 4] = [
     "/etc/ssl/certs/ca-certificates.crt",
     "/etc/pki/tls/certs/ca-bundle.crt",
     "/etc/ssl/ca-bundle.pem",
@@ -22,7 +22,7 @@ const SYSTEM: [&str; 4] = [
 const PEM_BYTES_MAX: u64 = 16 << 20;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Trust {
+pub enum SourceTrust {
     /// Trusts the system's certificate authorities.
     System,
     /// Trusts the certificates in this file and any certificate signed by one of them.
@@ -32,13 +32,13 @@ pub enum Trust {
 }
 
 /// Builds a TLS connector for this trust policy. The error is a message for the operator.
-pub(super) fn connector(trust: &Trust) -> Result<TlsConnector, String> {
+pub(super) fn connector(trust: &SourceTrust) -> Result<TlsConnector, String> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let known = match trust {
-        Trust::Anybody => None,
-        Trust::File(path) => Some(read(path)?),
-        Trust::System => {
-            let found = SYSTEM.iter().find_map(|path| read(&PathBuf::from(path)).ok());
+        SourceTrust::Anybody => None,
+        SourceTrust::File(path) => Some(read(path)?),
+        SourceTrust::System => {
+            let found = SYSTEM_CA_PATHS.iter().find_map(|path| read(&PathBuf::from(path)).ok());
             Some(found.ok_or("no system CA bundle was found: specify a file with --source-ca")?)
         }
     };

@@ -10,49 +10,52 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use account::uidl::UidlFormat;
-use account::unowned::Unowned;
+use account::unowned::OfflineAccount;
 use dsync::Flags;
-use dsync::source::{Facts, Listing, Mailbox, Message, Missing, Status, UNNUMBERED};
-use message::wire::Counter;
+use dsync::source::{
+    DateAndSize, SYNTHETIC_UID_VALIDITY, SourceListing, SourceMailbox, SourceMessage, SourceStatus,
+    UnlistedMessages,
+};
+use message::wire::WireSizeCounter;
 use model::{ContentId, Flag, MailboxName, UidValidity};
 use nfs_compat::{EntryKind, Fs};
 use store::dovecot::{
-    FormerMailbox, FormerMessage, FormerStore, Location, MboxMessage, Plain, read, read_mbox,
+    DecodedMessage, LegacyMailbox, LegacyMessage, LegacyStore, Location, MboxMessage, read, read_mbox,
 };
 use store::spool::{Incoming, Spooled};
 
-use super::pace::Pace;
-use super::spooling::{Arrived, Dates, Spooling};
-use super::survey::{LeftOut, Survey};
-use super::{Trouble, ours};
+use super::pace::ReadThrottle;
+use super::spooling::{FetchedMessage, ImportSpool, SourceDates};
+use super::survey::{SkippedMailbox, SourceSurvey};
+use super::{SyncError, ours};
 use crate::asking::Services;
 use crate::time;
 
 const READ_BYTES: usize = 256 << 10;
 
-pub(super) struct Former {
+pub(super) struct StoreSource {
     services: Arc<Services>,
     fs: Arc<dyn Fs>,
     path: PathBuf,
-    pace: Option<Pace>,
-    found: Option<Arc<Found>>,
+    pace: Option<ReadThrottle>,
+    found: Option<Arc<ScannedStore>>,
 }
 
-enum Found {
+enum ScannedStore {
     Dovecots {
         location: Location,
-        store: FormerStore,
+        store: LegacyStore,
     },
     /// All mbox files at this path.
     Mbox {
         path: PathBuf,
-        store: FormerStore,
+        store: LegacyStore,
     },
-    Ours(Unowned),
+    Ours(OfflineAccount),
 }
 
-impl Found {
-    fn look(fs: &Arc<dyn Fs>, path: &Path) -> Result<Self, Trouble> {
+impl ScannedStore {
+    fn scan(fs: &Arc<dyn Fs>, path: &Path) -> Result<Self, SyncError> {
         let is_file = fs.metadata(path).is_ok_and(|found| found.kind == EntryKind::File);
         if !is_file && let Some(account) = ours::read(fs, path)? {
             return Ok(Self::Ours(account));
@@ -60,7 +63,7 @@ impl Found {
         let location = if is_file { None } else { Location::recognise(&**fs, path)? };
         if location.is_none()
             && fs.exists(path)?
-            && let Some(store) = read_mbox(&**fs, path, &time::of_local)?
+            && let Some(store) = read_mbox(&**fs, path, &time::local_to_unix)?
         {
             return Ok(Self::Mbox { path: path.to_owned(), store });
         }
@@ -71,15 +74,15 @@ impl Found {
                  not permitted to read it"
             )
         };
-        let location = location.ok_or_else(|| Trouble::Refused(nothing()))?;
+        let location = location.ok_or_else(|| SyncError::Refused(nothing()))?;
         let mut store = read(&**fs, &location)?;
-        measure(&**fs, &location, &mut store);
+        fill_wire_sizes(&**fs, &location, &mut store);
         Ok(Self::Dovecots { location, store })
     }
 
-    fn messages(&self, mailbox: &MailboxName) -> Vec<Message> {
+    fn messages(&self, mailbox: &MailboxName) -> Vec<SourceMessage> {
         match self {
-            Self::Dovecots { store, .. } | Self::Mbox { store, .. } => of(store, mailbox)
+            Self::Dovecots { store, .. } | Self::Mbox { store, .. } => find_mailbox(store, mailbox)
                 .map_or_else(Vec::new, |former| former.messages.iter().map(message).collect()),
             Self::Ours(account) => ours::messages(account, mailbox),
         }
@@ -92,22 +95,22 @@ impl Found {
         mailbox: &MailboxName,
         uid: u32,
         (incoming, uidls): (Incoming, &UidlFormat),
-    ) -> Option<nfs_compat::Result<Arrived>> {
+    ) -> Option<nfs_compat::Result<FetchedMessage>> {
         let store = match self {
             Self::Dovecots { store, .. } | Self::Mbox { store, .. } => store,
             Self::Ours(account) => return ours::copy(account, mailbox, uid, incoming),
         };
-        let FormerMailbox { messages, uid_validity, .. } = of(store, mailbox)?;
+        let LegacyMailbox { messages, uid_validity, .. } = find_mailbox(store, mailbox)?;
         let at = messages.binary_search_by_key(&uid, |message| message.uid.get()).ok()?;
         let message = messages.get(at)?;
-        let dates = Dates { internal: Some(message.internal_date), saved: message.save_date };
+        let dates = SourceDates { internal: Some(message.internal_date), saved: message.save_date };
         let uidl = match uid_validity.and_then(UidValidity::new) {
-            Some(validity) => uidls.of_former(validity, message),
+            Some(validity) => uidls.legacy_uidl(validity, message),
             None => message.pop3_uidl.clone(),
         };
-        let arrived = |body| Arrived { uid, dates, body: Arc::new(body), uidl };
+        let arrived = |body| FetchedMessage { uid, dates, body: Arc::new(body), uidl };
         let body = match self {
-            Self::Mbox { path, .. } => copy_letter(fs, path, message, incoming),
+            Self::Mbox { path, .. } => copy_from_mbox(fs, path, message, incoming),
             Self::Dovecots { location, .. } => copy(fs, location, message, incoming),
             Self::Ours(_) => return None,
         };
@@ -115,47 +118,53 @@ impl Found {
     }
 }
 
-impl Former {
+impl StoreSource {
     pub(super) fn new(
         services: Arc<Services>,
         fs: Arc<dyn Fs>,
         path: PathBuf,
         bytes_per_s: Option<u64>,
     ) -> Self {
-        Self { services, fs, path, pace: bytes_per_s.map(Pace::new), found: None }
+        Self { services, fs, path, pace: bytes_per_s.map(ReadThrottle::new), found: None }
     }
 
-    async fn found(&mut self) -> Result<Arc<Found>, Trouble> {
+    async fn scanned(&mut self) -> Result<Arc<ScannedStore>, SyncError> {
         if let Some(found) = &self.found {
             return Ok(Arc::clone(found));
         }
         let (fs, path) = (Arc::clone(&self.fs), self.path.clone());
-        let found = Arc::new(self.services.threads.run_command(move || Found::look(&fs, &path)).await??);
+        let found =
+            Arc::new(self.services.threads.run_command(move || ScannedStore::scan(&fs, &path)).await??);
         self.found = Some(Arc::clone(&found));
         Ok(found)
     }
 
-    pub(super) async fn survey(&mut self) -> Result<Survey, Trouble> {
+    pub(super) async fn survey(&mut self) -> Result<SourceSurvey, SyncError> {
         self.found = None;
-        Ok(match &*self.found().await? {
-            Found::Dovecots { store, .. } | Found::Mbox { store, .. } => survey(store, &self.path),
-            Found::Ours(account) => ours::survey(account, &self.path),
+        Ok(match &*self.scanned().await? {
+            ScannedStore::Dovecots { store, .. } | ScannedStore::Mbox { store, .. } => {
+                survey(store, &self.path)
+            }
+            ScannedStore::Ours(account) => ours::survey(account, &self.path),
         })
     }
 
-    pub(super) async fn listing(&mut self, mailbox: &Mailbox) -> Result<(Listing, Status), Trouble> {
-        let messages = self.found().await?.messages(&mailbox.name);
-        Ok((Listing { messages, missing: Missing::AreGone }, mailbox.status))
+    pub(super) async fn listing(
+        &mut self,
+        mailbox: &SourceMailbox,
+    ) -> Result<(SourceListing, SourceStatus), SyncError> {
+        let messages = self.scanned().await?.messages(&mailbox.name);
+        Ok((SourceListing { messages, missing: UnlistedMessages::AreGone }, mailbox.status))
     }
 
     /// Copies messages into the spool. Also returns the last error if some could not be read.
     pub(super) async fn fetch(
         &mut self,
-        mailbox: &Mailbox,
+        mailbox: &SourceMailbox,
         uids: &[u32],
-        spooling: &Spooling,
-    ) -> Result<(Vec<Arrived>, Option<String>), Trouble> {
-        let found = self.found().await?;
+        spooling: &ImportSpool,
+    ) -> Result<(Vec<FetchedMessage>, Option<String>), SyncError> {
+        let found = self.scanned().await?;
         let (mut arrived, mut refused) = (Vec::with_capacity(uids.len()), None);
         for uid in uids.iter().copied() {
             let (fs, found, incoming) = (Arc::clone(&self.fs), Arc::clone(&found), spooling.begin());
@@ -165,7 +174,7 @@ impl Former {
                 None => {}
                 Some(Ok(message)) => {
                     if let Some(pace) = &mut self.pace {
-                        pace.keep(message.body.size).await;
+                        pace.consume(message.body.size).await;
                     }
                     arrived.push(message);
                 }
@@ -178,38 +187,38 @@ impl Former {
     }
 }
 
-fn survey(store: &FormerStore, path: &Path) -> Survey {
-    let mailbox = |former: &FormerMailbox| Mailbox {
+fn survey(store: &LegacyStore, path: &Path) -> SourceSurvey {
+    let mailbox = |former: &LegacyMailbox| SourceMailbox {
         wire: Vec::new(),
         path: former.name.as_str().to_owned(),
         name: former.name.clone(),
         special_use: None,
         status: status(former),
     };
-    let damage = store.damage.iter().map(|damage| LeftOut {
+    let damage = store.damage.iter().map(|damage| SkippedMailbox {
         path: path.display().to_string(),
         why: damage.clone(),
         is_trouble: true,
     });
-    Survey {
+    SourceSurvey {
         mailboxes: store.mailboxes.iter().map(mailbox).collect(),
         subscriptions: Some(store.subscriptions.iter().map(|name| name.as_str().to_owned()).collect()),
         damage: damage.collect(),
-        ..Survey::default()
+        ..SourceSurvey::default()
     }
 }
 
-fn of<'a>(store: &'a FormerStore, mailbox: &MailboxName) -> Option<&'a FormerMailbox> {
+fn find_mailbox<'a>(store: &'a LegacyStore, mailbox: &MailboxName) -> Option<&'a LegacyMailbox> {
     store.mailboxes.iter().find(|former| former.name == *mailbox)
 }
 
 fn copy(
     fs: &dyn Fs,
     location: &Location,
-    message: &FormerMessage,
+    message: &LegacyMessage,
     incoming: Incoming,
 ) -> nfs_compat::Result<Spooled> {
-    let mut plain = Plain::open(fs, location, &message.place)?;
+    let mut plain = DecodedMessage::open(fs, location, &message.place)?;
     let mut buffer = vec![0; READ_BYTES];
     write_all(incoming, |offset| {
         let count = plain.read_at(&mut buffer, offset)?;
@@ -218,10 +227,10 @@ fn copy(
 }
 
 /// Copies a message from an mbox into the spool.
-fn copy_letter(
+fn copy_from_mbox(
     fs: &dyn Fs,
     path: &Path,
-    message: &FormerMessage,
+    message: &LegacyMessage,
     incoming: Incoming,
 ) -> nfs_compat::Result<Spooled> {
     let letter = MboxMessage::open(fs, path, &message.place)?;
@@ -249,9 +258,9 @@ pub(super) fn write_all(
 }
 
 /// The status has no mod-sequence, so every run compares all messages.
-fn status(former: &FormerMailbox) -> Status {
-    Status {
-        uid_validity: former.uid_validity.unwrap_or_else(|| unnumbered(former)),
+fn status(former: &LegacyMailbox) -> SourceStatus {
+    SourceStatus {
+        uid_validity: former.uid_validity.unwrap_or_else(|| synthetic_uid_validity(former)),
         uid_next: former.uid_next,
         messages: u32::try_from(former.messages.len()).unwrap_or(u32::MAX),
         modseq: None,
@@ -260,26 +269,26 @@ fn status(former: &FormerMailbox) -> Status {
 
 /// Derives a UIDVALIDITY from the contents of a mailbox that has none. Its UIDs are assigned by position, so
 /// removing a message must invalidate them.
-fn unnumbered(former: &FormerMailbox) -> u32 {
+fn synthetic_uid_validity(former: &LegacyMailbox) -> u32 {
     let facts = former
         .messages
         .iter()
         .flat_map(|message| [message.internal_date.to_le_bytes(), message.size.to_le_bytes()].concat());
     let hash = ContentId::of(&facts.collect::<Vec<u8>>());
     let [a, b, c, d, ..] = *hash.as_bytes();
-    UNNUMBERED | u32::from_le_bytes([a, b, c, d])
+    SYNTHETIC_UID_VALIDITY | u32::from_le_bytes([a, b, c, d])
 }
 
 /// Computes the CRLF sizes of messages without stored UIDs, because they are matched by date and size.
-fn measure(fs: &dyn Fs, location: &Location, store: &mut FormerStore) {
+fn fill_wire_sizes(fs: &dyn Fs, location: &Location, store: &mut LegacyStore) {
     let unnumbered = store.mailboxes.iter_mut().filter(|mailbox| mailbox.uid_validity.is_none());
     for message in unnumbered.flat_map(|mailbox| &mut mailbox.messages) {
         if message.wire_size.is_some() {
             continue;
         }
         // An unreadable message is reported later, when it is copied.
-        let Ok(mut plain) = Plain::open(fs, location, &message.place) else { continue };
-        let (mut counter, mut buffer) = (Counter::default(), vec![0; READ_BYTES]);
+        let Ok(mut plain) = DecodedMessage::open(fs, location, &message.place) else { continue };
+        let (mut counter, mut buffer) = (WireSizeCounter::default(), vec![0; READ_BYTES]);
         while let Ok(count @ 1..) = plain.read_at(&mut buffer, counter.stored()) {
             counter.push(buffer.get(..count).unwrap_or_default());
         }
@@ -287,9 +296,9 @@ fn measure(fs: &dyn Fs, location: &Location, store: &mut FormerStore) {
     }
 }
 
-fn message(former: &FormerMessage) -> Message {
+fn message(former: &LegacyMessage) -> SourceMessage {
     let keywords = former.keywords.iter().cloned().map(Flag::Keyword);
     let flags: Flags = former.flags.iter().map(Flag::System).chain(keywords).collect();
-    let facts = former.wire_size.map(|size| Facts { internal_date: former.internal_date, size });
-    Message { uid: former.uid.get(), flags, facts }
+    let facts = former.wire_size.map(|size| DateAndSize { internal_date: former.internal_date, size });
+    SourceMessage { uid: former.uid.get(), flags, facts }
 }

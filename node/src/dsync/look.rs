@@ -4,54 +4,54 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use account::door::Reply;
-use account::import::{Import, Outcome};
+use account::import::{Import, ImportOutcome};
 use account::{MailboxView, MessageView, Refused, Request, Snapshot};
-use dsync::brain::messages::{self, Work};
-use dsync::brain::{Mode, numbers, pairs};
-use dsync::memory::{Memory, Remembered};
-use dsync::report::{MailboxReport, Report, State};
-use dsync::source::{Listing, Mailbox, Status};
+use dsync::brain::messages::{self, MessagePlan};
+use dsync::brain::{DsyncMode, numbers, pairs};
+use dsync::memory::{SourceState, SyncState};
+use dsync::report::{MailboxDisposition, MailboxReport, Report};
+use dsync::source::{SourceListing, SourceMailbox, SourceStatus};
 use model::{MailboxId, MailboxName, SpecialUse};
 
-use super::survey::{LeftOut, Survey};
+use super::survey::{SkippedMailbox, SourceSurvey};
 use super::views::Originals;
-use super::{Run, Trouble};
+use super::{SyncError, SyncRun};
 use crate::cli::wildcard;
 
 /// The work of one run.
-pub(super) struct Looked {
-    pub(super) remembered: Remembered,
-    pub(super) tasks: Vec<Task>,
-    pub(super) gone: Vec<Gone>,
+pub(super) struct SyncPlan {
+    pub(super) remembered: SourceState,
+    pub(super) tasks: Vec<MailboxTask>,
+    pub(super) gone: Vec<VanishedMailbox>,
     /// Number of source mailboxes that are known to be unchanged.
     pub(super) unchanged: u32,
-    pub(super) left_out: Vec<LeftOut>,
-    pub(super) subscriptions: Subscriptions,
+    pub(super) left_out: Vec<SkippedMailbox>,
+    pub(super) subscriptions: SubscriptionPlan,
     /// Total number of messages in the local account.
     pub(super) messages: u64,
 }
 
 /// The planned work for one source mailbox.
-pub(super) struct Task {
-    pub(super) mailbox: Mailbox,
+pub(super) struct MailboxTask {
+    pub(super) mailbox: SourceMailbox,
     /// Only the messages that no other mailbox holds are copied.
     pub(super) is_view: bool,
     pub(super) here: Option<MailboxId>,
     /// The saved sync state, or `None` if the mailbox has not been synced before.
-    pub(super) memory: Option<Memory>,
+    pub(super) memory: Option<SyncState>,
     /// Sync state from a previous UIDVALIDITY. It is deleted after the sync.
-    pub(super) former: Option<Memory>,
+    pub(super) former: Option<SyncState>,
     pub(super) renamed_from: Option<MailboxName>,
-    pub(super) status: Status,
-    pub(super) work: Work,
+    pub(super) status: SourceStatus,
+    pub(super) work: MessagePlan,
     pub(super) report: MailboxReport,
 }
 
 /// A local mailbox that the source does not have.
-pub(super) struct Gone {
+pub(super) struct VanishedMailbox {
     pub(super) name: Option<MailboxName>,
-    pub(super) memory: Option<Memory>,
-    pub(super) work: Work,
+    pub(super) memory: Option<SyncState>,
+    pub(super) work: MessagePlan,
     /// Number of messages to remove.
     pub(super) removals: u32,
     /// True if the mailbox itself is to be deleted, because no message will remain.
@@ -59,36 +59,36 @@ pub(super) struct Gone {
 }
 
 #[derive(Default)]
-pub(super) struct Subscriptions {
+pub(super) struct SubscriptionPlan {
     pub(super) on: Vec<MailboxName>,
     pub(super) off: Vec<MailboxName>,
     pub(super) there: BTreeSet<String>,
     pub(super) is_new: bool,
 }
 
-impl Run<'_> {
-    pub(super) async fn import(&self, import: Import) -> Result<(Outcome, Arc<Snapshot>), Trouble> {
-        let done = self.account.ask(Request::Import(import)).await?;
+impl SyncRun<'_> {
+    pub(super) async fn import(&self, import: Import) -> Result<(ImportOutcome, Arc<Snapshot>), SyncError> {
+        let done = self.account.request(Request::Import(import)).await?;
         let Reply::Imported(outcome) = done.reply else {
             return Err(Refused::Unavailable("unexpected reply from the account".into()).into());
         };
         Ok((outcome, done.snapshot))
     }
 
-    pub(super) async fn look(&mut self) -> Result<Looked, Trouble> {
+    pub(super) async fn plan(&mut self) -> Result<SyncPlan, SyncError> {
         let mut survey = self.source.survey(!self.job.only.is_empty()).await?;
-        let prefix = Remembered::prefix(&self.job.label);
-        let (Outcome::Recalled(notes), snapshot) = self.import(Import::Recall { prefix }).await? else {
+        let prefix = SourceState::prefix(&self.job.label);
+        let (ImportOutcome::Recalled(notes), snapshot) = self.import(Import::Recall { prefix }).await? else {
             return Err(Refused::Unavailable("the account did not return its sync state".into()).into());
         };
-        let remembered = Remembered::read(&self.job.label, notes);
+        let remembered = SourceState::read(&self.job.label, notes);
         let here = views(&snapshot).map(|(name, view)| (name.clone(), view.id)).collect();
-        let holds_every_name = self.account.reader().is_some_and(|reader| reader.holds_every_name());
+        let holds_every_name = self.account.reader().is_some_and(|reader| reader.supports_every_name());
         dsync::names::adapt(&mut survey.mailboxes, &here, holds_every_name);
-        pairs::keep_apart(&mut survey.mailboxes, &remembered.mailboxes, &here);
+        pairs::resolve_name_clashes(&mut survey.mailboxes, &remembered.mailboxes, &here);
         let subscriptions = self.subscriptions(&survey, &remembered, &snapshot);
-        let (memories, mut spared) = self.set_aside(&survey, &remembered, &here);
-        let Survey { mut mailboxes, mut refused, outside: mut left_out, damage, .. } = survey;
+        let (memories, mut spared) = self.partition_states(&survey, &remembered, &here);
+        let SourceSurvey { mut mailboxes, mut refused, outside: mut left_out, damage, .. } = survey;
         refused.retain(|(mailbox, _)| self.is_wanted(&mailbox.path));
         left_out.retain(|outside| self.is_wanted(&outside.path));
         let originals = mailboxes.iter().filter(|mailbox| !self.is_view(mailbox)).cloned().collect();
@@ -99,11 +99,11 @@ impl Run<'_> {
         mailboxes.sort_by_key(|mailbox| {
             self.is_view(mailbox).then(|| mailbox.special_use != Some(SpecialUse::All))
         });
-        let pairs::Pairs { pairs, gone } = pairs::pair(&mailboxes, &memories, &here);
+        let pairs::MailboxPairs { pairs, gone } = pairs::pair_mailboxes(&mailboxes, &memories, &here);
         spared.extend(pairs.iter().filter_map(|pair| pair.here));
         let gone = gone.into_iter().filter_map(|place| memories.get(place));
-        let mut looked = Looked {
-            gone: self.all_gone(gone, &spared, &snapshot),
+        let mut looked = SyncPlan {
+            gone: self.plan_all_vanished(gone, &spared, &snapshot),
             subscriptions,
             remembered,
             tasks: Vec::new(),
@@ -118,7 +118,9 @@ impl Run<'_> {
         }
         for pair in pairs {
             let Some(mailbox) = mailboxes.get(pair.source) else { continue };
-            match self.look_at(mailbox, &pair, &memories, &snapshot, &looked.remembered, &mut originals).await
+            match self
+                .plan_mailbox(mailbox, &pair, &memories, &snapshot, &looked.remembered, &mut originals)
+                .await
             {
                 Ok(Some(task))
                     if task.is_view
@@ -126,11 +128,11 @@ impl Run<'_> {
                         && task.work.bring.is_empty() =>
                 {
                     let why = "it shows messages of other mailboxes; bring it by name with --mailbox".into();
-                    looked.left_out.push(LeftOut { path: task.mailbox.path, why, is_trouble: false });
+                    looked.left_out.push(SkippedMailbox { path: task.mailbox.path, why, is_trouble: false });
                 }
                 Ok(Some(task)) => looked.tasks.push(task),
                 Ok(None) => looked.unchanged += 1,
-                Err(Trouble::Mailbox(why)) => {
+                Err(SyncError::Mailbox(why)) => {
                     originals.refused.get_or_insert_with(|| mailbox.path.clone());
                     refused.push((mailbox.clone(), why));
                 }
@@ -143,7 +145,7 @@ impl Run<'_> {
             if self.is_view(&mailbox) {
                 looked.postpone_removals(&mailbox.path);
             }
-            looked.left_out.push(LeftOut { path: mailbox.path, why, is_trouble: true });
+            looked.left_out.push(SkippedMailbox { path: mailbox.path, why, is_trouble: true });
         }
         if !damage.is_empty() {
             looked.postpone_removals("all of the store");
@@ -151,19 +153,19 @@ impl Run<'_> {
         looked.left_out.extend(damage);
         if survey.subscriptions.is_none() {
             let why = "the server refuses to list them".into();
-            looked.left_out.push(LeftOut { path: "subscriptions".into(), why, is_trouble: true });
+            looked.left_out.push(SkippedMailbox { path: "subscriptions".into(), why, is_trouble: true });
         }
         Ok(looked)
     }
 
     /// Returns the sync states that this run processes, and the local counterparts of the source mailboxes
     /// that it skips.
-    fn set_aside(
+    fn partition_states(
         &self,
-        survey: &Survey,
-        remembered: &Remembered,
+        survey: &SourceSurvey,
+        remembered: &SourceState,
         here: &BTreeMap<MailboxName, MailboxId>,
-    ) -> (Vec<Memory>, BTreeSet<MailboxId>) {
+    ) -> (Vec<SyncState>, BTreeSet<MailboxId>) {
         let skipped = survey.mailboxes.iter().filter(|mailbox| !self.is_wanted(&mailbox.path));
         let left_out: Vec<_> = skipped.chain(survey.refused.iter().map(|(mailbox, _)| mailbox)).collect();
         let mut paths: BTreeSet<&str> = survey.outside.iter().map(|outside| outside.path.as_str()).collect();
@@ -181,14 +183,15 @@ impl Run<'_> {
     }
 
     /// The mailboxes that have vanished from the source. A mirror adds those that only this side has, unless they are `spared`.
-    fn all_gone<'a>(
+    fn plan_all_vanished<'a>(
         &self,
-        vanished: impl Iterator<Item = &'a Memory>,
+        vanished: impl Iterator<Item = &'a SyncState>,
         spared: &BTreeSet<MailboxId>,
         snapshot: &Snapshot,
-    ) -> Vec<Gone> {
-        let mut gone: Vec<Gone> = vanished.map(|memory| self.gone(memory, snapshot)).collect();
-        if self.job.mode == Mode::Mirror {
+    ) -> Vec<VanishedMailbox> {
+        let mut gone: Vec<VanishedMailbox> =
+            vanished.map(|memory| self.plan_vanished(memory, snapshot)).collect();
+        if self.job.mode == DsyncMode::Mirror {
             let known: BTreeSet<_> = gone.iter().filter_map(|gone| gone.name.clone()).collect();
             let strangers = views(snapshot).filter(|(name, view)| {
                 !spared.contains(&view.id)
@@ -196,10 +199,10 @@ impl Run<'_> {
                     && self.is_wanted(name.as_str())
                     && !name.is_inbox()
             });
-            gone.extend(strangers.map(|(name, view)| Gone {
+            gone.extend(strangers.map(|(name, view)| VanishedMailbox {
                 name: Some(name.clone()),
                 memory: None,
-                work: Work::default(),
+                work: MessagePlan::default(),
                 removals: view.len(),
                 is_removed: true,
             }));
@@ -213,47 +216,48 @@ impl Run<'_> {
     }
 
     /// Plans one mailbox. Returns `None` if it is known to be unchanged.
-    async fn look_at(
+    async fn plan_mailbox(
         &mut self,
-        mailbox: &Mailbox,
-        pair: &pairs::Pair,
-        memories: &[Memory],
+        mailbox: &SourceMailbox,
+        pair: &pairs::MailboxPair,
+        memories: &[SyncState],
         snapshot: &Snapshot,
-        remembered: &Remembered,
+        remembered: &SourceState,
         originals: &mut Originals,
-    ) -> Result<Option<Task>, Trouble> {
+    ) -> Result<Option<MailboxTask>, SyncError> {
         let open = |place: Option<usize>| {
             let mut memory = place.and_then(|place| memories.get(place)).cloned();
-            memory.iter_mut().for_each(Memory::open);
+            memory.iter_mut().for_each(SyncState::decode_messages);
             memory
         };
         // A message can leave its last other mailbox without any change in the view.
         let is_view = self.is_view(mailbox);
-        let whole = self.job.mode == Mode::Mirror || is_view;
+        let whole = self.job.mode == DsyncMode::Mirror || is_view;
         let known = pair.memory.and_then(|place| memories.get(place));
         let is_same = known.is_some_and(|memory| {
-            memory.head.path == mailbox.path && self.source.is_settled(mailbox, memory)
+            memory.head.path == mailbox.path && self.source.is_unchanged(mailbox, memory)
         });
         if is_same && !whole {
             return Ok(None);
         }
         let (memory, former) = (open(pair.memory), open(pair.former));
         let nowhere = MailboxId::from_bytes([0; MailboxId::BYTES]);
-        let new =
-            || remembered.begin(&mailbox.path, mailbox.status.uid_validity, pair.here.unwrap_or(nowhere));
+        let new = || {
+            remembered.new_mailbox(&mailbox.path, mailbox.status.uid_validity, pair.here.unwrap_or(nowhere))
+        };
         let compared = memory.clone().unwrap_or_else(new);
         let (listing, mut status) = loop {
             match self.source.listing(mailbox, &compared, whole).await {
                 Ok(listed) => break listed,
-                Err(trouble) => self.wait_after(trouble).await?,
+                Err(trouble) => self.back_off(trouble).await?,
             }
         };
         self.failures = 0;
         let view = pair.here.and_then(|id| snapshot.by_id(id)).and_then(|(_, entry)| entry.view.as_ref());
         let messages: Vec<MessageView> = view.map_or_else(Vec::new, |view| view.iter().collect());
         let same_numbers = view.is_some_and(|view| view.uid_validity.get() == status.uid_validity);
-        let here = messages::Here { messages: &messages, same_numbers };
-        let mut work = messages::work(self.job.mode, &listing, &compared, former.as_ref(), here);
+        let here = messages::LocalMessages { messages: &messages, same_numbers };
+        let mut work = messages::plan_messages(self.job.mode, &listing, &compared, former.as_ref(), here);
         let mut mailbox = mailbox.clone();
         if is_view {
             self.drop_duplicates(&mailbox, &mut work.bring, originals).await?;
@@ -261,13 +265,13 @@ impl Run<'_> {
             (mailbox.special_use, status.modseq) = (None, None);
         }
         let state = match (&pair.renamed_from, view, &memory) {
-            (Some(old), ..) => State::RenamedFrom(old.as_str().to_owned()),
-            (None, None, None) => State::New,
-            (None, None, Some(_)) if !work.bring.is_empty() => State::New,
-            (None, ..) => State::Known,
+            (Some(old), ..) => MailboxDisposition::RenamedFrom(old.as_str().to_owned()),
+            (None, None, None) => MailboxDisposition::New,
+            (None, None, Some(_)) if !work.bring.is_empty() => MailboxDisposition::New,
+            (None, ..) => MailboxDisposition::Known,
         };
         let report = report(&mailbox, state, &work, view.map(|view| &**view), &status);
-        Ok(Some(Task {
+        Ok(Some(MailboxTask {
             mailbox,
             is_view,
             here: pair.here,
@@ -280,29 +284,34 @@ impl Run<'_> {
         }))
     }
 
-    fn gone(&self, memory: &Memory, snapshot: &Snapshot) -> Gone {
+    fn plan_vanished(&self, memory: &SyncState, snapshot: &Snapshot) -> VanishedMailbox {
         let mut memory = memory.clone();
-        memory.open();
+        memory.decode_messages();
         let found = snapshot.by_id(memory.head.here);
         let view = found.and_then(|(_, entry)| entry.view.as_ref());
         let messages: Vec<MessageView> = view.map_or_else(Vec::new, |view| view.iter().collect());
-        let here = messages::Here { messages: &messages, same_numbers: false };
-        let work = messages::work(self.job.mode, &Listing::default(), &memory, None, here);
+        let here = messages::LocalMessages { messages: &messages, same_numbers: false };
+        let work = messages::plan_messages(self.job.mode, &SourceListing::default(), &memory, None, here);
         let name = found.map(|(name, _)| name.clone());
         // Keep a mailbox that the user renamed locally.
         let is_theirs =
             name.as_ref().is_some_and(|name| name.as_str() == memory.head.path && !name.is_inbox());
         let removals = work.removals();
         let is_removed = is_theirs && removals as usize == messages.len();
-        Gone { name, memory: Some(memory), work, removals, is_removed }
+        VanishedMailbox { name, memory: Some(memory), work, removals, is_removed }
     }
 
-    fn subscriptions(&self, survey: &Survey, remembered: &Remembered, snapshot: &Snapshot) -> Subscriptions {
+    fn subscriptions(
+        &self,
+        survey: &SourceSurvey,
+        remembered: &SourceState,
+        snapshot: &Snapshot,
+    ) -> SubscriptionPlan {
         // A run that covers only some mailboxes leaves subscriptions unchanged.
         let is_whole = self.job.only.is_empty() && self.job.skipped.is_empty();
         let Some(mut there) = survey.subscriptions.clone().filter(|_| is_whole) else {
             let there = remembered.subscriptions.clone().unwrap_or_default();
-            return Subscriptions { there, ..Subscriptions::default() };
+            return SubscriptionPlan { there, ..SubscriptionPlan::default() };
         };
         let mailboxes = || survey.mailboxes.iter().chain(survey.refused.iter().map(|(mailbox, _)| mailbox));
         if let Some(shared) = self.shared.as_ref().filter(|shared| {
@@ -319,15 +328,17 @@ impl Run<'_> {
         let named = |paths: &BTreeSet<String>| paths.iter().filter_map(name).collect::<BTreeSet<_>>();
         let (now, here) = (named(&there), &*snapshot.subscriptions);
         let before = match self.job.mode {
-            Mode::Sync => named(remembered.subscriptions.as_ref().unwrap_or(&BTreeSet::new())),
-            Mode::Mirror => here.clone(),
+            DsyncMode::Sync => named(remembered.subscriptions.as_ref().unwrap_or(&BTreeSet::new())),
+            DsyncMode::Mirror => here.clone(),
         };
         let on = match self.job.mode {
-            Mode::Sync => now.difference(&before).filter(|name| !here.contains(*name)).cloned().collect(),
-            Mode::Mirror => now.difference(here).cloned().collect(),
+            DsyncMode::Sync => {
+                now.difference(&before).filter(|name| !here.contains(*name)).cloned().collect()
+            }
+            DsyncMode::Mirror => now.difference(here).cloned().collect(),
         };
         let off = before.difference(&now).filter(|name| here.contains(*name)).cloned().collect();
-        Subscriptions { on, off, is_new: remembered.subscriptions.as_ref() != Some(&there), there }
+        SubscriptionPlan { on, off, is_new: remembered.subscriptions.as_ref() != Some(&there), there }
     }
 }
 
@@ -341,26 +352,26 @@ fn postponed(removals: u32, unread: &str) -> String {
 }
 
 fn report(
-    mailbox: &Mailbox,
-    state: State,
-    work: &Work,
+    mailbox: &SourceMailbox,
+    state: MailboxDisposition,
+    work: &MessagePlan,
     view: Option<&MailboxView>,
-    status: &Status,
+    status: &SourceStatus,
 ) -> MailboxReport {
-    let here = view.map(|view| numbers::Here {
+    let here = view.map(|view| numbers::LocalUidState {
         uid_validity: view.uid_validity.get(),
         uid_next: view.uid_next.get(),
         messages: view.len(),
     });
     let first = work.bring.first().map(|message| message.uid);
-    let renumbered = first.and_then(|first| numbers::renumbered(here, status, first));
+    let renumbered = first.and_then(|first| numbers::renumber_reason(here, status, first));
     MailboxReport {
         name: mailbox.name.as_str().to_owned(),
         there: (mailbox.name.as_str() != mailbox.path).then(|| mailbox.path.clone()),
         state,
         messages: work.bring.len() as u32,
         bytes: work.bring.iter().filter_map(|message| message.facts).map(|facts| facts.size).sum(),
-        flags: work.flagged(),
+        flags: work.flag_changes(),
         removals: work.removals(),
         kept: work.kept,
         moved: 0,
@@ -371,13 +382,13 @@ fn report(
     }
 }
 
-impl Gone {
+impl VanishedMailbox {
     pub(super) fn report(&self) -> Option<MailboxReport> {
         let name = self.name.as_ref()?.as_str().to_owned();
         let (removals, kept) = (self.removals, self.work.kept);
         Some(MailboxReport {
             name,
-            state: State::Deleted,
+            state: MailboxDisposition::Deleted,
             removals,
             kept,
             same_uids: true,
@@ -386,7 +397,7 @@ impl Gone {
     }
 }
 
-impl Looked {
+impl SyncPlan {
     /// The number of local messages that the plan would remove.
     pub(super) fn removals(&self) -> u64 {
         let of_tasks = self.tasks.iter().map(|task| task.work.removals());
@@ -408,7 +419,7 @@ impl Looked {
     fn postpone_deletions(&mut self, unread: &str) {
         let kept = self.gone.drain(..).filter_map(|gone| {
             let why = postponed(gone.removals, unread);
-            Some(LeftOut { path: gone.name?.as_str().to_owned(), why, is_trouble: true })
+            Some(SkippedMailbox { path: gone.name?.as_str().to_owned(), why, is_trouble: true })
         });
         self.left_out.extend(kept);
     }
@@ -422,8 +433,8 @@ impl Looked {
 
     /// Adds vanished mailboxes, skipped mailboxes and subscription changes to the report.
     pub(super) fn report_rest(&self, report: &mut Report) {
-        self.gone.iter().filter_map(Gone::report).for_each(|gone| report.add(gone));
-        for LeftOut { path, why, is_trouble } in &self.left_out {
+        self.gone.iter().filter_map(VanishedMailbox::report).for_each(|gone| report.add(gone));
+        for SkippedMailbox { path, why, is_trouble } in &self.left_out {
             let (because, troubles) =
                 if *is_trouble { (None, vec![why.clone()]) } else { (Some(why.clone()), vec![]) };
             let name = path.clone();
@@ -431,7 +442,7 @@ impl Looked {
                 name,
                 because,
                 troubles,
-                state: State::LeftOut,
+                state: MailboxDisposition::LeftOut,
                 ..MailboxReport::default()
             });
         }

@@ -28,22 +28,22 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use account::Refused;
-use dsync::Mode;
+use dsync::DsyncMode;
 use dsync::report::Report;
 use model::MailboxName;
 use model::removals::is_mass_removal;
 use tokio::sync::watch;
 
-pub use certificates::Trust;
-pub use connection::Way;
-pub use source::Origin;
+pub use certificates::SourceTrust;
+pub use connection::SourceEndpoint;
+pub use source::SourceSpec;
 
 use crate::asking::Services;
 use crate::registry::Account;
-use crate::volume_threads::NotDone;
+use crate::volume_threads::NotRun;
 use nfs_compat::Fs;
 use source::Source;
-use spooling::Spooling;
+use spooling::ImportSpool;
 
 /// The first retry delay. It doubles after each failure, up to `WAIT_MAX`.
 const WAIT_FIRST: Duration = Duration::from_secs(1);
@@ -55,7 +55,7 @@ const ATTEMPTS: u32 = 8;
 
 /// Why a run ended early. Completed work is kept.
 #[derive(Debug, thiserror::Error)]
-pub enum Trouble {
+pub enum SyncError {
     /// The connection or the source server failed. The run retries.
     #[error("{0}")]
     Lost(String),
@@ -80,16 +80,16 @@ pub enum Trouble {
     #[error(transparent)]
     Spool(#[from] nfs_compat::Error),
     #[error(transparent)]
-    NotDone(#[from] NotDone),
+    NotDone(#[from] NotRun),
 }
 
 /// The parameters of one user's run.
-pub struct Job {
-    pub mode: Mode,
+pub struct SyncJob {
+    pub mode: DsyncMode,
     /// True to report the plan without applying it.
     pub is_dry: bool,
     pub may_remove_many: bool,
-    pub origin: Origin,
+    pub origin: SourceSpec,
     /// The key under which the source's sync state is stored.
     pub label: String,
     /// Patterns for source mailbox paths. If any are given, only matching mailboxes are synced. `skipped`
@@ -100,19 +100,19 @@ pub struct Job {
 
 /// The progress of a run, in messages.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Progress {
+pub struct SyncProgress {
     pub done: u64,
     pub total: u64,
     pub mailbox: String,
 }
 
 /// One user's run.
-struct Run<'a> {
-    job: &'a Job,
+struct SyncRun<'a> {
+    job: &'a SyncJob,
     account: &'a Account,
     source: Source,
-    spooling: Spooling,
-    progress: &'a watch::Sender<Progress>,
+    spooling: ImportSpool,
+    progress: &'a watch::Sender<SyncProgress>,
     /// Number of failures since the run last made progress.
     failures: u32,
     /// Lost connections by mailbox path and UID. A message that the server cannot read must not block the
@@ -124,45 +124,45 @@ struct Run<'a> {
 
 /// Plans the job and, unless it is a dry run, applies the plan. This node must own the account.
 pub async fn run(
-    job: &Job,
+    job: &SyncJob,
     account: &Account,
     services: Arc<Services>,
     fs: &Arc<dyn Fs>,
-    progress: &watch::Sender<Progress>,
-) -> Result<Report, Trouble> {
-    let _alone = account.importing.try_lock().map_err(|_| Trouble::Busy)?;
-    let mut run = Run {
+    progress: &watch::Sender<SyncProgress>,
+) -> Result<Report, SyncError> {
+    let _alone = account.importing.try_lock().map_err(|_| SyncError::Busy)?;
+    let mut run = SyncRun {
         shared: services.sharing.clone(),
         job,
         account,
         source: Source::new(&job.origin, &services, fs),
-        spooling: Spooling::new(services),
+        spooling: ImportSpool::new(services),
         progress,
         failures: 0,
         fatal: BTreeMap::new(),
     };
     let looked = loop {
-        match run.look().await {
+        match run.plan().await {
             Ok(looked) => break looked,
-            Err(trouble) => run.wait_after(trouble).await?,
+            Err(trouble) => run.back_off(trouble).await?,
         }
     };
     let (removals, messages) = (looked.removals(), looked.messages);
     if !job.is_dry && !job.may_remove_many && is_mass_removal(removals, messages) {
-        return Err(Trouble::MassRemoval { removals, messages });
+        return Err(SyncError::MassRemoval { removals, messages });
     }
-    let report = if job.is_dry { looked.report() } else { run.carry_out(looked).await? };
-    run.source.leave().await;
+    let report = if job.is_dry { looked.report() } else { run.apply(looked).await? };
+    run.source.close().await;
     Ok(report)
 }
 
-impl Run<'_> {
+impl SyncRun<'_> {
     /// Disconnects and waits before a retry. Returns the error if it is permanent or the retry limits are
     /// exceeded.
-    async fn wait_after(&mut self, trouble: Trouble) -> Result<(), Trouble> {
-        let (Trouble::Lost(why) | Trouble::Throttled(_, why)) = &trouble else { return Err(trouble) };
-        let backoff = if let Trouble::Throttled(backoff, _) = trouble { backoff } else { Duration::ZERO };
-        self.source.hang_up();
+    async fn back_off(&mut self, trouble: SyncError) -> Result<(), SyncError> {
+        let (SyncError::Lost(why) | SyncError::Throttled(_, why)) = &trouble else { return Err(trouble) };
+        let backoff = if let SyncError::Throttled(backoff, _) = trouble { backoff } else { Duration::ZERO };
+        self.source.disconnect();
         self.failures += 1;
         if self.failures >= ATTEMPTS || backoff > BACKOFF_MAX {
             return Err(trouble);

@@ -7,47 +7,47 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use account::unowned::Unowned;
+use account::unowned::OfflineAccount;
 use account::{MailboxView, MessageView, OpenError};
 use dsync::Flags;
-use dsync::source::{Facts, Mailbox, Message, Status};
+use dsync::source::{DateAndSize, SourceMailbox, SourceMessage, SourceStatus};
 use model::{Flag, MailboxName, Uid};
 use nfs_compat::Fs;
-use store::format::dbox::{Files, Origin};
+use store::format::dbox::{DboxKind, Origin};
 use store::spool::Incoming;
 
-use super::Trouble;
+use super::SyncError;
 use super::former::write_all;
-use super::spooling::{Arrived, Dates};
-use super::survey::{LeftOut, Survey};
+use super::spooling::{FetchedMessage, SourceDates};
+use super::survey::{SkippedMailbox, SourceSurvey};
 
 const READ_BYTES: usize = 256 << 10;
 
 /// Reads the Roost account whose home, mdbox or sdbox is at `path`. Returns `None` if there is none.
-pub(super) fn read(fs: &Arc<dyn Fs>, path: &Path) -> Result<Option<Unowned>, Trouble> {
+pub(super) fn read(fs: &Arc<dyn Fs>, path: &Path) -> Result<Option<OfflineAccount>, SyncError> {
     // A dbox with a `mailboxes` directory was written by Dovecot and is read as a Dovecot store.
     let names = [Origin::Ours, Origin::Adopted]
-        .map(|origin| [Files::OfMany, Files::OfOne].map(|files| files.directory(origin)));
+        .map(|origin| [DboxKind::OfMany, DboxKind::OfOne].map(|files| files.directory(origin)));
     let is_store = names.as_flattened().iter().any(|name| path.ends_with(name));
     let home = match path.parent() {
         Some(home) if is_store && !fs.exists(&path.join("mailboxes"))? => home,
         Some(_) | None => path,
     };
-    Unowned::read(fs, home).map_err(|error| match error {
+    OfflineAccount::read(fs, home).map_err(|error| match error {
         OpenError::Fs(error) => error.into(),
         error @ (OpenError::Durability(_)
         | OpenError::Behind(_)
         | OpenError::Witness(_)
         | OpenError::Newer(_)
-        | OpenError::NotStored(_)) => Trouble::Refused(error.to_string()),
+        | OpenError::NotStored(_)) => SyncError::Refused(error.to_string()),
     })
 }
 
-pub(super) fn survey(account: &Unowned, path: &Path) -> Survey {
+pub(super) fn survey(account: &OfflineAccount, path: &Path) -> SourceSurvey {
     let snapshot = &account.snapshot;
     let mailboxes = snapshot.mailboxes.iter().filter_map(|(name, entry)| {
         let view = entry.view.as_ref()?;
-        Some(Mailbox {
+        Some(SourceMailbox {
             wire: Vec::new(),
             path: name.as_str().to_owned(),
             name: name.clone(),
@@ -55,7 +55,7 @@ pub(super) fn survey(account: &Unowned, path: &Path) -> Survey {
             status: status(view),
         })
     });
-    let unnamed = (account.unnamed > 0).then(|| LeftOut {
+    let unnamed = (account.unnamed > 0).then(|| SkippedMailbox {
         path: path.display().to_string(),
         why: format!(
             "{} messages that other programs delivered are not in the account yet: have a node of its own serve it once, or name \
@@ -64,29 +64,29 @@ pub(super) fn survey(account: &Unowned, path: &Path) -> Survey {
         ),
         is_trouble: true,
     });
-    Survey {
+    SourceSurvey {
         mailboxes: mailboxes.collect(),
         subscriptions: Some(snapshot.subscriptions.iter().map(|name| name.as_str().to_owned()).collect()),
         damage: unnamed.into_iter().collect(),
-        ..Survey::default()
+        ..SourceSurvey::default()
     }
 }
 
-pub(super) fn messages(account: &Unowned, mailbox: &MailboxName) -> Vec<Message> {
+pub(super) fn messages(account: &OfflineAccount, mailbox: &MailboxName) -> Vec<SourceMessage> {
     view(account, mailbox).map_or_else(Vec::new, |view| view.iter().map(|one| message(&one)).collect())
 }
 
 /// Copies a message into the spool. Returns `None` if the UID does not exist.
 pub(super) fn copy(
-    account: &Unowned,
+    account: &OfflineAccount,
     mailbox: &MailboxName,
     uid: u32,
     incoming: Incoming,
-) -> Option<nfs_compat::Result<Arrived>> {
+) -> Option<nfs_compat::Result<FetchedMessage>> {
     let view = view(account, mailbox)?;
     let message = view.by_uid(Uid::new(uid)?)?;
-    let dates = Dates { internal: Some(message.internal_date), saved: Some(message.save_date) };
-    let arrived = |body| Arrived { uid, dates, body: Arc::new(body), uidl: message.uidl.clone() };
+    let dates = SourceDates { internal: Some(message.internal_date), saved: Some(message.save_date) };
+    let arrived = |body| FetchedMessage { uid, dates, body: Arc::new(body), uidl: message.uidl.clone() };
     let body = match account.open(view.id, &message) {
         Ok(body) => body,
         Err(error) => return Some(Err(error)),
@@ -94,13 +94,13 @@ pub(super) fn copy(
     Some(write_all(incoming, |offset| body.read_stored(offset, READ_BYTES)).map(arrived))
 }
 
-fn view<'a>(account: &'a Unowned, mailbox: &MailboxName) -> Option<&'a MailboxView> {
+fn view<'a>(account: &'a OfflineAccount, mailbox: &MailboxName) -> Option<&'a MailboxView> {
     account.snapshot.by_name(mailbox)?.view.as_deref()
 }
 
 /// Omits the mod-sequence, because a full comparison of the snapshot is just as fast.
-fn status(view: &MailboxView) -> Status {
-    Status {
+fn status(view: &MailboxView) -> SourceStatus {
+    SourceStatus {
         uid_validity: view.uid_validity.get(),
         uid_next: view.uid_next.get(),
         messages: view.len(),
@@ -108,9 +108,9 @@ fn status(view: &MailboxView) -> Status {
     }
 }
 
-fn message(view: &MessageView) -> Message {
+fn message(view: &MessageView) -> SourceMessage {
     let keywords = view.keywords.iter().flat_map(|keywords| keywords.iter()).cloned().map(Flag::Keyword);
     let flags: Flags = view.flags.iter().map(Flag::System).chain(keywords).collect();
-    let facts = Some(Facts { internal_date: view.internal_date, size: view.wire_size });
-    Message { uid: view.uid.get(), flags, facts }
+    let facts = Some(DateAndSize { internal_date: view.internal_date, size: view.wire_size });
+    SourceMessage { uid: view.uid.get(), flags, facts }
 }

@@ -5,19 +5,19 @@ use std::time::{Duration, Instant};
 use crate::time;
 
 /// Limits the average rate in bytes per second.
-pub(crate) struct Pace {
+pub(crate) struct ReadThrottle {
     bytes_per_s: u64,
     began: Instant,
     read: u64,
 }
 
-impl Pace {
+impl ReadThrottle {
     pub(crate) fn new(bytes_per_s: u64) -> Self {
         Self { bytes_per_s: bytes_per_s.max(1), began: time::now(), read: 0 }
     }
 
     /// Records `octets` bytes as read and sleeps until the limit allows more.
-    pub(crate) async fn keep(&mut self, octets: u64) {
+    pub(crate) async fn consume(&mut self, octets: u64) {
         self.read += octets;
         tokio::time::sleep(self.wait(time::now())).await;
     }
@@ -33,9 +33,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pace_is_kept_over_time() {
+    fn the_average_rate_is_limited() {
         let began = time::now();
-        let pace = |read| Pace { bytes_per_s: 1000, began, read };
+        let pace = |read| ReadThrottle { bytes_per_s: 1000, began, read };
         let later = began + Duration::from_secs(2);
         assert_eq!(pace(5000).wait(later), Duration::from_secs(3));
         assert_eq!(pace(1000).wait(later), Duration::ZERO);

@@ -3,22 +3,22 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use dsync::brain::views::{Identities, Identity};
-use dsync::memory::{Memory, Settled};
-use dsync::source::{Listing, Mailbox, Status};
+use dsync::brain::views::{Identities, MessageIdentity};
+use dsync::memory::{SyncState, SyncedModSeq};
+use dsync::source::{SourceListing, SourceMailbox, SourceStatus};
 
-use super::Trouble;
-use super::connection::Way;
-use super::former::Former;
-use super::server::Server;
-use super::spooling::{Arrived, Spooling};
-use super::survey::Survey;
+use super::SyncError;
+use super::connection::SourceEndpoint;
+use super::former::StoreSource;
+use super::server::ImapSource;
+use super::spooling::{FetchedMessage, ImportSpool};
+use super::survey::SourceSurvey;
 use crate::asking::Services;
 use nfs_compat::Fs;
 
 #[derive(Clone)]
-pub enum Origin {
-    Server(Way),
+pub enum SourceSpec {
+    Server(SourceEndpoint),
     /// A local store. `throttle` is the read rate limit in bytes per second.
     Store {
         path: PathBuf,
@@ -27,23 +27,23 @@ pub enum Origin {
 }
 
 pub(super) enum Source {
-    Server(Box<Server>),
-    Store(Former),
+    Server(Box<ImapSource>),
+    Store(StoreSource),
 }
 
 impl Source {
-    pub(super) fn new(origin: &Origin, services: &Arc<Services>, fs: &Arc<dyn Fs>) -> Self {
+    pub(super) fn new(origin: &SourceSpec, services: &Arc<Services>, fs: &Arc<dyn Fs>) -> Self {
         match origin {
-            Origin::Server(way) => Self::Server(Box::new(Server::new(way.clone()))),
-            Origin::Store { path, throttle } => {
-                Self::Store(Former::new(Arc::clone(services), Arc::clone(fs), path.clone(), *throttle))
+            SourceSpec::Server(way) => Self::Server(Box::new(ImapSource::new(way.clone()))),
+            SourceSpec::Store { path, throttle } => {
+                Self::Store(StoreSource::new(Arc::clone(services), Arc::clone(fs), path.clone(), *throttle))
             }
         }
     }
 
     /// Lists the mailboxes with their status. `takes_undeclared` includes those outside every namespace of a
     /// server.
-    pub(super) async fn survey(&mut self, takes_undeclared: bool) -> Result<Survey, Trouble> {
+    pub(super) async fn survey(&mut self, takes_undeclared: bool) -> Result<SourceSurvey, SyncError> {
         match self {
             Self::Server(server) => server.survey(takes_undeclared).await,
             Self::Store(store) => store.survey().await,
@@ -51,17 +51,17 @@ impl Source {
     }
 
     /// Whether the mailbox is known to be unchanged since its last complete sync.
-    pub(super) fn is_settled(&self, mailbox: &Mailbox, memory: &Memory) -> bool {
+    pub(super) fn is_unchanged(&self, mailbox: &SourceMailbox, memory: &SyncState) -> bool {
         match self {
-            Self::Server(server) => server.is_settled(mailbox, memory),
+            Self::Server(server) => server.is_unchanged(mailbox, memory),
             Self::Store(_) => false,
         }
     }
 
     /// The mod-sequence to save after a complete sync of a mailbox.
-    pub(super) fn settled(&self, status: &Status) -> Option<Settled> {
+    pub(super) fn synced_modseq(&self, status: &SourceStatus) -> Option<SyncedModSeq> {
         match self {
-            Self::Server(server) => server.settled(status),
+            Self::Server(server) => server.synced_modseq(status),
             Self::Store(_) => None,
         }
     }
@@ -70,10 +70,10 @@ impl Source {
     /// `whole` is set.
     pub(super) async fn listing(
         &mut self,
-        mailbox: &Mailbox,
-        memory: &Memory,
+        mailbox: &SourceMailbox,
+        memory: &SyncState,
         whole: bool,
-    ) -> Result<(Listing, Status), Trouble> {
+    ) -> Result<(SourceListing, SourceStatus), SyncError> {
         match self {
             Self::Server(server) => server.listing(mailbox, memory, whole).await,
             Self::Store(store) => store.listing(mailbox).await,
@@ -81,26 +81,26 @@ impl Source {
     }
 
     /// Fetches the identity of each message in a mailbox.
-    pub(super) async fn identities(&mut self, mailbox: &Mailbox) -> Result<Identities, Trouble> {
+    pub(super) async fn identities(&mut self, mailbox: &SourceMailbox) -> Result<Identities, SyncError> {
         match self {
             Self::Server(server) => server.identities(mailbox).await,
             Self::Store(store) => {
                 let messages = store.listing(mailbox).await?.0.messages.into_iter();
                 Ok(messages
-                    .filter_map(|one| Some((one.uid, Identity { facts: one.facts?, id: None })))
+                    .filter_map(|one| Some((one.uid, MessageIdentity { facts: one.facts?, id: None })))
                     .collect())
             }
         }
     }
 
     /// Drops the UIDs of messages that the source says it no longer has.
-    pub(super) async fn retain_present(&mut self, mailbox: &Mailbox, uids: &mut Vec<u32>) {
+    pub(super) async fn retain_present(&mut self, mailbox: &SourceMailbox, uids: &mut Vec<u32>) {
         if let Self::Server(server) = self
             && !uids.is_empty()
         {
             match server.present(mailbox).await {
                 Ok(present) => uids.retain(|uid| present.contains(uid)),
-                Err(_) => server.hang_up(),
+                Err(_) => server.disconnect(),
             }
         }
     }
@@ -109,11 +109,11 @@ impl Source {
     /// failed. The `next` batch may be prefetched.
     pub(super) async fn fetch(
         &mut self,
-        mailbox: &Mailbox,
+        mailbox: &SourceMailbox,
         uids: &[u32],
         next: &[u32],
-        spooling: &Spooling,
-    ) -> Result<(Vec<Arrived>, Option<String>), Trouble> {
+        spooling: &ImportSpool,
+    ) -> Result<(Vec<FetchedMessage>, Option<String>), SyncError> {
         match self {
             Self::Server(server) => server.fetch(mailbox, uids, next, spooling).await,
             Self::Store(store) => store.fetch(mailbox, uids, spooling).await,
@@ -121,16 +121,16 @@ impl Source {
     }
 
     /// Drops the connection, if any. The next request reconnects.
-    pub(super) fn hang_up(&mut self) {
+    pub(super) fn disconnect(&mut self) {
         if let Self::Server(server) = self {
-            server.hang_up();
+            server.disconnect();
         }
     }
 
     /// Logs out of an IMAP source.
-    pub(super) async fn leave(&mut self) {
+    pub(super) async fn close(&mut self) {
         if let Self::Server(server) = self {
-            server.leave().await;
+            server.log_out().await;
         }
     }
 }

@@ -6,13 +6,13 @@ use bytes::Bytes;
 use store::spool::{Incoming, Spooled};
 use tokio::task::JoinHandle;
 
-use super::Trouble;
+use super::SyncError;
 use crate::asking::Services;
-use crate::volume_threads::NotDone;
+use crate::volume_threads::NotRun;
 
 /// A message's dates in UNIX seconds, where the source reports them.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Dates {
+pub(super) struct SourceDates {
     /// IMAP's INTERNALDATE.
     pub(super) internal: Option<i64>,
     /// When the message was added to its mailbox.
@@ -20,18 +20,18 @@ pub(super) struct Dates {
 }
 
 /// A source message that is complete in the spool.
-pub(super) struct Arrived {
+pub(super) struct FetchedMessage {
     pub(super) uid: u32,
-    pub(super) dates: Dates,
+    pub(super) dates: SourceDates,
     pub(super) body: Arc<Spooled>,
     pub(super) uidl: Option<Arc<str>>,
 }
 
-pub(super) struct Spooling {
+pub(super) struct ImportSpool {
     services: Arc<Services>,
 }
 
-impl Spooling {
+impl ImportSpool {
     pub(super) fn new(services: Arc<Services>) -> Self {
         Self { services }
     }
@@ -40,7 +40,7 @@ impl Spooling {
         self.services.spool.begin()
     }
 
-    pub(super) async fn write(&self, mut incoming: Incoming, octets: Bytes) -> Result<Incoming, Trouble> {
+    pub(super) async fn write(&self, mut incoming: Incoming, octets: Bytes) -> Result<Incoming, SyncError> {
         if !incoming.would_block(octets.len()) {
             incoming.write(&octets)?;
             return Ok(incoming);
@@ -50,18 +50,18 @@ impl Spooling {
     }
 
     /// Syncs the message to disk in the background, so that further messages can be received.
-    pub(super) fn finish(&self, incoming: Incoming) -> Finishing {
+    pub(super) fn finish(&self, incoming: Incoming) -> PendingSpoolSync {
         let services = Arc::clone(&self.services);
         let finish = async move { services.threads.run_command(move || incoming.finish()).await };
-        Finishing(tokio::spawn(finish))
+        PendingSpoolSync(tokio::spawn(finish))
     }
 }
 
 /// A message that is being synced to disk.
-pub(super) struct Finishing(JoinHandle<Result<nfs_compat::Result<Spooled>, NotDone>>);
+pub(super) struct PendingSpoolSync(JoinHandle<Result<nfs_compat::Result<Spooled>, NotRun>>);
 
-impl Finishing {
-    pub(super) async fn done(self) -> Result<Spooled, Trouble> {
-        Ok(self.0.await.map_err(|_| NotDone::Died)???)
+impl PendingSpoolSync {
+    pub(super) async fn wait(self) -> Result<Spooled, SyncError> {
+        Ok(self.0.await.map_err(|_| NotRun::Died)???)
     }
 }

@@ -5,27 +5,27 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dsync::imap::{Listed, Namespace, Space};
-use dsync::names::{Given, Naming, path};
-use dsync::source::{Mailbox, Status};
+use dsync::imap::{Namespace, SourceListEntry, SourceNamespaceKind};
+use dsync::names::{AssignedNames, SourceNaming, path};
+use dsync::source::{SourceMailbox, SourceStatus};
 
 /// The mailboxes and subscriptions of a source account.
 #[derive(Debug, Default)]
-pub(super) struct Survey {
-    pub(super) mailboxes: Vec<Mailbox>,
+pub(super) struct SourceSurvey {
+    pub(super) mailboxes: Vec<SourceMailbox>,
     /// Listed mailboxes whose status could not be fetched, each with the reason.
-    pub(super) refused: Vec<(Mailbox, String)>,
+    pub(super) refused: Vec<(SourceMailbox, String)>,
     /// Mailboxes outside the user's namespaces whose names look like the user's own.
-    pub(super) outside: Vec<LeftOut>,
+    pub(super) outside: Vec<SkippedMailbox>,
     /// Parts of a store that cannot be read. Any mailbox or message may be missing because of them.
-    pub(super) damage: Vec<LeftOut>,
+    pub(super) damage: Vec<SkippedMailbox>,
     /// The subscribed paths, or `None` if the source refuses to list them.
     pub(super) subscriptions: Option<BTreeSet<String>>,
 }
 
 /// A mailbox, or another part of the source, that the run skips.
 #[derive(Debug)]
-pub(super) struct LeftOut {
+pub(super) struct SkippedMailbox {
     pub(super) path: String,
     pub(super) why: String,
     /// True if skipping it is an error, because it may hold mail that exists nowhere else.
@@ -33,65 +33,74 @@ pub(super) struct LeftOut {
 }
 
 /// A server's NAMESPACE, LIST and LSUB results.
-pub(super) struct Lists {
+pub(super) struct ServerLists {
     pub(super) namespace: Namespace,
-    pub(super) mailboxes: Vec<Listed>,
-    pub(super) subscriptions: Option<Vec<Listed>>,
+    pub(super) mailboxes: Vec<SourceListEntry>,
+    pub(super) subscriptions: Option<Vec<SourceListEntry>>,
     pub(super) utf8: bool,
 }
 
-impl Lists {
+impl ServerLists {
     /// Builds a survey without mailbox statuses. With `takes_undeclared`, mailboxes outside every namespace
     /// are treated as personal.
-    pub(super) fn survey(&self, takes_undeclared: bool) -> Survey {
+    pub(super) fn survey(&self, takes_undeclared: bool) -> SourceSurvey {
         let naming = self.naming();
-        let levels = |listed: &Listed| naming.levels(&listed.wire, listed.separator);
-        let space = |listed: &Listed| match self.namespace.space_of(&listed.wire) {
-            Space::Undeclared if takes_undeclared => Space::Personal,
-            space @ (Space::Personal | Space::Shared | Space::SharedAtRoot | Space::Undeclared) => space,
+        let levels = |listed: &SourceListEntry| naming.levels(&listed.wire, listed.separator);
+        let space = |listed: &SourceListEntry| match self.namespace.kind_of(&listed.wire) {
+            SourceNamespaceKind::Undeclared if takes_undeclared => SourceNamespaceKind::Personal,
+            space @ (SourceNamespaceKind::Personal
+            | SourceNamespaceKind::Shared
+            | SourceNamespaceKind::SharedAtRoot
+            | SourceNamespaceKind::Undeclared) => space,
         };
         let subscriptions = self.subscriptions.as_ref().map(|all| {
-            let own = all.iter().filter(|listed| space(listed) == Space::Personal);
+            let own = all.iter().filter(|listed| space(listed) == SourceNamespaceKind::Personal);
             own.filter_map(levels).map(|levels| path(&levels)).collect()
         });
-        let mut survey = Survey { subscriptions, ..Survey::default() };
+        let mut survey = SourceSurvey { subscriptions, ..SourceSurvey::default() };
         let mut own = BTreeMap::new();
         for listed in self.mailboxes.iter().filter(|listed| !listed.is_empty_name) {
             let Some(levels) = levels(listed) else { continue };
             let left_out =
-                |why: &str, is_trouble| LeftOut { path: path(&levels), why: why.into(), is_trouble };
+                |why: &str, is_trouble| SkippedMailbox { path: path(&levels), why: why.into(), is_trouble };
             match space(listed) {
-                Space::Personal => {
+                SourceNamespaceKind::Personal => {
                     // Of two mailboxes with the same levels, the one in the main namespace keeps the name.
                     let is_secondary = !listed.wire.starts_with(naming.prefix.as_bytes());
-                    own.entry((levels, is_secondary, spelling(listed))).or_insert(listed);
+                    own.entry((levels, is_secondary, canonical_name(listed))).or_insert(listed);
                 }
-                Space::Shared => {}
-                Space::SharedAtRoot => {
+                SourceNamespaceKind::Shared => {}
+                SourceNamespaceKind::SharedAtRoot => {
                     survey.outside.push(left_out("a public mailbox, not the user's", false))
                 }
-                Space::Undeclared => {
+                SourceNamespaceKind::Undeclared => {
                     let why = "it is in no namespace of the server; copy it with --mailbox, or use --skip";
                     survey.outside.push(left_out(why, true));
                 }
             }
         }
-        let (mut given, mut paths) = (Given::default(), BTreeSet::new());
-        for ((levels, ..), Listed { wire, special_use, .. }) in own {
+        let (mut given, mut paths) = (AssignedNames::default(), BTreeSet::new());
+        for ((levels, ..), SourceListEntry { wire, special_use, .. }) in own {
             let mut path = path(&levels);
             while !paths.insert(path.clone()) {
                 path = format!("{path} [{}]", wire.escape_ascii());
             }
-            let (wire, name, special_use) = (wire.clone(), given.name(&levels), *special_use);
-            survey.mailboxes.push(Mailbox { wire, path, name, special_use, status: Status::default() });
+            let (wire, name, special_use) = (wire.clone(), given.assign(&levels), *special_use);
+            survey.mailboxes.push(SourceMailbox {
+                wire,
+                path,
+                name,
+                special_use,
+                status: SourceStatus::default(),
+            });
         }
         survey
     }
 
     /// Determines the server's naming scheme. If it declares no namespace and all mailboxes are below INBOX,
     /// that is taken as the prefix.
-    fn naming(&self) -> Naming {
-        let below = |listed: &Listed| {
+    fn naming(&self) -> SourceNaming {
+        let below = |listed: &SourceListEntry| {
             let separator = listed.separator?;
             let start = listed.wire.get(..6)?;
             (start[..5].eq_ignore_ascii_case(b"INBOX") && start[5] == separator as u8).then(|| start.to_vec())
@@ -103,12 +112,12 @@ impl Lists {
             .and_then(|first| below(first))
             .filter(|_| others.all(|listed| below(listed).is_some()));
         let prefix = self.namespace.own.first().cloned().or(guessed).unwrap_or_default();
-        Naming { prefix: String::from_utf8_lossy(&prefix).into_owned(), utf8: self.utf8 }
+        SourceNaming { prefix: String::from_utf8_lossy(&prefix).into_owned(), utf8: self.utf8 }
     }
 }
 
 /// Normalizes a name, ignoring the case of INBOX and a trailing separator.
-fn spelling(listed: &Listed) -> &[u8] {
+fn canonical_name(listed: &SourceListEntry) -> &[u8] {
     let bare = listed.separator.and_then(|separator| listed.wire.strip_suffix(&[separator as u8]));
     let bare = bare.unwrap_or(&listed.wire);
     if bare.eq_ignore_ascii_case(b"INBOX") { b"" } else { bare }

@@ -3,29 +3,29 @@
 //! Copying a view whole would copy most mail twice. Leaving it out would miss Gmail's archived mail, which is in All Mail alone.
 //! So a run copies the messages of a view that no other mailbox holds, and does so before it removes anything.
 
-use dsync::brain::views::{Elsewhere, Identities};
-use dsync::source::{Mailbox, Message};
+use dsync::brain::views::{Identities, IdentityCounts};
+use dsync::source::{SourceMailbox, SourceMessage};
 use model::SpecialUse;
 
-use super::{Run, Trouble};
+use super::{SyncError, SyncRun};
 
 /// The mailboxes that a view is compared with. They are read when the first view needs them.
 pub(super) struct Originals {
-    unread: Vec<Mailbox>,
-    read: Elsewhere,
+    unread: Vec<SourceMailbox>,
+    read: IdentityCounts,
     /// The path of a mailbox that the source refused in this run. Its messages would seem to be in the view alone.
     pub(super) refused: Option<String>,
 }
 
 impl Originals {
-    pub(super) fn new(mailboxes: Vec<Mailbox>, refused: Option<String>) -> Self {
-        Self { unread: mailboxes, read: Elsewhere::default(), refused }
+    pub(super) fn new(mailboxes: Vec<SourceMailbox>, refused: Option<String>) -> Self {
+        Self { unread: mailboxes, read: IdentityCounts::default(), refused }
     }
 }
 
-impl Run<'_> {
+impl SyncRun<'_> {
     /// Whether to treat a mailbox as a view. A mailbox selected with `--mailbox` is always copied in full.
-    pub(super) fn is_view(&self, mailbox: &Mailbox) -> bool {
+    pub(super) fn is_view(&self, mailbox: &SourceMailbox) -> bool {
         self.job.only.is_empty() && matches!(mailbox.special_use, Some(SpecialUse::All | SpecialUse::Flagged))
     }
 
@@ -33,15 +33,15 @@ impl Run<'_> {
     /// views.
     pub(super) async fn drop_duplicates(
         &mut self,
-        view: &Mailbox,
-        messages: &mut Vec<Message>,
+        view: &SourceMailbox,
+        messages: &mut Vec<SourceMessage>,
         originals: &mut Originals,
-    ) -> Result<(), Trouble> {
+    ) -> Result<(), SyncError> {
         if messages.is_empty() {
             originals.unread.push(view.clone());
             return Ok(());
         }
-        let incomparable = |path: &str| Trouble::Mailbox(format!("it cannot be compared with {path}"));
+        let incomparable = |path: &str| SyncError::Mailbox(format!("it cannot be compared with {path}"));
         if let Some(path) = &originals.refused {
             return Err(incomparable(path));
         }
@@ -49,7 +49,9 @@ impl Run<'_> {
         while let Some(original) = originals.unread.pop() {
             match self.identities(&original).await {
                 Ok(identities) => originals.read.add(&identities),
-                Err(Trouble::Mailbox(why)) => return Err(incomparable(&format!("{}: {why}", original.path))),
+                Err(SyncError::Mailbox(why)) => {
+                    return Err(incomparable(&format!("{}: {why}", original.path)));
+                }
                 Err(trouble) => return Err(trouble),
             }
         }
@@ -62,14 +64,14 @@ impl Run<'_> {
         Ok(())
     }
 
-    async fn identities(&mut self, mailbox: &Mailbox) -> Result<Identities, Trouble> {
+    async fn identities(&mut self, mailbox: &SourceMailbox) -> Result<Identities, SyncError> {
         loop {
             match self.source.identities(mailbox).await {
                 Ok(identities) => {
                     self.failures = 0;
                     return Ok(identities);
                 }
-                Err(trouble) => self.wait_after(trouble).await?,
+                Err(trouble) => self.back_off(trouble).await?,
             }
         }
     }

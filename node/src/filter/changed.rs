@@ -8,29 +8,29 @@ use message::header;
 use nfs_compat::Result;
 use store::spool::{Spool, Spooled};
 
-use super::Arrival;
+use super::DeliveryContext;
 use super::judging::read;
 use crate::asking::Services;
 
-const PIECE_BYTES: usize = 128 << 10;
+const CHUNK_BYTES: usize = 128 << 10;
 
 /// The edited copies of one message, one per distinct header.
 #[derive(Default)]
-pub(super) struct Changed(Mutex<Vec<Made>>);
+pub(super) struct EditedCopies(Mutex<Vec<EditedCopy>>);
 
-struct Made {
+struct EditedCopy {
     header: Arc<[u8]>,
     message: Arc<Spooled>,
 }
 
-impl Changed {
+impl EditedCopies {
     fn get(&self, header: &Arc<[u8]>) -> Option<Arc<Spooled>> {
         let made = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         made.iter().find(|made| made.header == *header).map(|made| Arc::clone(&made.message))
     }
 
     fn add(&self, header: Arc<[u8]>, message: Arc<Spooled>) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).push(Made { header, message });
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).push(EditedCopy { header, message });
     }
 }
 
@@ -38,7 +38,7 @@ impl Services {
     /// Returns the original message `came`, or a copy with its header replaced if `header` is given.
     pub(super) async fn with_header(
         &self,
-        arrival: &Arrival<'_>,
+        arrival: &DeliveryContext<'_>,
         came: &Arc<Spooled>,
         header: Option<&Arc<[u8]>>,
     ) -> Result<Arc<Spooled>, Refused> {
@@ -61,7 +61,7 @@ impl Services {
     /// an edited header.
     pub(super) async fn with_header_to_send(
         &self,
-        arrival: &Arrival<'_>,
+        arrival: &DeliveryContext<'_>,
         came: &Arc<Spooled>,
         header: Option<&Arc<[u8]>>,
     ) -> Result<Arc<Spooled>, Refused> {
@@ -80,7 +80,7 @@ fn write(spool: &Spool, came: &Spooled, header: &[u8]) -> Result<Spooled> {
     message.write(header)?;
     let mut at = header::header_len(&read(came, false)?) as u64;
     while at < came.size {
-        let piece = came.read(at, PIECE_BYTES)?;
+        let piece = came.read(at, CHUNK_BYTES)?;
         if piece.is_empty() {
             break;
         }
@@ -114,7 +114,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_long_message_with_another_header_has_all_of_its_body() {
+    fn replacing_the_header_of_a_long_message_keeps_the_whole_body() {
         let home = tempfile::tempdir().unwrap();
         let spool = Spool::open(Arc::new(DiskFs::new()), home.path(), 1, 1);
         let (header, body) = ("A: b\r\n".repeat(10_000) + "\r\n", b"hello\r\n".repeat(50_000));

@@ -7,9 +7,9 @@
 //!   on. An interrupted delivery that is retried is not treated as a duplicate of itself.
 
 use account::door::Append;
-use account::remembered::{Key, Memory};
+use account::remembered::{SieveHistoryEntry, SieveHistoryKey};
 use session::Envelope;
-use sieve::{Remembered, Store};
+use sieve::{ExpiringKey, Store};
 
 use crate::time;
 
@@ -18,13 +18,13 @@ const DONE_S: i64 = 7 * 86_400;
 
 /// Derives the history keys for the steps of one delivery.
 #[derive(Clone)]
-pub(super) struct Steps {
+pub(super) struct StepKeys {
     content: String,
     delivery: String,
     recipient: String,
 }
 
-impl Steps {
+impl StepKeys {
     pub(super) fn of(append: &Append, envelope: &Envelope) -> Self {
         let content = append.messages.first().map(|message| message.body.received.to_string());
         let delivery = append.delivery.map(|key| key.0.to_string());
@@ -35,26 +35,26 @@ impl Steps {
         }
     }
 
-    fn step(&self, what: &str, place: &str) -> Key {
+    fn step(&self, what: &str, place: &str) -> SieveHistoryKey {
         sieve::Key::of(&[what, &self.content, &self.delivery, &self.recipient, place]).0
     }
 
     /// The key of the whole delivery.
-    pub(super) fn message(&self) -> Key {
+    pub(super) fn message(&self) -> SieveHistoryKey {
         self.step("message", "")
     }
 
-    pub(super) fn stored(&self, store: &Store) -> Key {
+    pub(super) fn stored(&self, store: &Store) -> SieveHistoryKey {
         self.step("store", store.mailbox.as_str())
     }
 
-    pub(super) fn sent_on(&self, to: &str) -> Key {
+    pub(super) fn redirected(&self, to: &str) -> SieveHistoryKey {
         self.step("redirect", to)
     }
 
     /// The in-progress marker for `key`. It is stored while this delivery has created `key` but has not
     /// completed its actions.
-    pub(super) fn begun(&self, key: Key) -> Key {
+    pub(super) fn in_progress(&self, key: SieveHistoryKey) -> SieveHistoryKey {
         let mut begun = self.step("begun", &format!("{:x}", u128::from_le_bytes(key)));
         // The first byte selects the history list. Using the same list makes the two writes atomic.
         begun[0] = key[0];
@@ -64,56 +64,57 @@ impl Steps {
 
 /// The history entries that one evaluation adds.
 #[derive(Default)]
-pub(super) struct Claims(Vec<Claim>);
+pub(super) struct HistoryClaims(Vec<HistoryClaim>);
 
-struct Claim {
-    memory: Memory,
+struct HistoryClaim {
+    memory: SieveHistoryEntry,
     /// True if no other message had recorded this key.
     is_new: bool,
 }
 
-impl Claims {
-    pub(super) fn add(&mut self, remembered: Remembered, is_new: bool) {
+impl HistoryClaims {
+    pub(super) fn add(&mut self, remembered: ExpiringKey, is_new: bool) {
         let seconds = i64::try_from(remembered.seconds).unwrap_or(i64::MAX);
-        let memory = Memory { key: remembered.key.0, until_s: time::unix_s().saturating_add(seconds) };
-        self.0.push(Claim { memory, is_new });
+        let memory =
+            SieveHistoryEntry { key: remembered.key.0, until_s: time::unix_s().saturating_add(seconds) };
+        self.0.push(HistoryClaim { memory, is_new });
     }
 
     pub(super) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    pub(super) fn all(&self) -> Vec<Memory> {
+    pub(super) fn all(&self) -> Vec<SieveHistoryEntry> {
         self.0.iter().map(|claim| claim.memory).collect()
     }
 
     /// All entries, each new one followed by its in-progress marker. A full history evicts the oldest entry,
     /// so the marker must come second.
-    pub(super) fn begun(&self, steps: &Steps) -> Vec<Memory> {
-        let new = |claim: &Claim| claim.is_new.then(|| done(steps.begun(claim.memory.key)));
+    pub(super) fn with_markers(&self, steps: &StepKeys) -> Vec<SieveHistoryEntry> {
+        let new = |claim: &HistoryClaim| claim.is_new.then(|| done(steps.in_progress(claim.memory.key)));
         self.0.iter().flat_map(|claim| [Some(claim.memory), new(claim)]).flatten().collect()
     }
 
     /// Updates that remove the in-progress markers.
-    pub(super) fn over(&self, steps: &Steps) -> Vec<Memory> {
-        self.new_keys().map(|key| forgotten(steps.begun(key))).collect()
+    pub(super) fn clear_markers(&self, steps: &StepKeys) -> Vec<SieveHistoryEntry> {
+        self.new_keys().map(|key| forgotten(steps.in_progress(key))).collect()
     }
 
     /// Updates that remove the new entries and their markers after a failure, so that the next message is
     /// evaluated afresh.
-    pub(super) fn given_up(&self, steps: &Steps) -> Vec<Memory> {
-        self.new_keys().flat_map(|key| [forgotten(key), forgotten(steps.begun(key))]).collect()
+    pub(super) fn roll_back(&self, steps: &StepKeys) -> Vec<SieveHistoryEntry> {
+        self.new_keys().flat_map(|key| [forgotten(key), forgotten(steps.in_progress(key))]).collect()
     }
 
-    fn new_keys(&self) -> impl Iterator<Item = Key> {
+    fn new_keys(&self) -> impl Iterator<Item = SieveHistoryKey> {
         self.0.iter().filter(|claim| claim.is_new).map(|claim| claim.memory.key)
     }
 }
 
-pub(super) fn done(step: Key) -> Memory {
-    Memory { key: step, until_s: time::unix_s() + DONE_S }
+pub(super) fn done(step: SieveHistoryKey) -> SieveHistoryEntry {
+    SieveHistoryEntry { key: step, until_s: time::unix_s() + DONE_S }
 }
 
-pub(super) fn forgotten(key: Key) -> Memory {
-    Memory { key, until_s: 0 }
+pub(super) fn forgotten(key: SieveHistoryKey) -> SieveHistoryEntry {
+    SieveHistoryEntry { key, until_s: 0 }
 }

@@ -27,57 +27,57 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use account::door::{Append, NewMessage};
-use account::remembered::{Key, Memory};
+use account::remembered::{SieveHistoryEntry, SieveHistoryKey};
 use account::{Refused, Request, Snapshot};
 use anyhow::Result;
-use codec::imap::Names;
+use codec::imap::MailboxNaming;
 use model::{DeliveryKey, Flag, MailboxName};
 use nfs_compat::Fs;
 use session::Envelope;
 use session::refused::{self, LmtpReply};
-use sieve::{Action, Letter, Store};
+use sieve::{Action, GeneratedMail, Store};
 
 use crate::asking::Services;
 use crate::protocols;
 use crate::registry::Account;
 use crate::time;
-use changed::Changed;
-use judging::{Case, Compiled, Judged, SENT_ON_FIELD, Trouble};
-use memory::{Claims, Steps, done, forgotten};
-use operators::Operators;
+use changed::EditedCopies;
+use judging::{REDIRECT_FIELD, ScriptCache, ScriptWarning, SieveEvaluation, SieveInput};
+use memory::{HistoryClaims, StepKeys, done, forgotten};
+use operators::GlobalScripts;
 use outgoing::Outgoing;
-pub use report::Report;
-use seldom::Seldom;
-use submission::{Submission, Unsent};
-use turns::Turn;
-pub use turns::Turns;
+pub use report::DeliveryReport;
+use seldom::SieveLogLimiter;
+use submission::{Submission, SubmissionError};
+use turns::EvaluationGuard;
+pub use turns::SieveLocks;
 
 /// Time limit for all redirects of one message. A node that forwarded the delivery waits five minutes.
-const REDIRECTS_WITHIN: Duration = Duration::from_secs(240);
+const REDIRECTS_TIMEOUT: Duration = Duration::from_secs(240);
 /// Time limit for all auto-replies and notifications for one message. The delivering MTA waits for them.
-const LETTERS_WITHIN: Duration = Duration::from_secs(10);
+const AUTO_REPLIES_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Node-wide Sieve settings and caches.
 pub struct Filter {
-    compiled: Arc<Compiled>,
-    operators: Arc<Operators>,
+    compiled: Arc<ScriptCache>,
+    operators: Arc<GlobalScripts>,
     submission: Option<Submission>,
-    said: Seldom,
+    said: SieveLogLimiter,
     delimiter: Arc<str>,
-    names: Names,
+    names: MailboxNaming,
     host: Arc<str>,
     /// Header fields that scripts may not edit.
     protected: Arc<[String]>,
 }
 
 /// Why a message was not accepted.
-pub enum Untaken {
+pub enum DeliveryError {
     Refused(Refused),
     /// The LMTP reply for a Sieve `reject` or a failed redirect.
     Told(LmtpReply),
 }
 
-impl Untaken {
+impl DeliveryError {
     pub fn reply(&self) -> LmtpReply {
         match self {
             Self::Refused(why) => refused::lmtp(why),
@@ -86,57 +86,63 @@ impl Untaken {
     }
 }
 
-impl From<Refused> for Untaken {
+impl From<Refused> for DeliveryError {
     fn from(why: Refused) -> Self {
         Self::Refused(why)
     }
 }
 
 /// The state of one message's delivery to one account.
-struct Arrival<'a> {
+struct DeliveryContext<'a> {
     account: &'a Arc<Account>,
     append: Append,
     envelope: &'a Envelope,
-    steps: Steps,
-    changed: Changed,
+    steps: StepKeys,
+    changed: EditedCopies,
     /// The name of the active script, for logging.
     script: Option<String>,
-    report: &'a Report,
+    report: &'a DeliveryReport,
 }
 
-impl Arrival<'_> {
-    fn is_done(&self, step: Key) -> bool {
+impl DeliveryContext<'_> {
+    fn is_done(&self, step: SieveHistoryKey) -> bool {
         let snapshot = self.account.snapshot();
-        snapshot.is_some_and(|snapshot| snapshot.scripts.remembered.holds(step, time::unix_s()))
+        snapshot.is_some_and(|snapshot| snapshot.scripts.remembered.contains(step, time::unix_s()))
     }
 }
 
 /// A redirect address, with the edited header if there is one.
-struct SentOn {
+struct RedirectTarget {
     to: String,
     header: Option<Arc<[u8]>>,
 }
 
 /// The actions to execute for a message.
-struct Plan {
+struct DeliveryPlan {
     stores: Vec<Store>,
-    redirects: Vec<SentOn>,
-    letters: Vec<Letter>,
-    claims: Claims,
+    redirects: Vec<RedirectTarget>,
+    letters: Vec<GeneratedMail>,
+    claims: HistoryClaims,
 }
 
 impl Filter {
     pub fn new(config: &config::Config, host: &str, fs: Arc<dyn Fs>) -> Result<Self> {
         Ok(Self {
             compiled: Arc::default(),
-            operators: Arc::new(Operators::read(&config.sieve, fs)?),
+            operators: Arc::new(GlobalScripts::read(&config.sieve, fs)?),
             submission: config.sieve.submission.as_ref().map(|to| Submission::new(to)),
-            said: Seldom::default(),
+            said: SieveLogLimiter::default(),
             delimiter: config.mail.recipient_delimiter.as_str().into(),
             names: protocols::names(config),
             host: host.into(),
             // Protect the redirect field, or a loop between two users could go undetected.
-            protected: config.sieve.protected_headers.iter().cloned().chain([SENT_ON_FIELD.into()]).collect(),
+            protected: config
+                .sieve
+                .protected_headers
+                .iter()
+                .cloned()
+                .chain([REDIRECT_FIELD.into()])
+                .collect(),
         })
     }
 }
@@ -144,55 +150,68 @@ impl Filter {
 impl Services {
     /// Delivers a message to an open account, running its Sieve scripts. Without an envelope no script runs,
     /// because it would see a null sender.
-    pub async fn take_in(
+    pub async fn deliver_filtered(
         &self,
         account: &Arc<Account>,
         append: Append,
         envelope: Option<&Envelope>,
-        report: &Report,
-    ) -> Result<(), Untaken> {
-        self.take_as_said(account, append, envelope, report).await.map_err(|why| self.quotas.worded(why))
+        report: &DeliveryReport,
+    ) -> Result<(), DeliveryError> {
+        self.filter_and_store(account, append, envelope, report)
+            .await
+            .map_err(|why| self.quotas.apply_tempfail(why))
     }
 
-    async fn take_as_said(
+    async fn filter_and_store(
         &self,
         account: &Arc<Account>,
         append: Append,
         envelope: Option<&Envelope>,
-        report: &Report,
-    ) -> Result<(), Untaken> {
+        report: &DeliveryReport,
+    ) -> Result<(), DeliveryError> {
         let snapshot = account.snapshot();
         let script = snapshot.as_ref().and_then(|snapshot| snapshot.scripts.activated.clone());
-        let has_scripts = script.is_some() || self.filter.operators.have_some_for_all();
+        let has_scripts = script.is_some() || self.filter.operators.has_before_or_after();
         let Some(envelope) = envelope.filter(|_| has_scripts) else {
             let mailbox = append.mailbox.clone();
-            account.ask(Request::Append(append)).await?;
+            account.request(Request::Append(append)).await?;
             report.stored(&mailbox);
             return Ok(());
         };
-        let steps = Steps::of(&append, envelope);
-        let arrival =
-            Arrival { account, append, envelope, steps, changed: Changed::default(), script, report };
-        let judged = self.judge(&arrival, snapshot).await?;
-        if !judged.depends_on_memory() {
-            return self.carry_out(&arrival, judged, None).await;
+        let steps = StepKeys::of(&append, envelope);
+        let arrival = DeliveryContext {
+            account,
+            append,
+            envelope,
+            steps,
+            changed: EditedCopies::default(),
+            script,
+            report,
+        };
+        let judged = self.evaluate_scripts(&arrival, snapshot).await?;
+        if !judged.depends_on_history() {
+            return self.apply_actions(&arrival, judged, None).await;
         }
         // The MTA may resend this message during a redirect, or two copies may arrive at once. Evaluate again
         // under the locks, so that the second sees the history that the first has committed.
-        let _in_hand = account.filtering.take(arrival.steps.message()).await;
-        let turn = account.filtering.decide().await;
-        let judged = self.judge(&arrival, account.snapshot()).await?;
-        self.carry_out(&arrival, judged, Some(turn)).await
+        let _in_hand = account.filtering.lock_message(arrival.steps.message()).await;
+        let turn = account.filtering.lock_evaluation().await;
+        let judged = self.evaluate_scripts(&arrival, account.snapshot()).await?;
+        self.apply_actions(&arrival, judged, Some(turn)).await
     }
 
     /// Evaluates the scripts on a volume I/O thread.
-    async fn judge(&self, arrival: &Arrival<'_>, snapshot: Option<Arc<Snapshot>>) -> Result<Judged, Untaken> {
-        let unavailable = |why: String| Untaken::Refused(Refused::Unavailable(why));
+    async fn evaluate_scripts(
+        &self,
+        arrival: &DeliveryContext<'_>,
+        snapshot: Option<Arc<Snapshot>>,
+    ) -> Result<SieveEvaluation, DeliveryError> {
+        let unavailable = |why: String| DeliveryError::Refused(Refused::Unavailable(why));
         let body = arrival.append.messages.first().map(|message| Arc::clone(&message.body));
         let (Some(snapshot), Some(body)) = (snapshot, body) else {
             return Err(unavailable("the account was closed".into()));
         };
-        let case = Case {
+        let case = SieveInput {
             user: arrival.account.user.clone(),
             body,
             snapshot,
@@ -207,66 +226,70 @@ impl Services {
             now_s: time::unix_s(),
             zone_minutes: time::zone_minutes(),
         };
-        let judged = self.threads.run(move || case.judge()).await;
+        let judged = self.threads.run(move || case.evaluate()).await;
         judged.map_err(|why| unavailable(why.to_string()))?.map_err(|error| unavailable(error.to_string()))
     }
 
     /// Executes the actions in order: store, commit the history, release the evaluation lock, redirect, send
     /// auto-replies.
-    async fn carry_out(
+    async fn apply_actions(
         &self,
-        arrival: &Arrival<'_>,
-        judged: Judged,
-        turn: Option<Turn<'_>>,
-    ) -> Result<(), Untaken> {
-        let Plan { stores, redirects, letters, claims } = self.plan(arrival, judged)?;
-        let stored = self.put_all(arrival, &stores).await?;
+        arrival: &DeliveryContext<'_>,
+        judged: SieveEvaluation,
+        turn: Option<EvaluationGuard<'_>>,
+    ) -> Result<(), DeliveryError> {
+        let DeliveryPlan { stores, redirects, letters, claims } = self.plan_actions(arrival, judged)?;
+        let stored = self.store_copies(arrival, &stores).await?;
         let is_sent_on = !redirects.is_empty();
-        let memories = if is_sent_on { claims.begun(&arrival.steps) } else { claims.all() };
-        let written = self.remember(arrival, memories).await;
+        let memories = if is_sent_on { claims.with_markers(&arrival.steps) } else { claims.all() };
+        let written = self.record_history(arrival, memories).await;
         drop(turn);
         // Without a history entry, the sender would get an auto-reply to every message.
         let letters = if written.is_ok() { letters } else { Vec::new() };
         if is_sent_on {
             written?;
-            let sent = self.send_on(arrival, &stores, &redirects).await;
-            let memories: Vec<Memory> = match &sent {
+            let sent = self.send_redirects(arrival, &stores, &redirects).await;
+            let memories: Vec<SieveHistoryEntry> = match &sent {
                 // A crash after this update can lose an auto-reply but cannot duplicate one.
                 Ok(last) => {
                     let last = last.filter(|_| !letters.is_empty());
-                    claims.over(&arrival.steps).into_iter().chain(last.map(done)).collect()
+                    claims.clear_markers(&arrival.steps).into_iter().chain(last.map(done)).collect()
                 }
                 // The MTA may retry after the delivery keys have expired, so record the completed stores.
                 Err(_) => {
                     let stored = stored.into_iter().map(done);
-                    claims.given_up(&arrival.steps).into_iter().chain(stored).collect()
+                    claims.roll_back(&arrival.steps).into_iter().chain(stored).collect()
                 }
             };
-            self.note(arrival, memories).await;
+            self.record_history_best_effort(arrival, memories).await;
             sent?;
         }
-        let mut memories = self.write_all(arrival, letters).await;
+        let mut memories = self.send_auto_replies(arrival, letters).await;
         if arrival.append.delivery.is_none() {
             // Without a delivery key, a later message with the same bytes would look like a retry. Clear the
             // recorded steps.
             let steps = stores.iter().map(|store| arrival.steps.stored(store));
-            let steps = steps.chain(redirects.iter().map(|redirect| arrival.steps.sent_on(&redirect.to)));
+            let steps = steps.chain(redirects.iter().map(|redirect| arrival.steps.redirected(&redirect.to)));
             memories.extend(steps.filter(|step| arrival.is_done(*step)).map(forgotten));
         }
-        self.note(arrival, memories).await;
+        self.record_history_best_effort(arrival, memories).await;
         Ok(())
     }
 
     /// Builds the plan from the script's actions. Logs and drops those that cannot be executed.
-    fn plan(&self, arrival: &Arrival<'_>, judged: Judged) -> Result<Plan, Untaken> {
-        let Judged { actions, mut claims, troubles, was_sent_on } = judged;
-        for Trouble { path, text } in troubles {
+    fn plan_actions(
+        &self,
+        arrival: &DeliveryContext<'_>,
+        judged: SieveEvaluation,
+    ) -> Result<DeliveryPlan, DeliveryError> {
+        let SieveEvaluation { actions, mut claims, troubles, was_sent_on } = judged;
+        for ScriptWarning { path, text } in troubles {
             match path {
                 Some(path) => {
                     let script = format!("Sieve script {} for {}", path.display(), arrival.account.user);
-                    self.say_about(arrival, &script, &text);
+                    self.warn_script(arrival, &script, &text);
                 }
-                None => self.say(arrival, &text),
+                None => self.warn_active_script(arrival, &text),
             }
         }
         let (mut stores, mut redirects, mut letters) = (Vec::new(), Vec::new(), Vec::new());
@@ -281,11 +304,11 @@ impl Services {
                     });
                     stores.push(store);
                 }
-                Action::Redirect { to, header } => redirects.push(SentOn { to, header }),
+                Action::Redirect { to, header } => redirects.push(RedirectTarget { to, header }),
                 Action::Write(letter) => letters.push(letter),
                 Action::Reject(reason) => {
                     arrival.report.action("reject");
-                    return Err(Untaken::Told(rejected(&reason)));
+                    return Err(DeliveryError::Told(rejected(&reason)));
                 }
             }
         }
@@ -295,26 +318,35 @@ impl Services {
         let stays = match &self.filter.submission {
             _ if redirects.is_empty() => None,
             None => Some("cannot redirect: [sieve] has no submission"),
-            Some(_) if was_sent_on => Some("redirect loop: this message was redirected before, and it came back"),
+            Some(_) if was_sent_on => {
+                Some("redirect loop: this message was redirected before, and it came back")
+            }
             Some(_) => None,
         };
         if let Some(why) = stays {
-            self.say(arrival, &format!("{why}; messages stay in INBOX"));
+            self.warn_active_script(arrival, &format!("{why}; messages stay in INBOX"));
             redirects.clear();
             keep(&mut stores);
         }
         if self.filter.submission.is_none() && !letters.is_empty() {
-            self.say(arrival, "cannot send auto-replies or notifications: [sieve] has no submission");
+            self.warn_active_script(
+                arrival,
+                "cannot send auto-replies or notifications: [sieve] has no submission",
+            );
             letters.clear();
         }
         letters.iter().filter_map(|letter| letter.remembered).for_each(|answer| claims.add(answer, true));
-        Ok(Plan { stores, redirects, letters, claims })
+        Ok(DeliveryPlan { stores, redirects, letters, claims })
     }
 
     /// Stores the message in each mailbox that does not have it yet, and returns the completed steps. Once
     /// one copy is stored, exceeding the quota does not bounce the message. It can still cause a temporary
     /// failure.
-    async fn put_all(&self, arrival: &Arrival<'_>, stores: &[Store]) -> Result<Vec<Key>, Refused> {
+    async fn store_copies(
+        &self,
+        arrival: &DeliveryContext<'_>,
+        stores: &[Store],
+    ) -> Result<Vec<SieveHistoryKey>, Refused> {
         let (mut stored, mut is_there) = (Vec::new(), false);
         for store in stores {
             let step = arrival.steps.stored(store);
@@ -323,20 +355,20 @@ impl Services {
                 is_there = true;
                 continue;
             }
-            match self.put(arrival, store).await {
+            match self.store_or_keep(arrival, store).await {
                 Ok(()) => {
                     is_there = true;
                     stored.push(step);
                 }
                 Err(why @ Refused::OverQuota { .. }) if is_there && !self.quotas.full_tempfail => {
                     let name = store.mailbox.as_str();
-                    self.say(
+                    self.warn_active_script(
                         arrival,
                         &format!("a message was stored in another mailbox, but not in {name}: {why}"),
                     );
                 }
                 Err(why) => {
-                    self.note(arrival, stored.into_iter().map(done).collect()).await;
+                    self.record_history_best_effort(arrival, stored.into_iter().map(done).collect()).await;
                     return Err(why);
                 }
             }
@@ -345,18 +377,21 @@ impl Services {
     }
 
     /// Stores the message in the requested mailbox, or in INBOX if that mailbox cannot take it.
-    async fn put(&self, arrival: &Arrival<'_>, store: &Store) -> Result<(), Refused> {
-        let refused = match self.put_there(arrival, store).await {
+    async fn store_or_keep(&self, arrival: &DeliveryContext<'_>, store: &Store) -> Result<(), Refused> {
+        let refused = match self.store_in_mailbox(arrival, store).await {
             Ok(()) => return Ok(()),
-            Err(refused) if is_about_place(&refused) => refused,
+            Err(refused) if is_mailbox_error(&refused) => refused,
             Err(refused) => return Err(refused),
         };
         let name = store.mailbox.as_str();
-        self.say(arrival, &format!("a message could not be put into {name}, and is in INBOX: {refused}"));
-        self.put_there(arrival, &Store { header: store.header.clone(), ..kept() }).await
+        self.warn_active_script(
+            arrival,
+            &format!("a message could not be put into {name}, and is in INBOX: {refused}"),
+        );
+        self.store_in_mailbox(arrival, &Store { header: store.header.clone(), ..implicit_keep() }).await
     }
 
-    async fn put_there(&self, arrival: &Arrival<'_>, store: &Store) -> Result<(), Refused> {
+    async fn store_in_mailbox(&self, arrival: &DeliveryContext<'_>, store: &Store) -> Result<(), Refused> {
         let mut delivery = append(&arrival.append, store);
         // A mailbox created in the shared namespace would hide other users' mailboxes.
         let shared = self.sharing.as_ref();
@@ -364,27 +399,27 @@ impl Services {
         for message in &mut delivery.messages {
             message.body = self.with_header(arrival, &message.body, store.header.as_ref()).await?;
         }
-        arrival.account.ask(Request::Append(delivery)).await?;
+        arrival.account.request(Request::Append(delivery)).await?;
         arrival.report.stored(&store.mailbox);
         Ok(())
     }
 
     /// Redirects the message, and keeps it in INBOX if an address is permanently refused. If the last
     /// redirect succeeds, returns its step, which is not yet recorded.
-    async fn send_on(
+    async fn send_redirects(
         &self,
-        arrival: &Arrival<'_>,
+        arrival: &DeliveryContext<'_>,
         stores: &[Store],
-        redirects: &[SentOn],
-    ) -> Result<Option<Key>, Untaken> {
+        redirects: &[RedirectTarget],
+    ) -> Result<Option<SieveHistoryKey>, DeliveryError> {
         let (Some(submission), Some(message)) = (&self.filter.submission, arrival.append.messages.first())
         else {
             return Ok(None);
         };
         let (mut stays, mut last) = (false, None);
-        let until = time::now() + REDIRECTS_WITHIN;
-        for (index, SentOn { to, header }) in redirects.iter().enumerate() {
-            let step = arrival.steps.sent_on(to);
+        let until = time::now() + REDIRECTS_TIMEOUT;
+        for (index, RedirectTarget { to, header }) in redirects.iter().enumerate() {
+            let step = arrival.steps.redirected(to);
             if arrival.is_done(step) {
                 continue;
             }
@@ -394,19 +429,19 @@ impl Services {
                 Ok(()) => {
                     arrival.report.action(format!("redirect {to}"));
                     if index + 1 < redirects.len() {
-                        self.note(arrival, vec![done(step)]).await;
+                        self.record_history_best_effort(arrival, vec![done(step)]).await;
                     } else {
                         last = Some(step);
                     }
                 }
-                Err(Unsent::Never(why)) => {
+                Err(SubmissionError::Never(why)) => {
                     stays = true;
-                    self.say(
+                    self.warn_active_script(
                         arrival,
                         &format!("a message could not be redirected to {to}, and is in INBOX: {why}"),
                     );
                 }
-                Err(Unsent::Later(why) | Unsent::Unknown(why)) => {
+                Err(SubmissionError::Later(why) | SubmissionError::Unknown(why)) => {
                     tracing::warn!(
                         user = arrival.account.user,
                         to,
@@ -414,34 +449,41 @@ impl Services {
                         "cannot redirect a message now; the delivery is deferred"
                     );
                     let text = "Message could not be sent on, try again".to_owned();
-                    return Err(Untaken::Told(LmtpReply { code: 451, enhanced: "4.3.0", text }));
+                    return Err(DeliveryError::Told(LmtpReply { code: 451, enhanced: "4.3.0", text }));
                 }
             }
         }
         if stays && !stores.iter().any(|store| store.mailbox.is_inbox()) {
-            self.put(arrival, &kept()).await?;
+            self.store_or_keep(arrival, &implicit_keep()).await?;
         }
         Ok(last)
     }
 
     /// Sends auto-replies and notifications. Returns updates that remove the history of unsent replies, so
     /// that the next message triggers them again.
-    async fn write_all(&self, arrival: &Arrival<'_>, letters: Vec<Letter>) -> Vec<Memory> {
+    async fn send_auto_replies(
+        &self,
+        arrival: &DeliveryContext<'_>,
+        letters: Vec<GeneratedMail>,
+    ) -> Vec<SieveHistoryEntry> {
         let mut unanswered = Vec::new();
         let Some(submission) = &self.filter.submission else { return unanswered };
-        let until = time::now() + LETTERS_WITHIN;
-        for Letter { to, message, remembered } in letters {
-            match submission.send("", &to, Outgoing::written(self, message), until).await {
+        let until = time::now() + AUTO_REPLIES_TIMEOUT;
+        for GeneratedMail { to, message, remembered } in letters {
+            match submission.send("", &to, Outgoing::generated(self, message), until).await {
                 Ok(()) => {
                     let action = if remembered.is_some() { "vacation" } else { "notify" };
                     arrival.report.action(format!("{action} {to}"));
                 }
-                Err(Unsent::Later(why) | Unsent::Never(why)) => {
-                    self.say(arrival, &format!("a message to {to} could not be sent: {why}"));
+                Err(SubmissionError::Later(why) | SubmissionError::Never(why)) => {
+                    self.warn_active_script(arrival, &format!("a message to {to} could not be sent: {why}"));
                     unanswered.extend(remembered.map(|answer| forgotten(answer.key.0)));
                 }
-                Err(Unsent::Unknown(why)) => {
-                    self.say(arrival, &format!("a message to {to} may not have been sent: {why}"));
+                Err(SubmissionError::Unknown(why)) => {
+                    self.warn_active_script(
+                        arrival,
+                        &format!("a message to {to} may not have been sent: {why}"),
+                    );
                 }
             }
         }
@@ -449,48 +491,56 @@ impl Services {
     }
 
     /// Commits history updates. After a success, the next evaluation sees them.
-    async fn remember(&self, arrival: &Arrival<'_>, memories: Vec<Memory>) -> Result<(), Refused> {
+    async fn record_history(
+        &self,
+        arrival: &DeliveryContext<'_>,
+        memories: Vec<SieveHistoryEntry>,
+    ) -> Result<(), Refused> {
         if memories.is_empty() {
             return Ok(());
         }
-        let written = arrival.account.ask(Request::Remember(memories)).await.map(drop);
+        let written = arrival.account.request(Request::Remember(memories)).await.map(drop);
         if let Err(why) = &written {
             tracing::warn!(user = arrival.account.user, %why, "cannot record the Sieve history; the script's actions may be repeated");
         }
         written
     }
 
-    /// Like [`Services::remember`], but ignores failure, because the message is already committed.
-    async fn note(&self, arrival: &Arrival<'_>, memories: Vec<Memory>) {
-        drop(self.remember(arrival, memories).await);
+    /// Like [`Services::record_history`], but ignores failure, because the message is already committed.
+    async fn record_history_best_effort(
+        &self,
+        arrival: &DeliveryContext<'_>,
+        memories: Vec<SieveHistoryEntry>,
+    ) {
+        drop(self.record_history(arrival, memories).await);
     }
 
-    fn say(&self, arrival: &Arrival<'_>, what: &str) {
+    fn warn_active_script(&self, arrival: &DeliveryContext<'_>, what: &str) {
         let user = &arrival.account.user;
         let script = match &arrival.script {
             Some(script) => format!("Sieve script \"{script}\" of {user}"),
             None => format!("the operator's Sieve scripts for {user}"),
         };
-        self.say_about(arrival, &script, what);
+        self.warn_script(arrival, &script, what);
     }
 
     /// Logs a script warning, at most once an hour for the same account and text.
-    fn say_about(&self, arrival: &Arrival<'_>, script: &str, what: &str) {
-        if let Some(what) = self.filter.said.anew(arrival.account.id, what, time::now()) {
+    fn warn_script(&self, arrival: &DeliveryContext<'_>, script: &str, what: &str) {
+        if let Some(what) = self.filter.said.admit(arrival.account.id, what, time::now()) {
             tracing::warn!("{script}: {what}");
         }
     }
 }
 
 /// The default action: store in INBOX.
-fn kept() -> Store {
+fn implicit_keep() -> Store {
     let (flags, keywords, header) = Default::default();
     Store { mailbox: MailboxName::inbox(), create: true, flags, keywords, header }
 }
 
 fn keep(stores: &mut Vec<Store>) {
     if !stores.iter().any(|store| store.mailbox.is_inbox()) {
-        stores.push(kept());
+        stores.push(implicit_keep());
     }
 }
 
@@ -516,7 +566,7 @@ fn append(delivered: &Append, store: &Store) -> Append {
 }
 
 /// Whether another mailbox of the account might still accept the message.
-fn is_about_place(refused: &Refused) -> bool {
+fn is_mailbox_error(refused: &Refused) -> bool {
     match refused {
         Refused::NoMailbox(_)
         | Refused::MailboxGone

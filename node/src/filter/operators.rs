@@ -17,39 +17,39 @@ use sieve::Script;
 /// File name suffix of the scripts in `sieve.global`.
 const ENDING: &str = ".sieve";
 
-pub(super) struct Operators {
+pub(super) struct GlobalScripts {
     fs: Arc<dyn Fs>,
     /// Scripts that run before the user's script, in order.
-    before: Vec<Loaded>,
-    after: Vec<Loaded>,
+    before: Vec<WatchedScript>,
+    after: Vec<WatchedScript>,
     global: Option<PathBuf>,
     /// Keyed by the name used in `include :global`.
-    included: Mutex<HashMap<String, Arc<Loaded>>>,
+    included: Mutex<HashMap<String, Arc<WatchedScript>>>,
 }
 
 /// A compiled global script and its path.
-pub(super) struct Ran {
+pub(super) struct GlobalScript {
     pub script: Script,
     pub path: PathBuf,
 }
 
-struct Loaded {
+struct WatchedScript {
     path: PathBuf,
-    current: Mutex<Current>,
+    current: Mutex<LoadedScript>,
 }
 
-struct Current {
+struct LoadedScript {
     script: Script,
-    seen: Seen,
+    seen: ScriptStamp,
 }
 
 /// A file's modification time and size, for detecting changes. `None` if `stat` fails.
-type Seen = Option<(SystemTime, u64)>;
+type ScriptStamp = Option<(SystemTime, u64)>;
 
-impl Operators {
+impl GlobalScripts {
     pub(super) fn read(config: &config::Sieve, fs: Arc<dyn Fs>) -> Result<Self> {
-        let all = |paths: &[PathBuf], key: &'static str| -> Result<Vec<Loaded>> {
-            paths.iter().map(|path| Loaded::read(&*fs, path).context(key)).collect()
+        let all = |paths: &[PathBuf], key: &'static str| -> Result<Vec<WatchedScript>> {
+            paths.iter().map(|path| WatchedScript::read(&*fs, path).context(key)).collect()
         };
         let (before, after) = (all(&config.before, "sieve.before")?, all(&config.after, "sieve.after")?);
         let mut included = HashMap::new();
@@ -58,8 +58,9 @@ impl Operators {
                 let Some(name) = entry.name.to_str().and_then(|name| name.strip_suffix(ENDING)) else {
                     continue;
                 };
-                if is_name(name) {
-                    let loaded = Loaded::read(&*fs, &directory.join(&entry.name)).context("sieve.global")?;
+                if is_valid_name(name) {
+                    let loaded =
+                        WatchedScript::read(&*fs, &directory.join(&entry.name)).context("sieve.global")?;
                     included.insert(name.to_owned(), Arc::new(loaded));
                 }
             }
@@ -68,73 +69,75 @@ impl Operators {
     }
 
     /// Whether any script runs for every user.
-    pub(super) fn have_some_for_all(&self) -> bool {
+    pub(super) fn has_before_or_after(&self) -> bool {
         !(self.before.is_empty() && self.after.is_empty())
     }
 
-    pub(super) fn before(&self) -> Vec<Ran> {
-        self.before.iter().map(|loaded| loaded.now(&*self.fs)).collect()
+    pub(super) fn before(&self) -> Vec<GlobalScript> {
+        self.before.iter().map(|loaded| loaded.latest(&*self.fs)).collect()
     }
 
-    pub(super) fn after(&self) -> Vec<Ran> {
-        self.after.iter().map(|loaded| loaded.now(&*self.fs)).collect()
+    pub(super) fn after(&self) -> Vec<GlobalScript> {
+        self.after.iter().map(|loaded| loaded.latest(&*self.fs)).collect()
     }
 
     /// Resolves `include :global`. Fails if the script exists but cannot be loaded.
     pub(super) fn included(&self, name: &str) -> Result<Option<Script>, String> {
-        let Some(directory) = self.global.as_ref().filter(|_| is_name(name)) else { return Ok(None) };
+        let Some(directory) = self.global.as_ref().filter(|_| is_valid_name(name)) else { return Ok(None) };
         let path = directory.join(format!("{name}{ENDING}"));
         if matches!(self.fs.exists(&path), Ok(false)) {
-            self.known().remove(name);
+            self.lock_included().remove(name);
             return Ok(None);
         }
-        let known = self.known().get(name).cloned();
+        let known = self.lock_included().get(name).cloned();
         let loaded = match known {
             Some(loaded) => loaded,
             None => {
-                let loaded = Loaded::read(&*self.fs, &path).map_err(|error| format!("{error:#}"))?;
-                Arc::clone(self.known().entry(name.to_owned()).or_insert_with(|| Arc::new(loaded)))
+                let loaded = WatchedScript::read(&*self.fs, &path).map_err(|error| format!("{error:#}"))?;
+                Arc::clone(self.lock_included().entry(name.to_owned()).or_insert_with(|| Arc::new(loaded)))
             }
         };
-        Ok(Some(loaded.now(&*self.fs).script))
+        Ok(Some(loaded.latest(&*self.fs).script))
     }
 
-    fn known(&self) -> MutexGuard<'_, HashMap<String, Arc<Loaded>>> {
+    fn lock_included(&self) -> MutexGuard<'_, HashMap<String, Arc<WatchedScript>>> {
         self.included.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// Whether a script name is safe to use in a file name.
-fn is_name(name: &str) -> bool {
+fn is_valid_name(name: &str) -> bool {
     !name.is_empty() && !name.starts_with('.') && !name.contains(|c: char| c == '/' || c.is_control())
 }
 
-impl Loaded {
+impl WatchedScript {
     fn read(fs: &dyn Fs, path: &Path) -> Result<Self> {
         // Take the stamp before reading, so that a concurrent change is detected later.
-        let seen = look(fs, path);
+        let seen = file_stamp(fs, path);
         let script = read(fs, path)?;
-        Ok(Self { path: path.to_owned(), current: Mutex::new(Current { script, seen }) })
+        Ok(Self { path: path.to_owned(), current: Mutex::new(LoadedScript { script, seen }) })
     }
 
-    fn now(&self, fs: &dyn Fs) -> Ran {
+    fn latest(&self, fs: &dyn Fs) -> GlobalScript {
         let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
-        let seen = look(fs, &self.path);
+        let seen = file_stamp(fs, &self.path);
         if seen != current.seen {
             match read(fs, &self.path) {
                 Ok(script) => {
                     tracing::info!("Sieve script {} was reloaded", self.path.display());
                     current.script = script;
                 }
-                Err(error) => tracing::error!("cannot reload a Sieve script; keeping the previous version: {error:#}"),
+                Err(error) => {
+                    tracing::error!("cannot reload a Sieve script; keeping the previous version: {error:#}")
+                }
             }
             current.seen = seen;
         }
-        Ran { script: current.script.clone(), path: self.path.clone() }
+        GlobalScript { script: current.script.clone(), path: self.path.clone() }
     }
 }
 
-fn look(fs: &dyn Fs, path: &Path) -> Seen {
+fn file_stamp(fs: &dyn Fs, path: &Path) -> ScriptStamp {
     fs.metadata(path).map(|metadata| (metadata.modified, metadata.length)).ok()
 }
 
@@ -150,12 +153,12 @@ mod tests {
 
     use super::*;
 
-    fn read(config: &config::Sieve) -> Result<Operators, String> {
-        Operators::read(config, Arc::new(DiskFs::new())).map_err(|error| format!("{error:#}"))
+    fn read(config: &config::Sieve) -> Result<GlobalScripts, String> {
+        GlobalScripts::read(config, Arc::new(DiskFs::new())).map_err(|error| format!("{error:#}"))
     }
 
     #[test]
-    fn a_script_that_is_missing_or_has_mistakes_is_named_before_the_node_starts() {
+    fn a_missing_or_invalid_script_is_reported_at_startup() {
         let home = tempfile::tempdir().unwrap();
         let path = |name: &str| home.path().join(name);
         std::fs::write(path("bad.sieve"), "keep;\nmagic;").unwrap();
@@ -174,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn scripts_that_others_include_come_change_and_go_with_their_files() {
+    fn included_scripts_follow_changes_to_their_files() {
         let home = tempfile::tempdir().unwrap();
         let path = home.path().join("spam.sieve");
         let config = config::Sieve { global: Some(home.path().to_owned()), ..config::Sieve::default() };

@@ -8,16 +8,16 @@ use std::sync::{Mutex, PoisonError};
 use model::MailboxName;
 use session::Envelope;
 
-use super::Untaken;
+use super::DeliveryError;
 
 /// Collects the steps of a delivery as they are completed.
 #[derive(Default)]
-pub struct Report {
+pub struct DeliveryReport {
     mailboxes: Mutex<Vec<String>>,
     actions: Mutex<Vec<String>>,
 }
 
-impl Report {
+impl DeliveryReport {
     pub(super) fn stored(&self, mailbox: &MailboxName) {
         push(&self.mailboxes, mailbox.to_string());
     }
@@ -27,7 +27,7 @@ impl Report {
         push(&self.actions, action.into());
     }
 
-    pub fn log(self, user: &str, envelope: Option<&Envelope>, outcome: &Result<(), Untaken>) {
+    pub fn log(self, user: &str, envelope: Option<&Envelope>, outcome: &Result<(), DeliveryError>) {
         let joined = |list: Mutex<Vec<String>>| {
             let list = list.into_inner().unwrap_or_else(PoisonError::into_inner);
             (!list.is_empty()).then(|| list.join(", "))
@@ -39,7 +39,7 @@ impl Report {
         };
         let reply = why.reply();
         let reply = format!("{} {}", reply.code, reply.enhanced);
-        let why = if let Untaken::Refused(why) = why { Some(why.to_string()) } else { None };
+        let why = if let DeliveryError::Refused(why) = why { Some(why.to_string()) } else { None };
         tracing::info!(user, from, message_id, mailbox, sieve, reply, why, "message refused");
     }
 }

@@ -7,30 +7,30 @@ use std::time::{Duration, Instant};
 
 use model::AccountId;
 
-const EVERY: Duration = Duration::from_secs(3600);
+const REPEAT_INTERVAL: Duration = Duration::from_secs(3600);
 /// Maximum tracked warnings. If none has expired at this limit, the table is cleared.
-const SAID_MAX: usize = 10_000;
+const ENTRIES_MAX: usize = 10_000;
 /// Maximum length of a warning, in characters.
 const LENGTH_MAX: usize = 500;
 
 #[derive(Default)]
-pub(super) struct Seldom(Mutex<HashMap<(AccountId, String), Instant>>);
+pub(super) struct SieveLogLimiter(Mutex<HashMap<(AccountId, String), Instant>>);
 
-impl Seldom {
+impl SieveLogLimiter {
     /// Returns the sanitized text and records it, unless it was already logged for this account in the last
     /// hour.
-    pub(super) fn anew(&self, account: AccountId, what: &str, now: Instant) -> Option<String> {
+    pub(super) fn admit(&self, account: AccountId, what: &str, now: Instant) -> Option<String> {
         let shown = |letter: char| if letter.is_control() { ' ' } else { letter };
         let what: String = what.chars().take(LENGTH_MAX).map(shown).collect();
         let mut said = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if said.len() >= SAID_MAX {
-            said.retain(|_, at| now.saturating_duration_since(*at) < EVERY);
+        if said.len() >= ENTRIES_MAX {
+            said.retain(|_, at| now.saturating_duration_since(*at) < REPEAT_INTERVAL);
         }
-        if said.len() >= SAID_MAX {
+        if said.len() >= ENTRIES_MAX {
             said.clear();
         }
         let last = said.insert((account, what.clone()), now);
-        let is_old = last.is_some_and(|at| now.saturating_duration_since(at) < EVERY);
+        let is_old = last.is_some_and(|at| now.saturating_duration_since(at) < REPEAT_INTERVAL);
         if let Some(last) = last.filter(|_| is_old) {
             said.insert((account, what.clone()), last);
         }
@@ -43,21 +43,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_same_is_said_once_an_hour_and_account() {
-        let (seldom, now) = (Seldom::default(), crate::time::now());
+    fn a_warning_is_logged_once_an_hour_per_account() {
+        let (seldom, now) = (SieveLogLimiter::default(), crate::time::now());
         let [ada, bob] = ["ada", "bob"].map(|user| AccountId::derive("roost", user, 0));
         for (account, what) in [(ada, "x"), (ada, "y"), (bob, "x")] {
-            assert_eq!(seldom.anew(account, what, now).as_deref(), Some(what));
+            assert_eq!(seldom.admit(account, what, now).as_deref(), Some(what));
         }
-        assert_eq!(seldom.anew(ada, "x", now + EVERY / 2), None);
-        assert!(seldom.anew(ada, "x", now + EVERY).is_some());
+        assert_eq!(seldom.admit(ada, "x", now + REPEAT_INTERVAL / 2), None);
+        assert!(seldom.admit(ada, "x", now + REPEAT_INTERVAL).is_some());
     }
 
     #[test]
-    fn what_a_script_says_is_one_short_line() {
+    fn a_warning_is_cut_to_one_short_line() {
         let ada = AccountId::derive("roost", "ada", 0);
         let long = format!("a\r\nb\u{1b}{}", "c".repeat(1 << 20));
-        let said = Seldom::default().anew(ada, &long, crate::time::now()).unwrap();
+        let said = SieveLogLimiter::default().admit(ada, &long, crate::time::now()).unwrap();
         assert!(said.starts_with("a  b cc") && said.len() == LENGTH_MAX, "{said}");
     }
 }

@@ -21,15 +21,15 @@ use super::outgoing::Outgoing;
 use crate::time;
 
 /// Time limit from connecting until the MTA accepts DATA.
-const OPENING_WITHIN: Duration = Duration::from_secs(30);
+const ENVELOPE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time limit for the content and its reply. An MTA may scan a message for a long time, and giving up early
 /// causes duplicates, so RFC 5321 §4.5.3.2.6 recommends ten minutes. However, a node that forwarded the
 /// delivery waits only five.
-const TAKING_WITHIN: Duration = Duration::from_secs(200);
+const DATA_TIMEOUT: Duration = Duration::from_secs(200);
 /// A timeout marks the MTA as unresponsive if the wait was at least this long.
-const PATIENCE: Duration = Duration::from_secs(5);
+const UNRESPONSIVE_AFTER: Duration = Duration::from_secs(5);
 /// How long an unresponsive MTA is not contacted.
-const SILENT_FOR: Duration = Duration::from_secs(60);
+const BACKOFF: Duration = Duration::from_secs(60);
 /// Maximum length of a reply line. RFC 5321 §4.5.3.1.5 specifies 512.
 const LINE_BYTES_MAX: u64 = 4096;
 /// Maximum lines in one reply.
@@ -44,7 +44,7 @@ pub(super) struct Submission {
 
 /// Why a message was not sent. Each variant holds the MTA's reply or the local reason.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Unsent {
+pub(super) enum SubmissionError {
     /// A temporary failure.
     Later(String),
     Never(String),
@@ -53,11 +53,11 @@ pub(super) enum Unsent {
 }
 
 /// The text of an SMTP reply, without status codes.
-struct Said {
+struct MtaReply {
     lines: Vec<String>,
 }
 
-impl Said {
+impl MtaReply {
     fn offers(&self, extension: &str) -> bool {
         let first =
             |line: &String| line.split(' ').next().is_some_and(|word| word.eq_ignore_ascii_case(extension));
@@ -77,27 +77,27 @@ impl Submission {
         recipient: &str,
         message: Outgoing<'_>,
         until: Instant,
-    ) -> Result<(), Unsent> {
+    ) -> Result<(), SubmissionError> {
         let silent = || format!("{} did not answer in time", self.to);
-        if self.is_silent(time::now()) {
-            return Err(Unsent::Later(silent()));
+        if self.is_backing_off(time::now()) {
+            return Err(SubmissionError::Later(silent()));
         }
-        let opened = self.within(OPENING_WITHIN, until, self.open(sender, recipient)).await;
-        let mut line = opened.unwrap_or_else(|| Err(Unsent::Later(silent())))?;
+        let opened = self.within(ENVELOPE_TIMEOUT, until, self.open(sender, recipient)).await;
+        let mut line = opened.unwrap_or_else(|| Err(SubmissionError::Later(silent())))?;
         let taking = async {
             line.send(message).await?;
-            line.listen().await
+            line.read_reply().await
         };
-        let taken = self.within(TAKING_WITHIN, until, taking).await;
-        taken.unwrap_or_else(|| Err(Unsent::Unknown(silent())))?;
+        let taken = self.within(DATA_TIMEOUT, until, taking).await;
+        taken.unwrap_or_else(|| Err(SubmissionError::Unknown(silent())))?;
         // The message is accepted, so the reply to QUIT does not matter.
         let _ = line.0.write_all(b"QUIT\r\n").await;
         Ok(())
     }
 
-    fn is_silent(&self, now: Instant) -> bool {
+    fn is_backing_off(&self, now: Instant) -> bool {
         let silent_at = *self.silent_at.lock().unwrap_or_else(PoisonError::into_inner);
-        silent_at.is_some_and(|at| now.saturating_duration_since(at) < SILENT_FOR)
+        silent_at.is_some_and(|at| now.saturating_duration_since(at) < BACKOFF)
     }
 
     /// Runs `step` for at most `limit`, and not past `until`. Returns `None` on timeout.
@@ -105,94 +105,102 @@ impl Submission {
         let left = limit.min(until.saturating_duration_since(time::now()));
         let done = tokio::time::timeout(left, step).await.ok();
         // Do not blame the MTA if earlier steps left it too little time.
-        if done.is_none() && left >= limit.min(PATIENCE) {
+        if done.is_none() && left >= limit.min(UNRESPONSIVE_AFTER) {
             *self.silent_at.lock().unwrap_or_else(PoisonError::into_inner) = Some(time::now());
         }
         done
     }
 
     /// Connects and sends the commands up to and including DATA.
-    async fn open(&self, sender: &str, recipient: &str) -> Result<Line, Unsent> {
+    async fn open(&self, sender: &str, recipient: &str) -> Result<SmtpConnection, SubmissionError> {
         let is_bad = |address: &str| address.chars().any(|c| c.is_control() || matches!(c, '<' | '>'));
         if is_bad(sender) || is_bad(recipient) {
-            return Err(Unsent::Never("an address has characters that SMTP cannot carry".to_owned()));
+            return Err(SubmissionError::Never(
+                "an address has characters that SMTP cannot carry".to_owned(),
+            ));
         }
         #[expect(clippy::disallowed_methods, reason = "the one socket to the MTA")]
         let connected = TcpStream::connect(&self.to).await;
-        let stream = connected.map_err(|error| Unsent::Later(format!("{}: {error}", self.to)))?;
-        let address = stream.local_addr().map_err(|error| Unsent::Later(error.to_string()))?;
-        let mut line = Line(BufReader::new(stream));
-        line.listen().await?;
+        let stream = connected.map_err(|error| SubmissionError::Later(format!("{}: {error}", self.to)))?;
+        let address = stream.local_addr().map_err(|error| SubmissionError::Later(error.to_string()))?;
+        let mut line = SmtpConnection(BufReader::new(stream));
+        line.read_reply().await?;
         // The node name means nothing outside the cluster, so use an address literal (RFC 5321 §4.1.3).
         let host = match address.ip() {
             std::net::IpAddr::V4(ip) => format!("[{ip}]"),
             std::net::IpAddr::V6(ip) => format!("[IPv6:{ip}]"),
         };
-        let offers = line.say(&format!("EHLO {host}")).await?;
+        let offers = line.command(&format!("EHLO {host}")).await?;
         let mut parameters = String::new();
         if offers.offers("8BITMIME") {
             parameters.push_str(" BODY=8BITMIME");
         }
         if !(sender.is_ascii() && recipient.is_ascii()) {
             if !offers.offers("SMTPUTF8") {
-                return Err(Unsent::Never("the MTA does not support non-ASCII addresses (SMTPUTF8)".to_owned()));
+                return Err(SubmissionError::Never(
+                    "the MTA does not support non-ASCII addresses (SMTPUTF8)".to_owned(),
+                ));
             }
             parameters.push_str(" SMTPUTF8");
         }
-        line.say(&format!("MAIL FROM:<{sender}>{parameters}")).await?;
-        line.say(&format!("RCPT TO:<{recipient}>")).await?;
-        line.say("DATA").await?;
+        line.command(&format!("MAIL FROM:<{sender}>{parameters}")).await?;
+        line.command(&format!("RCPT TO:<{recipient}>")).await?;
+        line.command("DATA").await?;
         Ok(line)
     }
 }
 
-struct Line(BufReader<TcpStream>);
+struct SmtpConnection(BufReader<TcpStream>);
 
-impl Line {
-    async fn say(&mut self, command: &str) -> Result<Said, Unsent> {
-        self.0.write_all(format!("{command}\r\n").as_bytes()).await.map_err(lost)?;
-        self.listen().await
+impl SmtpConnection {
+    async fn command(&mut self, command: &str) -> Result<MtaReply, SubmissionError> {
+        self.0.write_all(format!("{command}\r\n").as_bytes()).await.map_err(connection_lost)?;
+        self.read_reply().await
     }
 
     /// Reads one reply. Fails unless it is 2xx or 3xx.
-    async fn listen(&mut self) -> Result<Said, Unsent> {
+    async fn read_reply(&mut self) -> Result<MtaReply, SubmissionError> {
         let mut lines = Vec::new();
         loop {
             let mut octets = Vec::new();
-            (&mut self.0).take(LINE_BYTES_MAX).read_until(b'\n', &mut octets).await.map_err(lost)?;
+            (&mut self.0)
+                .take(LINE_BYTES_MAX)
+                .read_until(b'\n', &mut octets)
+                .await
+                .map_err(connection_lost)?;
             if !octets.ends_with(b"\n") || lines.len() >= LINES_MAX {
-                return Err(Unsent::Later("the MTA hung up or sent an overlong reply".to_owned()));
+                return Err(SubmissionError::Later("the MTA hung up or sent an overlong reply".to_owned()));
             }
             let text = String::from_utf8_lossy(&octets).trim_end().to_owned();
             let is_last = text.as_bytes().get(3) != Some(&b'-');
             lines.push(text.get(4..).unwrap_or_default().to_owned());
             if is_last {
                 return match text.as_bytes().first() {
-                    Some(b'2' | b'3') => Ok(Said { lines }),
-                    Some(b'5') => Err(Unsent::Never(text)),
-                    Some(_) | None => Err(Unsent::Later(text)),
+                    Some(b'2' | b'3') => Ok(MtaReply { lines }),
+                    Some(b'5') => Err(SubmissionError::Never(text)),
+                    Some(_) | None => Err(SubmissionError::Later(text)),
                 };
             }
         }
     }
 
     /// Sends the message and the terminating dot.
-    async fn send(&mut self, mut message: Outgoing<'_>) -> Result<(), Unsent> {
+    async fn send(&mut self, mut message: Outgoing<'_>) -> Result<(), SubmissionError> {
         let (mut converter, mut stuffer) = (Converter::default(), DotStuffer::new());
-        while let Some(piece) = message.next().await.map_err(Unsent::Later)? {
+        while let Some(piece) = message.next().await.map_err(SubmissionError::Later)? {
             let (mut wire, mut out) = (Vec::with_capacity(piece.len()), BytesMut::new());
             converter.push(&piece, &mut wire);
             stuffer.push(&wire, &mut out);
-            self.0.write_all(&out).await.map_err(lost)?;
+            self.0.write_all(&out).await.map_err(connection_lost)?;
         }
         let mut end = BytesMut::new();
         stuffer.finish(&mut end);
-        self.0.write_all(&end).await.map_err(lost)
+        self.0.write_all(&end).await.map_err(connection_lost)
     }
 }
 
-fn lost(error: std::io::Error) -> Unsent {
-    Unsent::Later(format!("the connection to the MTA broke: {error}"))
+fn connection_lost(error: std::io::Error) -> SubmissionError {
+    SubmissionError::Later(format!("the connection to the MTA broke: {error}"))
 }
 
 #[cfg(test)]
@@ -203,10 +211,10 @@ mod tests {
     async fn an_mta_that_hangs_is_left_alone_for_a_minute() {
         let (submission, now) = (Submission::new("mx:25"), time::now());
         let (short, hangs) = (Duration::from_millis(1), std::future::pending::<()>);
-        assert_eq!(submission.within(TAKING_WITHIN, now, hangs()).await, None);
-        assert!(!submission.is_silent(time::now()), "there was no time left to wait for it");
-        assert_eq!(submission.within(short, now + SILENT_FOR, hangs()).await, None);
-        assert!(submission.is_silent(time::now()));
-        assert!(!submission.is_silent(time::now() + SILENT_FOR));
+        assert_eq!(submission.within(DATA_TIMEOUT, now, hangs()).await, None);
+        assert!(!submission.is_backing_off(time::now()), "there was no time left to wait for it");
+        assert_eq!(submission.within(short, now + BACKOFF, hangs()).await, None);
+        assert!(submission.is_backing_off(time::now()));
+        assert!(!submission.is_backing_off(time::now() + BACKOFF));
     }
 }

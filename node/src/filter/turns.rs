@@ -9,52 +9,52 @@
 use std::collections::HashSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use account::remembered::Key;
+use account::remembered::SieveHistoryKey;
 use tokio::sync::Notify;
 
 /// The Sieve locks of one account.
 #[derive(Default)]
-pub struct Turns {
+pub struct SieveLocks {
     deciding: tokio::sync::Mutex<()>,
-    in_hand: Mutex<HashSet<Key>>,
+    in_hand: Mutex<HashSet<SieveHistoryKey>>,
     /// Notified when a message's lock is released.
     over: Notify,
 }
 
 /// Held from script evaluation until the history is committed.
-pub(super) type Turn<'a> = tokio::sync::MutexGuard<'a, ()>;
+pub(super) type EvaluationGuard<'a> = tokio::sync::MutexGuard<'a, ()>;
 
 /// Held for the whole delivery of one message.
-pub(super) struct InHand<'a> {
-    turns: &'a Turns,
-    message: Key,
+pub(super) struct DeliveryGuard<'a> {
+    turns: &'a SieveLocks,
+    message: SieveHistoryKey,
 }
 
-impl Turns {
+impl SieveLocks {
     /// Locks a message, waiting for any other delivery of it to finish.
-    pub(super) async fn take(&self, message: Key) -> InHand<'_> {
+    pub(super) async fn lock_message(&self, message: SieveHistoryKey) -> DeliveryGuard<'_> {
         loop {
             // Subscribe before checking, so that no release is missed.
             let over = self.over.notified();
-            if self.in_hand().insert(message) {
-                return InHand { turns: self, message };
+            if self.locked_messages().insert(message) {
+                return DeliveryGuard { turns: self, message };
             }
             over.await;
         }
     }
 
-    pub(super) async fn decide(&self) -> Turn<'_> {
+    pub(super) async fn lock_evaluation(&self) -> EvaluationGuard<'_> {
         self.deciding.lock().await
     }
 
-    fn in_hand(&self) -> MutexGuard<'_, HashSet<Key>> {
+    fn locked_messages(&self) -> MutexGuard<'_, HashSet<SieveHistoryKey>> {
         self.in_hand.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Drop for InHand<'_> {
+impl Drop for DeliveryGuard<'_> {
     fn drop(&mut self) {
-        self.turns.in_hand().remove(&self.message);
+        self.turns.locked_messages().remove(&self.message);
         self.turns.over.notify_waiters();
     }
 }
@@ -66,12 +66,12 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_message_that_comes_again_waits_for_itself_and_no_other_does() {
-        let turns = Turns::default();
-        let first = turns.take([1; 16]).await;
-        let mut again = std::pin::pin!(turns.take([1; 16]));
+    async fn a_resent_message_waits_for_its_first_attempt_without_blocking_others() {
+        let turns = SieveLocks::default();
+        let first = turns.lock_message([1; 16]).await;
+        let mut again = std::pin::pin!(turns.lock_message([1; 16]));
         assert!(again.as_mut().now_or_never().is_none());
-        drop(turns.take([2; 16]).await);
+        drop(turns.lock_message([2; 16]).await);
         assert!(again.as_mut().now_or_never().is_none());
         drop(first);
         again.await;

@@ -15,14 +15,14 @@ pub(super) struct Rule {
 
 #[derive(Clone, Copy)]
 pub(super) enum Limit {
-    Bytes(Number),
-    Messages(Number),
+    Bytes(QuotaValue),
+    Messages(QuotaValue),
     /// Usage is not counted.
     Ignored,
 }
 
 #[derive(Clone, Copy)]
-pub(super) enum Number {
+pub(super) enum QuotaValue {
     Plain(u64),
     /// A percentage of the account's limit.
     Percent(u64),
@@ -30,9 +30,9 @@ pub(super) enum Number {
 
 impl Rule {
     /// Parses the value of the user database field `key`.
-    pub(super) fn read(key: &str, text: &str) -> Result<Self, String> {
+    pub(super) fn parse(key: &str, text: &str) -> Result<Self, String> {
         let text = text.trim();
-        let setting = |number: Result<Number, String>, limit: fn(Number) -> Limit| {
+        let setting = |number: Result<QuotaValue, String>, limit: fn(QuotaValue) -> Limit| {
             number.map(|number| Self { mailbox: None, limits: vec![limit(number)] })
         };
         match key {
@@ -49,38 +49,40 @@ impl Rule {
             }
             name => Some(MailboxName::new(name).map_err(|error| error.to_string())?),
         };
-        let limits = limits.split(':').map(|limit| Limit::read(limit, mailbox.is_some()));
+        let limits = limits.split(':').map(|limit| Limit::parse(limit, mailbox.is_some()));
         Ok(Self { limits: limits.collect::<Result<_, _>>()?, mailbox })
     }
 }
 
 impl Limit {
     /// Parses one limit. `is_more` is true in a mailbox rule, where the value is an extra allowance.
-    fn read(text: &str, is_more: bool) -> Result<Self, String> {
+    fn parse(text: &str, is_more: bool) -> Result<Self, String> {
         let (name, number) = text.split_once('=').unwrap_or((text, ""));
         let number = |unit| match number.strip_prefix('+') {
             Some(_) if !is_more => Err("+ is allowed only in a rule for a single mailbox".to_owned()),
-            more => counted(more.unwrap_or(number), unit, is_more),
+            more => parse_number(more.unwrap_or(number), unit, is_more),
         };
         match name {
             "ignore" => Ok(Self::Ignored),
             "storage" => number(1 << 10).map(Self::Bytes),
             "bytes" => number(1).map(Self::Bytes),
             "messages" => number(1).map(Self::Messages),
-            name => {
-                Err(format!("unknown limit {name:?}: use storage, bytes, messages or ignore"))
-            }
+            name => Err(format!("unknown limit {name:?}: use storage, bytes, messages or ignore")),
         }
     }
 }
 
 /// Parses the value of a Dovecot 2.4 setting.
-fn size(text: &str) -> Result<Number, String> {
-    if text.eq_ignore_ascii_case("unlimited") { Ok(Number::Plain(0)) } else { counted(text, 1, false) }
+fn size(text: &str) -> Result<QuotaValue, String> {
+    if text.eq_ignore_ascii_case("unlimited") {
+        Ok(QuotaValue::Plain(0))
+    } else {
+        parse_number(text, 1, false)
+    }
 }
 
 /// Parses a number with an optional suffix. Without one, the number is multiplied by `unit`.
-fn counted(text: &str, unit: u64, or_percent: bool) -> Result<Number, String> {
+fn parse_number(text: &str, unit: u64, or_percent: bool) -> Result<QuotaValue, String> {
     let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
     let (number, suffix) = text.split_at(digits);
     let wrong = || format!("{text:?} is not a number with an optional suffix B, K, M, G or T");
@@ -93,9 +95,9 @@ fn counted(text: &str, unit: u64, or_percent: bool) -> Result<Number, String> {
         "G" | "GB" | "GIB" => 1 << 30,
         "T" | "TB" | "TIB" => 1 << 40,
         // Dovecot's configuration files escape % by doubling it.
-        "%" | "%%" if or_percent => return Ok(Number::Percent(number)),
+        "%" | "%%" if or_percent => return Ok(QuotaValue::Percent(number)),
         "%" | "%%" => return Err("a percentage is allowed only in a rule for a single mailbox".to_owned()),
         _ => return Err(wrong()),
     };
-    number.checked_mul(unit).map(Number::Plain).ok_or_else(|| format!("{text:?} is too large"))
+    number.checked_mul(unit).map(QuotaValue::Plain).ok_or_else(|| format!("{text:?} is too large"))
 }

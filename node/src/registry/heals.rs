@@ -2,7 +2,7 @@
 
 use std::any::Any;
 
-use account::spilled::Unreadable;
+use account::spilled::PageUnreadable;
 use account::{Owner, Reader};
 
 use super::{Account, lock};
@@ -18,16 +18,16 @@ impl Account {
 
     /// Discards the in-memory state and cached pages after a panic, so that the next owner starts from the
     /// volume.
-    pub(super) fn start_over(&self, why: &(dyn Any + Send)) {
-        if !why.is::<Unreadable>() {
+    pub(super) fn reset_after_panic(&self, why: &(dyn Any + Send)) {
+        if !why.is::<PageUnreadable>() {
             tracing::error!(user = %self.user, account = %self.id, "bug: the owner panicked; the account will be reopened from disk");
         }
-        caches::forget_pages(&*self.shared.fs, &self.shared.caches, self.id);
-        self.forget();
+        caches::invalidate_pages(&*self.shared.fs, &self.shared.caches, self.id);
+        self.mark_closed();
     }
 
     /// Whether a reader has recorded a read failure that the owner has not processed.
-    pub(super) fn has_unread(&self) -> bool {
-        lock(&self.reader).as_ref().is_some_and(Reader::has_unread)
+    pub(super) fn has_read_failures(&self) -> bool {
+        lock(&self.reader).as_ref().is_some_and(Reader::has_read_failures)
     }
 }

@@ -9,18 +9,18 @@ use model::AccountId;
 use tokio::sync::oneshot;
 
 use super::{Account, Registry, lock};
-use crate::users::Place;
+use crate::users::AccountLocation;
 
 /// Time limit for an account to finish its work and write-back.
-const CLOSED_WITHIN: Duration = Duration::from_secs(10);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Registry {
     /// Pauses a bucket's accounts and waits for their work in progress. Returns how many are open.
-    pub async fn hold(&self, bucket: u16) -> usize {
+    pub async fn pause_bucket(&self, bucket: u16) -> usize {
         let accounts = {
             let mut accounts = lock(&self.open);
             accounts.leaving.insert(bucket);
-            accounts.of(bucket)
+            accounts.in_bucket(bucket)
         };
         let holding = accounts.iter().map(|account| {
             let (sender, held) = oneshot::channel();
@@ -34,7 +34,7 @@ impl Registry {
 
     /// Closes the account if its user name or location has changed, so that the next use reopens it. Returns
     /// the old user name, which may still have sessions.
-    pub async fn rename(&self, id: AccountId, user: &str, place: &Place) -> Option<String> {
+    pub async fn rename(&self, id: AccountId, user: &str, place: &AccountLocation) -> Option<String> {
         let is_other = |account: &&Arc<Account>| account.user != user || account.place != *place;
         let other = || lock(&self.open).open.get(&id).filter(is_other).cloned();
         other()?;
@@ -54,7 +54,7 @@ impl Registry {
         let (sender, closed) = oneshot::channel();
         account.schedule(|queue| queue.close = Some(sender));
         // An account cannot close during a handover or while its volume hangs.
-        if !matches!(tokio::time::timeout(CLOSED_WITHIN, closed).await, Ok(Ok(()))) {
+        if !matches!(tokio::time::timeout(CLOSE_TIMEOUT, closed).await, Ok(Ok(()))) {
             return Err("the account cannot be closed now".to_owned());
         }
         let done = work.await;
@@ -63,7 +63,7 @@ impl Registry {
             accounts.open.remove(&account.id);
         }
         drop(accounts);
-        account.leave();
+        account.mark_moved();
         Ok(done)
     }
 
@@ -75,18 +75,18 @@ impl Registry {
     }
 
     /// Whether an account in this paused bucket is waiting for committed changes to appear on the volume.
-    pub fn is_looking(&self, bucket: u16) -> bool {
-        lock(&self.open).of(bucket).iter().any(|account| account.opening.left().is_some())
+    pub fn is_retrying_open(&self, bucket: u16) -> bool {
+        lock(&self.open).in_bucket(bucket).iter().any(|account| account.opening.time_left().is_some())
     }
 
     /// Buckets with an account that is open, or about to be.
-    pub fn used(&self) -> BTreeSet<u16> {
+    pub fn used_buckets(&self) -> BTreeSet<u16> {
         lock(&self.open).open.keys().map(|id| id.bucket()).collect()
     }
 
     /// Returns those of `buckets` that have no open or opening account, and blocks opening in them until
-    /// [`Self::free`].
-    pub fn hold_unused(&self, buckets: &BTreeSet<u16>) -> BTreeSet<u16> {
+    /// [`Self::unblock`].
+    pub fn block_unused(&self, buckets: &BTreeSet<u16>) -> BTreeSet<u16> {
         let mut accounts = lock(&self.open);
         let used: BTreeSet<u16> = accounts.open.keys().map(|id| id.bucket()).collect();
         let unused: BTreeSet<u16> = buckets.difference(&used).copied().collect();
@@ -95,28 +95,28 @@ impl Registry {
     }
 
     /// Allows accounts in these buckets to be opened again, if this node still owns them.
-    pub fn free(&self, buckets: &BTreeSet<u16>) {
+    pub fn unblock(&self, buckets: &BTreeSet<u16>) {
         lock(&self.open).leaving.retain(|bucket| !buckets.contains(bucket));
     }
 
     /// Removes a bucket's accounts after a successful handover.
-    pub fn let_go(&self, bucket: u16) {
+    pub fn release_bucket(&self, bucket: u16) {
         let gone = {
             let mut accounts = lock(&self.open);
             accounts.leaving.remove(&bucket);
-            let gone = accounts.of(bucket);
+            let gone = accounts.in_bucket(bucket);
             accounts.open.retain(|id, _| id.bucket() != bucket);
             gone
         };
-        gone.iter().for_each(|account| account.leave());
+        gone.iter().for_each(|account| account.mark_moved());
     }
 
     /// Resumes a bucket's accounts after a cancelled handover.
-    pub fn go_on(&self, bucket: u16) {
+    pub fn resume_bucket(&self, bucket: u16) {
         let accounts = {
             let mut accounts = lock(&self.open);
             accounts.leaving.remove(&bucket);
-            accounts.of(bucket)
+            accounts.in_bucket(bucket)
         };
         for account in accounts {
             account.schedule(|queue| (queue.hold, queue.held) = (None, false));

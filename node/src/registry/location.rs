@@ -9,16 +9,16 @@
 use account::tenure::Volume;
 use account::{Owner, Request, Setup};
 use auth::UserName;
-use auth::passdb::Storage as _;
+use auth::passdb::AccountStorage as _;
 use model::{Epoch, Uid};
 use nfs_compat::EntryKind;
 use store::dovecot::Location;
 use store::paths::Home;
-use store::stated::Stated;
+use store::stated::ConfiguredLocation;
 
 use super::{Account, now};
 use crate::accounts::deletion;
-use crate::accounts::files::{OWN, SetAside};
+use crate::accounts::files::{ROOST_DIRS, SetAside};
 use crate::users::account_id;
 use crate::{caches, time};
 
@@ -32,9 +32,9 @@ impl Account {
             self.past.known.exceed_uid_validity(deleted.map_err(failed)?);
         }
         self.check_name(is_new)?;
-        match self.stated() {
+        match self.configured_location() {
             Ok(Some(stated)) => {
-                if self.place.mail.is_some() && home.stated().is_none() && is_new {
+                if self.place.mail.is_some() && home.configured_store().is_none() && is_new {
                     stated.create(fs).map_err(failed)?;
                 }
                 home = stated.apply(fs, &self.place.home, self.id, &self.shared.claims).map_err(failed)?;
@@ -46,8 +46,10 @@ impl Account {
         home.check_mounted(fs).map(|()| home).map_err(failed)
     }
 
-    fn stated(&self) -> Result<Option<Stated>, String> {
-        self.place.stated(self.shared.location.as_ref(), &self.user).map_err(|error| error.to_string())
+    fn configured_location(&self) -> Result<Option<ConfiguredLocation>, String> {
+        self.place
+            .configured_store(self.shared.location.as_ref(), &self.user)
+            .map_err(|error| error.to_string())
     }
 
     /// Fails if the user was given another account since the lookup, so that no second account is created for a new name.
@@ -65,7 +67,7 @@ impl Account {
 
     /// Whether the account has never had mail and its location now names a different store. Otherwise warns
     /// if an empty account has an unconfigured store nearby.
-    pub(super) fn has_missed_its_store(&self, home: &Home, owner: &mut Owner) -> bool {
+    pub(super) fn should_switch_store(&self, home: &Home, owner: &mut Owner) -> bool {
         let is_unused = |owner: &Owner| {
             let snapshot = owner.snapshot();
             let mut views = snapshot.mailboxes.values().filter_map(|entry| entry.view.as_ref());
@@ -73,11 +75,11 @@ impl Account {
                 && snapshot.unnumbered == 0
                 && views.all(|view| view.uid_next == Uid::FIRST)
         };
-        if home.stated().is_some() || !is_unused(owner) {
+        if home.configured_store().is_some() || !is_unused(owner) {
             return false;
         }
         let (fs, claims) = (&*self.shared.fs, &self.shared.claims);
-        match self.stated() {
+        match self.configured_location() {
             Ok(Some(stated)) if stated.is_unused(fs, home, self.id, claims).unwrap_or(false) => {
                 // Another program may have delivered into the old store.
                 owner.commit(now(), vec![Request::Observe { mailbox: None }]).iter().all(Result::is_ok)
@@ -93,7 +95,7 @@ impl Account {
     fn warn_of_nearby_store(&self) {
         let (fs, home) = (&*self.shared.fs, &self.place.home);
         let is_known = |name: &std::ffi::OsStr| {
-            OWN.iter().chain(&["mail", "sieve", "cur", "new", "tmp"]).any(|known| name == *known)
+            ROOST_DIRS.iter().chain(&["mail", "sieve", "cur", "new", "tmp"]).any(|known| name == *known)
         };
         let inside = fs.read_dir(home).unwrap_or_default().into_iter().filter(|entry| {
             entry.kind != EntryKind::File
@@ -120,10 +122,10 @@ impl Account {
     }
 
     /// Moves the journal and the empty store aside, so that the next open adopts the configured store.
-    pub(super) fn begin_again(&self, setup: &Setup) -> Result<(), String> {
+    pub(super) fn reinitialize(&self, setup: &Setup) -> Result<(), String> {
         self.forget_witness(setup.tenure.epoch)?;
         // Move the journal last, so that an earlier crash leaves the same empty account.
-        let paths: Vec<_> = OWN.iter().rev().map(|name| self.place.home.join(name)).collect();
+        let paths: Vec<_> = ROOST_DIRS.iter().rev().map(|name| self.place.home.join(name)).collect();
         let aside = SetAside::of(&*self.shared.fs, &paths, &format!("roost-unused-{}", time::unix_s()));
         let kept_in = aside.map_err(|error| error.to_string())?.directories;
         tracing::info!(
@@ -148,14 +150,14 @@ impl Account {
     /// The home of an account that is to be deleted. Its store may be gone. Blocking.
     pub fn home_for_removal(&self) -> Result<Home, String> {
         let (fs, home) = (&*self.shared.fs, &self.place.home);
-        let whose = journal::whose(fs, &Home::journal_in(home)).map_err(|error| error.to_string())?;
+        let whose = journal::account_of(fs, &Home::journal_in(home)).map_err(|error| error.to_string())?;
         if let Some(other) = whose.filter(|whose| *whose != self.id) {
             return Err(format!(
                 "{} is the home of another account, {other}: nothing was deleted",
                 home.display()
             ));
         }
-        let found = match self.stated() {
+        let found = match self.configured_location() {
             Ok(Some(stated)) => stated.apply(fs, home, self.id, &self.shared.claims),
             Ok(None) | Err(_) => Home::recognise(fs, home),
         };

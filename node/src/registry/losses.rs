@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use account::Owner;
-use account::loss::{Missing, put_back};
+use account::loss::{LossReport, open_after_restore};
 use tokio::sync::oneshot;
 
 use super::{Account, now};
@@ -17,7 +17,7 @@ use crate::volume_watch::SUSPENDED;
 
 /// The operation that the operator requested.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Wanted {
+pub enum LossAction {
     /// Report what is missing.
     Look,
     /// Accept the loss and open the account.
@@ -26,15 +26,15 @@ pub enum Wanted {
     PutBack,
 }
 
-pub struct Wish {
-    wanted: Wanted,
-    told: oneshot::Sender<Result<Option<Lack>, String>>,
+pub struct LossRequest {
+    wanted: LossAction,
+    told: oneshot::Sender<Result<Option<LossStatus>, String>>,
 }
 
 /// The data that an account is missing.
 #[derive(Clone, Debug)]
-pub struct Lack {
-    pub missing: Missing,
+pub struct LossStatus {
+    pub missing: LossReport,
     /// The time left until the data is declared lost.
     pub looked_for: Option<Duration>,
     /// True if the loss has been accepted.
@@ -44,27 +44,31 @@ pub struct Lack {
 impl Account {
     /// Reports the account's missing data, or `None` if there is none. Accepts the loss if requested and the
     /// retry period has ended.
-    pub async fn losses(&self, wanted: Wanted) -> Result<Option<Lack>, String> {
+    pub async fn losses(&self, wanted: LossAction) -> Result<Option<LossStatus>, String> {
         if self.shared.watch.is_suspended() {
             return Err(SUSPENDED.into());
         }
         let (sender, told) = oneshot::channel();
-        self.schedule(|queue| queue.losing.push(Wish { wanted, told: sender }));
+        self.schedule(|queue| queue.losing.push(LossRequest { wanted, told: sender }));
         told.await.unwrap_or_else(|_| Err("the account has moved, or this node is stopping".into()))
     }
 
     /// Executes a loss request on the worker thread. Returns the owner to keep.
-    pub(super) fn without_losses(&self, owner: Option<Box<Owner>>, wish: Wish) -> Option<Box<Owner>> {
+    pub(super) fn handle_loss_request(
+        &self,
+        owner: Option<Box<Owner>>,
+        wish: LossRequest,
+    ) -> Option<Box<Owner>> {
         let opened = owner.map_or_else(|| self.open_owner().ok().flatten(), Some);
         let (owner, told) = match opened {
-            Some(owner) if wish.wanted == Wanted::PutBack => match self.put_back(owner) {
+            Some(owner) if wish.wanted == LossAction::PutBack => match self.reopen_after_restore(owner) {
                 Ok(owner) => (Some(owner), Ok(None)),
                 Err(why) => (None, Err(why)),
             },
             Some(owner) => (Some(owner), Ok(None)),
-            None => match self.lacking(wish.wanted == Wanted::GoOn) {
+            None => match self.inspect_or_accept_loss(wish.wanted == LossAction::GoOn) {
                 Ok((owner, lack)) => {
-                    let is_lacking = wish.wanted == Wanted::PutBack && lack.is_some();
+                    let is_lacking = wish.wanted == LossAction::PutBack && lack.is_some();
                     let why = "something is missing: see `roost account accept-loss USER --dry-run`";
                     (owner, if is_lacking { Err(why.into()) } else { Ok(lack) })
                 }
@@ -76,30 +80,33 @@ impl Account {
         owner
     }
 
-    fn put_back(&self, owner: Box<Owner>) -> Result<Box<Owner>, String> {
+    fn reopen_after_restore(&self, owner: Box<Owner>) -> Result<Box<Owner>, String> {
         let began = time::now();
-        self.let_go(Some(owner));
+        self.close_owner(Some(owner));
         let setup = self.setup().map_err(|closed| closed.reason)?;
         let epoch = setup.tenure.epoch;
-        let owner = put_back(setup, now()).map_err(|error| error.to_string())?;
-        Ok(self.begin(owner, epoch, began))
+        let owner = open_after_restore(setup, now()).map_err(|error| error.to_string())?;
+        Ok(self.activate(owner, epoch, began))
     }
 
-    fn lacking(&self, go_on: bool) -> Result<(Option<Box<Owner>>, Option<Lack>), String> {
+    fn inspect_or_accept_loss(
+        &self,
+        go_on: bool,
+    ) -> Result<(Option<Box<Owner>>, Option<LossStatus>), String> {
         let began = time::now();
         let setup = self.setup().map_err(|closed| closed.reason)?;
-        let Some(missing) = Missing::of(&setup).map_err(|error| error.to_string())? else {
+        let Some(missing) = LossReport::assess(&setup).map_err(|error| error.to_string())? else {
             return Ok((None, None));
         };
-        let looked_for = self.opening.left();
-        let mut lack = Lack { missing, looked_for, gone_on: false };
+        let looked_for = self.opening.time_left();
+        let mut lack = LossStatus { missing, looked_for, gone_on: false };
         if !go_on || looked_for.is_some() {
             return Ok((None, Some(lack)));
         }
         let epoch = setup.tenure.epoch;
         let owner = lack.missing.clone().accept(setup, now()).map_err(|error| error.to_string())?;
-        self.opening.end(&self.shared.metrics);
-        let Missing { witness, proven_lsn, .. } = &lack.missing;
+        self.opening.reset(&self.shared.metrics);
+        let LossReport { witness, proven_lsn, .. } = &lack.missing;
         tracing::warn!(
             user = %self.user,
             account = %self.id,
@@ -108,6 +115,6 @@ impl Account {
             "the operator accepted the loss: the account continues with the remaining data"
         );
         lack.gone_on = true;
-        Ok((Some(self.begin(owner, epoch, began)), Some(lack)))
+        Ok((Some(self.activate(owner, epoch, began)), Some(lack)))
     }
 }

@@ -28,7 +28,7 @@ enum State {
 
 /// The kind of session that requests the lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Taker {
+pub enum MaildropClaimant {
     New,
     /// A session that held the lock at the previous owner.
     Following,
@@ -36,9 +36,10 @@ pub enum Taker {
 
 impl Maildrop {
     /// Locks the maildrop for one POP3 session. Dropping the guard releases it.
-    pub fn take(self: &Arc<Self>, taker: Taker) -> Option<MaildropGuard> {
+    pub fn try_lock(self: &Arc<Self>, taker: MaildropClaimant) -> Option<MaildropGuard> {
         let was_free = self.0.send_if_modified(|state| {
-            let is_free = *state == State::Untouched || (*state == State::GivenBack && taker == Taker::New);
+            let is_free =
+                *state == State::Untouched || (*state == State::GivenBack && taker == MaildropClaimant::New);
             if is_free {
                 *state = State::Taken;
             }
@@ -64,7 +65,7 @@ pub struct MaildropGuard {
 impl MaildropGuard {
     /// Releases the lock for a session that follows its account. The session can lock it again if the account
     /// returns here.
-    pub fn take_along(mut self) {
+    pub fn release_for_move(mut self) {
         self.leaves = State::Untouched;
     }
 }
@@ -80,14 +81,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_session_that_follows_its_account_goes_on_unless_another_had_the_maildrop_meanwhile() {
+    fn a_moved_session_resumes_unless_another_locked_the_maildrop_first() {
         let maildrop = Arc::new(Maildrop::default());
-        let followed = maildrop.take(Taker::Following).unwrap();
-        assert!(maildrop.take(Taker::New).is_none() && maildrop.take(Taker::Following).is_none());
-        followed.take_along();
-        maildrop.take(Taker::Following).expect("it has come back").take_along();
-        drop(maildrop.take(Taker::New).unwrap());
-        assert!(maildrop.take(Taker::Following).is_none());
-        assert!(maildrop.take(Taker::New).is_some());
+        let followed = maildrop.try_lock(MaildropClaimant::Following).unwrap();
+        assert!(
+            maildrop.try_lock(MaildropClaimant::New).is_none()
+                && maildrop.try_lock(MaildropClaimant::Following).is_none()
+        );
+        followed.release_for_move();
+        maildrop.try_lock(MaildropClaimant::Following).expect("it has come back").release_for_move();
+        drop(maildrop.try_lock(MaildropClaimant::New).unwrap());
+        assert!(maildrop.try_lock(MaildropClaimant::Following).is_none());
+        assert!(maildrop.try_lock(MaildropClaimant::New).is_some());
     }
 }

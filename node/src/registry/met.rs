@@ -10,7 +10,7 @@ use crate::metrics::{ByKind, ByRow};
 use crate::time;
 
 impl Account {
-    pub(super) fn tell_of_sites(&self, owner: &mut Owner) {
+    pub(super) fn report_replication_events(&self, owner: &mut Owner) {
         let metrics = &self.shared.metrics;
         let renumbered = owner.take_renumbered();
         metrics.replication_renumbered.inc_by(renumbered.late);
@@ -25,29 +25,29 @@ impl Account {
             let (user, account, messages) = (&self.user, self.id, renumbered.fallback);
             tracing::debug!(user, %account, messages, "UIDs were assigned without the mailbox's home site (R-U3)");
         }
-        let roamed = owner.take_roamed();
+        let roamed = owner.take_translation_counts();
         for (kind, count) in [("translated", roamed.translated), ("full", roamed.full)] {
             metrics.replication_roaming.get_or_create(&ByKind { kind }).inc_by(count);
         }
         for conflict in owner.take_conflicts() {
-            let line = conflict.line(&|site| self.shared.sites.called(site));
+            let line = conflict.line(&|site| self.shared.sites.site_name(site));
             tracing::info!(user = %self.user, account = %self.id, row = conflict.row, "conflict: {line}");
             let by = ByRow { row: conflict.row.into() };
             metrics.replication_conflicts.get_or_create(&by).inc_by(conflict.times.into());
         }
-        for (given, mailboxes) in owner.take_homes_given() {
-            let [by, to] = [given.by, given.to].map(|site| self.shared.sites.called(site));
+        for (given, mailboxes) in owner.take_home_transfers() {
+            let [by, to] = [given.by, given.to].map(|site| self.shared.sites.site_name(site));
             let user = &self.user;
             tracing::info!(target: AUDIT, user, by, to, mailboxes, "new messages are numbered at another site from now on");
         }
-        if let Some(guarded) = owner.take_guarded() {
-            self.shared.sites.guard(self, guarded);
+        if let Some(guarded) = owner.take_blocked_merge() {
+            self.shared.sites.record_guarded(self, guarded);
         }
-        self.note_hollow(owner);
+        self.track_pending_bodies(owner);
     }
 
-    fn note_hollow(&self, owner: &Owner) {
-        self.times.hollow.store(owner.hollow() as u64, Ordering::Relaxed);
+    fn track_pending_bodies(&self, owner: &Owner) {
+        self.times.hollow.store(owner.absent_bodies() as u64, Ordering::Relaxed);
         let since = &self.times.hollow_since_us;
         // Ignore messages that were expunged before their bodies arrived.
         if owner.snapshot().shown.is_some() {
@@ -58,12 +58,12 @@ impl Account {
     }
 
     /// The number of messages whose bodies have not arrived from a peer site.
-    pub fn hollow(&self) -> u64 {
+    pub fn pending_bodies(&self) -> u64 {
         self.times.hollow.load(Ordering::Relaxed)
     }
 
     /// Since when at least one message body has been pending. The value persists while the account is closed.
-    pub fn hollow_since_us(&self) -> Option<u64> {
+    pub fn pending_bodies_since_us(&self) -> Option<u64> {
         Some(self.times.hollow_since_us.load(Ordering::Relaxed)).filter(|since_us| *since_us > 0)
     }
 }

@@ -4,7 +4,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use account::door::Done;
+use account::door::AccountResponse;
 use account::{Owner, Refused, Request};
 
 use super::{Account, now};
@@ -13,14 +13,14 @@ use super::{Account, now};
 const WAIT: Duration = Duration::from_secs(1);
 
 /// Whether the client expects new messages to be visible in the reply. Deliveries do not wait for UIDs.
-pub(super) fn is_waited_for(request: &Request) -> bool {
+pub(super) fn waits_for_uids(request: &Request) -> bool {
     let appends = request.added().is_some_and(|append| !append.create);
     appends || matches!(request, Request::Copy { .. } | Request::Move { .. } | Request::Observe { .. })
 }
 
 impl Account {
     /// Updates the response with a snapshot in which all messages have UIDs, if one arrives in time.
-    pub(super) async fn numbered(&self, done: Done) -> Done {
+    pub(super) async fn wait_for_uids(&self, done: AccountResponse) -> AccountResponse {
         if done.snapshot.unnumbered == 0 {
             return done;
         }
@@ -28,7 +28,7 @@ impl Account {
         let shown = snapshots.wait_for(|held| held.as_ref().is_none_or(|held| held.unnumbered == 0));
         match tokio::time::timeout(WAIT, shown).await {
             Ok(Ok(held)) => match held.as_ref() {
-                Some(snapshot) => Done { snapshot: std::sync::Arc::clone(snapshot), ..done },
+                Some(snapshot) => AccountResponse { snapshot: std::sync::Arc::clone(snapshot), ..done },
                 None => done,
             },
             Ok(Err(_)) | Err(_) => done,
@@ -36,13 +36,13 @@ impl Account {
     }
 
     /// Whether the account has sessions and messages that are still without UIDs.
-    pub(super) fn wants_numbers(&self) -> bool {
+    pub(super) fn needs_uids(&self) -> bool {
         self.watched.sessions() > 0 && self.times.unnumbered.load(Ordering::Relaxed) > 0
     }
 
     /// Assigns UIDs locally if the home site does not respond and the account has sessions.
-    pub(super) fn number(&self, owner: &mut Owner) {
-        if self.watched.sessions() == 0 || !owner.is_sound() || !owner.wants_numbers() {
+    pub(super) fn assign_fallback_uids(&self, owner: &mut Owner) {
+        if self.watched.sessions() == 0 || !owner.is_healthy() || !owner.has_assignable_uids() {
             return;
         }
         for refused in owner.commit(now(), vec![Request::Number]).into_iter().filter_map(Result::err) {

@@ -12,13 +12,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
 
-use account::exchange::{Ask, Told};
+use account::exchange::{SyncReply, SyncRequest};
 use account::{Reply, Request};
 use model::{MailboxName, SiteId, VersionVector};
 use tokio::sync::watch;
 
 use super::Account;
-use crate::sites::Sites;
+use crate::sites::Replicator;
 use crate::time;
 
 /// Maximum wait for the peer sites' reports, which normally take one round trip.
@@ -30,7 +30,7 @@ const AGREEMENT_WAIT: Duration = Duration::from_secs(3);
 
 /// Progress of the rollback check since this node began serving the account.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Past {
+enum RollbackWait {
     Unheard,
     /// A peer site has changes that were made and lost here, and is sending them back.
     Returning,
@@ -39,24 +39,24 @@ enum Past {
 }
 
 /// The rollback check of one account on this node.
-pub(super) struct Heard {
+pub(super) struct RollbackCheck {
     /// The state that requests wait on.
-    awaited: watch::Sender<Past>,
+    awaited: watch::Sender<RollbackWait>,
     /// The peer sites that have reported no lost changes, with one bit per site slot.
     told: AtomicU16,
     /// The rollback state shared with the account's owner.
-    pub(super) known: Arc<account::past::Past>,
+    pub(super) known: Arc<account::past::RollbackState>,
     /// Held during the agreement on new mailboxes, so that concurrent first uses wait for the same one.
     agreeing: tokio::sync::Mutex<()>,
 }
 
-impl Heard {
+impl RollbackCheck {
     /// The initial state when this node begins serving an account.
-    pub(super) fn of_new(sites: &Sites, user: &str) -> Self {
-        let (awaited, known) = match sites.gives(user) {
-            false => (Past::Settled, account::past::Past::known()),
-            true if sites.has_strict_uids => (Past::Unheard, account::past::Past::strict()),
-            true => (Past::Unheard, account::past::Past::default()),
+    pub(super) fn new(sites: &Replicator, user: &str) -> Self {
+        let (awaited, known) = match sites.replicates(user) {
+            false => (RollbackWait::Settled, account::past::RollbackState::confirmed()),
+            true if sites.has_strict_uids => (RollbackWait::Unheard, account::past::RollbackState::strict()),
+            true => (RollbackWait::Unheard, account::past::RollbackState::default()),
         };
         let (told, agreeing) = Default::default();
         Self { awaited: watch::Sender::new(awaited), told, known: Arc::new(known), agreeing }
@@ -74,7 +74,7 @@ impl Account {
             return Ok(());
         }
         let has_heard_peers = sites.agree(self, &VersionVector::default(), until).await;
-        let done = match self.ask(Request::Exchange(Ask::FirstUse { has_heard_peers })).await {
+        let done = match self.request(Request::Exchange(SyncRequest::FirstUse { has_heard_peers })).await {
             Ok(done) => done,
             // Mail stays readable while nothing can be committed, and the next use tries again.
             Err(_) if self.snapshot().is_some_and(|shown| shown.by_name(&MailboxName::inbox()).is_some()) => {
@@ -82,7 +82,7 @@ impl Account {
             }
             Err(refused) => return Err(refused.to_string()),
         };
-        if let Reply::Exchanged(Told::Joined { version, .. }) = done.reply {
+        if let Reply::Exchanged(SyncReply::Joined { version, .. }) = done.reply {
             sites.agree(self, &version, until).await;
         }
         known.end_agreement();
@@ -90,29 +90,29 @@ impl Account {
     }
 
     /// Records that a peer site has changes that were made and lost here.
-    pub fn hear_of_loss(&self) {
-        self.past.awaited.send_replace(Past::Returning);
+    pub fn on_rollback_detected(&self) {
+        self.past.awaited.send_replace(RollbackWait::Returning);
     }
 
     /// Records that `site` has no changes that are lost here, or has returned them all.
-    pub fn hear_of_no_loss(&self, site: SiteId) {
+    pub fn on_no_rollback(&self, site: SiteId) {
         let bit = 1 << site.slot();
         let told = self.past.told.fetch_or(bit, Ordering::AcqRel) | bit;
-        let answering: Vec<bool> = self.shared.sites.untold(&self.user, told).collect();
+        let answering: Vec<bool> = self.shared.sites.unreported_peers(&self.user, told).collect();
         // Messages may have been waiting for UIDs.
-        if answering.is_empty() && self.past.known.becomes_known() {
+        if answering.is_empty() && self.past.known.confirm() {
             self.schedule(|queue| queue.tick = true);
         }
         if !answering.contains(&true) {
-            self.go_on_without_past();
+            self.end_rollback_wait();
         }
     }
 
     /// Releases the waiting requests. Until all sites have reported, new changes use identifiers and UIDs
     /// that cannot collide with lost ones (`account::past`).
-    pub fn go_on_without_past(&self) {
-        let was = self.past.awaited.send_replace(Past::Settled);
-        if was != Past::Settled && self.past.known.withholds_uids() {
+    pub fn end_rollback_wait(&self) {
+        let was = self.past.awaited.send_replace(RollbackWait::Settled);
+        if was != RollbackWait::Settled && self.past.known.withholds_uids() {
             tracing::warn!(
                 user = self.user,
                 "new mail is not shown until the peer sites have reported what they have seen of \
@@ -123,22 +123,23 @@ impl Account {
     }
 
     /// Waits for the rollback check, if the request depends on it and a peer site is reachable.
-    pub(super) async fn settle_past(&self, request: &Request) {
-        if *self.past.awaited.borrow() == Past::Settled || !shows_or_changes(request) {
+    pub(super) async fn wait_for_rollback_check(&self, request: &Request) {
+        if *self.past.awaited.borrow() == RollbackWait::Settled || !shows_or_changes(request) {
             return;
         }
         let mut past = self.past.awaited.subscribe();
         let heard = tokio::time::timeout(WAIT, async {
             tokio::select! {
-                heard = past.wait_for(|past| *past != Past::Unheard) => heard.is_ok_and(|past| *past == Past::Returning),
-                () = self.shared.sites.silence() => false,
+                heard = past.wait_for(|past| *past != RollbackWait::Unheard) => heard.is_ok_and(|past| *past == RollbackWait::Returning),
+                () = self.shared.sites.wait_until_all_down() => false,
             }
         });
         if heard.await == Ok(true) {
             // Continue after the timeout even if the changes have not been returned.
-            let _ = tokio::time::timeout(RETURN_WAIT, past.wait_for(|past| *past == Past::Settled)).await;
+            let _ =
+                tokio::time::timeout(RETURN_WAIT, past.wait_for(|past| *past == RollbackWait::Settled)).await;
         }
-        self.go_on_without_past();
+        self.end_rollback_wait();
     }
 }
 

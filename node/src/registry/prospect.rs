@@ -1,4 +1,4 @@
-//! Delays changes while it is uncertain whether the site has a quorum to commit them ([`Prospect`]).
+//! Delays changes while it is uncertain whether the site has a quorum to commit them ([`QuorumStatus`]).
 //!
 //! Invariants:
 //! - A request that is refused here was never started, so nothing was written.
@@ -7,43 +7,46 @@
 use std::time::Duration;
 
 use account::tenure::Volume;
-use account::{Refused, Reply, Request, door::Done};
-use locking::Prospect;
+use account::{Refused, Reply, Request, door::AccountResponse};
+use locking::QuorumStatus;
 
 use super::Account;
-use super::suspended::is_look;
+use super::suspended::is_rescan;
 use crate::time;
 
 /// Maximum wait for a change, regardless of `cluster.lease`. An election takes up to two seconds, and a lease
 /// of the usual length expires within five.
 const WAIT_MAX: Duration = Duration::from_secs(10);
 /// Interval between quorum checks.
-const LOOK: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 impl Account {
     /// Waits for a quorum. Returns `None` if the request can go to the owner, and otherwise its reply.
-    pub(super) async fn without_prospect(&self, request: &Request) -> Option<Result<Done, Refused>> {
+    pub(super) async fn wait_for_quorum(
+        &self,
+        request: &Request,
+    ) -> Option<Result<AccountResponse, Refused>> {
         let prospect = || match self.shared.volume {
             // On a private volume, a sync is enough to commit.
-            Volume::Private => Prospect::Good,
-            Volume::Shared => self.shared.tenures.prospect(self.id),
+            Volume::Private => QuorumStatus::Good,
+            Volume::Shared => self.shared.tenures.quorum_status(self.id),
         };
         let until = time::now() + WAIT_MAX;
         loop {
             let doubtful = match prospect() {
-                Prospect::Good => return None,
-                Prospect::Doubtful => true,
-                Prospect::None => false,
+                QuorumStatus::Good => return None,
+                QuorumStatus::Doubtful => true,
+                QuorumStatus::None => false,
             };
-            if is_look(request) {
+            if is_rescan(request) {
                 // A later rescan picks up external changes.
                 let snapshot = self.snapshot().ok_or(Refused::NoMajority);
-                return Some(snapshot.map(|snapshot| Done { reply: Reply::Done, snapshot }));
+                return Some(snapshot.map(|snapshot| AccountResponse { reply: Reply::Done, snapshot }));
             }
             if !doubtful || time::now() >= until {
                 return Some(Err(Refused::NoMajority));
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }

@@ -13,7 +13,7 @@ use super::{Account, lock};
 
 impl Account {
     /// Whether the store links new messages, so that they must be files. True until the format is known.
-    pub fn links(&self) -> bool {
+    pub fn links_files(&self) -> bool {
         self.links.load(Ordering::Relaxed)
     }
 
@@ -22,13 +22,13 @@ impl Account {
     pub(super) async fn make_stable(&self, request: &Request) {
         let Some(append) = request.added() else { return };
         let is_alone = || append.messages.len() == 1 && lock(&self.queue).waiting.is_empty();
-        if !self.links() || is_alone() {
+        if !self.links_files() || is_alone() {
             return;
         }
-        let unstable = append.messages.iter().filter(|message| !message.body.is_stable());
+        let unstable = append.messages.iter().filter(|message| !message.body.is_durable());
         join_all(unstable.map(|message| {
             let body = Arc::clone(&message.body);
-            self.shared.threads.run(move || body.stable().map(drop))
+            self.shared.threads.run(move || body.durable_path().map(drop))
         }))
         .await;
     }

@@ -1,6 +1,6 @@
 //! Handles account requests while the mail volume is unresponsive or full.
 
-use account::door::{Done, Reply};
+use account::door::{AccountResponse, Reply};
 use account::tenure::WatchedVolume;
 use account::{Refused, Request};
 
@@ -14,8 +14,8 @@ impl Registry {
     }
 
     /// Reports a failed write to the volume monitor.
-    pub fn doubt_volume(&self) {
-        self.shared.watch.doubt();
+    pub fn report_write_failure(&self) {
+        self.shared.watch.report_write_failure();
     }
 
     /// Refuses all queued requests that have not started.
@@ -27,9 +27,9 @@ impl Registry {
 impl Account {
     /// The reply to a request while the volume is suspended. A rescan (`looks`) gets the current snapshot,
     /// and other requests are refused.
-    pub(super) fn without_volume(&self, looks: bool) -> Result<Done, Refused> {
-        let known = self.snapshot().filter(|_| looks && self.may_be_shown());
-        let known = known.map(|snapshot| Done { reply: Reply::Done, snapshot });
+    pub(super) fn reply_while_suspended(&self, looks: bool) -> Result<AccountResponse, Refused> {
+        let known = self.snapshot().filter(|_| looks && self.may_serve());
+        let known = known.map(|snapshot| AccountResponse { reply: Reply::Done, snapshot });
         known.ok_or_else(|| Refused::Unavailable(SUSPENDED.to_owned()))
     }
 
@@ -37,12 +37,12 @@ impl Account {
     fn refuse_waiting(&self) {
         for (request, sender) in std::mem::take(&mut lock(&self.queue).waiting) {
             // The caller may have stopped waiting.
-            let _ = sender.send(self.without_volume(is_look(&request)));
+            let _ = sender.send(self.reply_while_suspended(is_rescan(&request)));
         }
     }
 }
 
 /// Whether the request only scans for external changes.
-pub(super) fn is_look(request: &Request) -> bool {
+pub(super) fn is_rescan(request: &Request) -> bool {
     matches!(request, Request::Discover | Request::Observe { .. })
 }

@@ -4,14 +4,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 /// Minimum idle time before an account is closed. Removed messages are retained for slightly less than this.
-const IDLE: Duration = Duration::from_secs(302);
+const IDLE_MIN: Duration = Duration::from_secs(302);
 /// The idle timeout is this multiple of the time that the account took to open.
-const TIMES: u32 = 1000;
+const OPEN_TIME_FACTOR: u32 = 1000;
 const IDLE_MAX: Duration = Duration::from_secs(3600);
 
 /// The timers of one account. Timestamps are Unix time in microseconds.
 #[derive(Default)]
-pub(super) struct Times {
+pub(super) struct AccountTimers {
     /// The last rescan for external changes.
     pub(super) looked_us: AtomicU64,
     pub(super) used_us: AtomicU64,
@@ -29,15 +29,15 @@ pub(super) struct Times {
     pub(super) hollow_since_us: AtomicU64,
 }
 
-impl Times {
+impl AccountTimers {
     pub(super) fn opened(&self, now_us: u64, took: Duration) {
         self.looked_us.store(now_us, Ordering::Relaxed);
         self.used_us.store(now_us, Ordering::Relaxed);
-        let idle = took.saturating_mul(TIMES).clamp(IDLE, IDLE_MAX);
+        let idle = took.saturating_mul(OPEN_TIME_FACTOR).clamp(IDLE_MIN, IDLE_MAX);
         self.idle_us.store(u64::try_from(idle.as_micros()).unwrap_or(u64::MAX), Ordering::Relaxed);
     }
 
-    pub(super) fn is_over(&self, now_us: u64) -> bool {
+    pub(super) fn is_idle(&self, now_us: u64) -> bool {
         let since_us = now_us.saturating_sub(self.used_us.load(Ordering::Relaxed));
         since_us >= self.idle_us.load(Ordering::Relaxed)
     }
@@ -50,10 +50,10 @@ mod tests {
     #[test]
     fn an_account_that_takes_long_to_open_is_kept_for_longer() {
         for (took_ms, idle_s) in [(1, 302), (700, 700), (60_000, 3600)] {
-            let times = Times::default();
+            let times = AccountTimers::default();
             times.opened(1_000_000, Duration::from_millis(took_ms));
-            assert!(!times.is_over(idle_s * 1_000_000));
-            assert!(times.is_over((idle_s + 1) * 1_000_000));
+            assert!(!times.is_idle(idle_s * 1_000_000));
+            assert!(times.is_idle((idle_s + 1) * 1_000_000));
         }
     }
 }

@@ -4,7 +4,7 @@ use account::Request;
 use account::import::Import;
 
 /// Whether the request is a user's change. A standby site accepts those only through replication.
-pub(super) fn is_wish(request: &Request) -> bool {
+pub(super) fn is_user_change(request: &Request) -> bool {
     match request {
         Request::Append(_)
         | Request::Replace { .. }

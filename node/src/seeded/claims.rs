@@ -15,10 +15,10 @@ use model::AccountId;
 use nfs_compat::{DiskFs, Fs};
 use tokio::sync::watch;
 
-use crate::router::{Owner, Owners};
+use crate::router::{OwnerNode, OwnershipMap};
 
 /// Delay before rereading a claim file in which the winner has not yet written its node id.
-const LOOK_AGAIN: Duration = Duration::from_millis(20);
+const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 type Work = Box<dyn FnOnce() + Send>;
 static CLAIMING: OnceLock<Mutex<Sender<Work>>> = OnceLock::new();
@@ -34,7 +34,7 @@ pub fn begin() -> anyhow::Result<()> {
 }
 
 /// Ownership based on claim files.
-pub struct Claims {
+pub struct ClaimFileOwnership {
     node: u8,
     directory: PathBuf,
     claimed: Arc<Mutex<BTreeMap<AccountId, u8>>>,
@@ -42,7 +42,7 @@ pub struct Claims {
     version: watch::Sender<u64>,
 }
 
-impl Claims {
+impl ClaimFileOwnership {
     pub fn new(config: &Config) -> Arc<Self> {
         let directory = config.mail.root.join(".roost/claims");
         if let Err(error) = DiskFs::new().create_dir_all(&directory) {
@@ -72,12 +72,12 @@ fn claim(path: &std::path::Path, node: u8) -> nfs_compat::Result<Option<u8>> {
     }
 }
 
-impl Owners for Claims {
-    fn owner(&self, account: AccountId) -> Owner {
+impl OwnershipMap for ClaimFileOwnership {
+    fn owner(&self, account: AccountId) -> OwnerNode {
         match lock(&self.claimed).get(&account) {
-            Some(node) if *node == self.node => Owner::Here,
-            Some(node) => Owner::Node(*node),
-            None => Owner::Nobody,
+            Some(node) if *node == self.node => OwnerNode::Here,
+            Some(node) => OwnerNode::Node(*node),
+            None => OwnerNode::Nobody,
         }
     }
 
@@ -85,7 +85,7 @@ impl Owners for Claims {
         self.version.subscribe()
     }
 
-    fn wanted(&self, account: AccountId) {
+    fn request_ownership(&self, account: AccountId) {
         let Some(claiming) = CLAIMING.get() else { return };
         if lock(&self.claimed).contains_key(&account) || !lock(&self.asked).insert(account) {
             return;
@@ -96,7 +96,7 @@ impl Owners for Claims {
         let work = move || {
             match claim(&path, node) {
                 Ok(Some(owner)) => drop(lock(&claimed).insert(account, owner)),
-                Ok(None) => std::thread::sleep(LOOK_AGAIN),
+                Ok(None) => std::thread::sleep(RETRY_DELAY),
                 Err(error) => tracing::warn!(%account, %error, "an account cannot be claimed"),
             }
             lock(&asked).remove(&account);

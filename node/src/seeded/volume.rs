@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use account::tenure::{Heights, Witness, WitnessError, Witnessed};
+use account::tenure::{HighWaterMarks, Witness, WitnessError, Witnessed};
 use journal::{Mark, read_tail};
 use model::{AccountId, Epoch};
 use nfs_compat::{DirectoryLock, Fs};
@@ -11,7 +11,7 @@ use store::paths::Home;
 
 use super::{Bug, has};
 
-struct OnVolume {
+struct VolumeTrustingWitness {
     keeper: Arc<dyn Witness>,
     fs: Arc<dyn Fs>,
     journal: PathBuf,
@@ -32,16 +32,21 @@ pub fn witness(keeper: &Arc<dyn Witness>, fs: &Arc<dyn Fs>, home: &Home) -> Resu
     } else {
         None
     };
-    Ok(Arc::new(OnVolume { keeper: Arc::clone(keeper), fs: Arc::clone(fs), journal, _lock: lock }))
+    Ok(Arc::new(VolumeTrustingWitness {
+        keeper: Arc::clone(keeper),
+        fs: Arc::clone(fs),
+        journal,
+        _lock: lock,
+    }))
 }
 
-impl Witness for OnVolume {
+impl Witness for VolumeTrustingWitness {
     fn read(&self, account: AccountId) -> Result<Option<Witnessed>, WitnessError> {
         let tail = read_tail(&*self.fs, &self.journal, account, None).map_err(|error| {
             tracing::error!(%account, %error, "the journal cannot be read to its end");
             WitnessError::Unknown
         })?;
-        let heights = Heights::default();
+        let heights = HighWaterMarks::default();
         let witnessed = |Mark { epoch, segment, length, hash, lsn }| Witnessed {
             epoch,
             segment,

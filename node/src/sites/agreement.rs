@@ -12,14 +12,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use account::exchange::{Ask, Told};
+use account::exchange::{SyncReply, SyncRequest};
 use account::{Reply, Request};
 use auth::UserRecord;
 use futures::future::join_all;
 use model::VersionVector;
 
-use super::ship::look;
-use super::{Other, SILENCE_LOOK, Sites, lock};
+use super::ship::probe_peer;
+use super::{PEER_POLL, PeerSite, Replicator, lock};
 use crate::asking::Services;
 use crate::registry::Account;
 
@@ -36,7 +36,7 @@ impl Services {
     }
 }
 
-impl Sites {
+impl Replicator {
     /// Waits until every peer site has the operations in `offered`, and this site has all that each peer had by then. Returns false
     /// if there is no peer, or if one has not got that far by `until`.
     pub async fn agree(
@@ -45,11 +45,11 @@ impl Sites {
         offered: &VersionVector,
         until: Instant,
     ) -> bool {
-        let peers = self.others.iter().filter(|other| other.policy.gives(&account.user));
+        let peers = self.others.iter().filter(|other| other.policy.sends(&account.user));
         let each = peers.map(|other| async move {
             tokio::select! {
                 agreed = self.agree_with(other, account, offered) => agreed.is_some(),
-                () = other.outage() => false,
+                () = other.wait_until_down() => false,
                 () = tokio::time::sleep_until(until.into()) => false,
             }
         });
@@ -59,13 +59,13 @@ impl Sites {
 
     async fn agree_with(
         self: &Arc<Self>,
-        other: &Arc<Other>,
+        other: &Arc<PeerSite>,
         account: &Arc<Account>,
         offered: &VersionVector,
     ) -> Option<()> {
         let mut pause = PAUSE_MIN;
         let there = loop {
-            match look(self, other, account, &version(account).await?).await {
+            match probe_peer(self, other, account, &version(account).await?).await {
                 Ok(looked) if looked.seen.covers_all(offered) => break looked.seen,
                 Ok(_) | Err(_) if *other.up.borrow() && other.refuses(account) => return None,
                 Ok(_) | Err(_) => tokio::time::sleep(pause).await,
@@ -73,27 +73,27 @@ impl Sites {
             pause = PAUSE_MAX.min(pause * 2);
         };
         let mut snapshots = account.watch();
-        while other.policy.takes(&account.user) && !version(account).await?.covers_all(&there) {
+        while other.policy.accepts(&account.user) && !version(account).await?.covers_all(&there) {
             snapshots.changed().await.ok()?;
         }
         Some(())
     }
 }
 
-impl Other {
+impl PeerSite {
     fn refuses(&self, account: &Account) -> bool {
         lock(&self.lines).get(&account.id).is_some_and(|line| line.is_refused())
     }
 
     /// Waits until the peer is known to be down.
-    async fn outage(&self) {
+    async fn wait_until_down(&self) {
         while !self.was_called.load(Ordering::Relaxed) || *self.up.borrow() {
-            tokio::time::sleep(SILENCE_LOOK).await;
+            tokio::time::sleep(PEER_POLL).await;
         }
     }
 }
 
 async fn version(account: &Account) -> Option<VersionVector> {
-    let reply = account.ask(Request::Exchange(Ask::Seen)).await.ok()?.reply;
-    if let Reply::Exchanged(Told::Joined { version, .. }) = reply { Some(version) } else { None }
+    let reply = account.request(Request::Exchange(SyncRequest::Seen)).await.ok()?.reply;
+    if let Reply::Exchanged(SyncReply::Joined { version, .. }) = reply { Some(version) } else { None }
 }

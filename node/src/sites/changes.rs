@@ -12,9 +12,9 @@ use auth::{UserName, UserRecord};
 use config::SiteRole;
 use rpc::replication::{self, AccountChange, Change, Receipt};
 
-use super::policy::NOT_TAKEN;
-use super::take::Taking;
-use super::{Other, PAUSED, Sites, lock};
+use super::policy::NOT_ACCEPTED;
+use super::take::ChangeReceiver;
+use super::{PAUSED, PeerSite, Replicator, lock};
 use crate::accounts::deletion::{self, Deletion};
 use crate::accounts::rename::Rename;
 use crate::asking::Services;
@@ -27,16 +27,16 @@ const RETRY: Duration = Duration::from_secs(5);
 const ANSWER_WAIT: Duration = Duration::from_secs(60);
 const REDIRECTS_MAX: u32 = 4;
 
-impl Sites {
+impl Replicator {
     /// The names of the sites that get this user's changes.
     pub fn sharing(&self, user: &str) -> Vec<String> {
-        self.others.iter().filter(|other| other.policy.gives(user)).map(|other| other.name.clone()).collect()
+        self.others.iter().filter(|other| other.policy.sends(user)).map(|other| other.name.clone()).collect()
     }
 
     /// Sends the deletion of this user's account. Returns the sites that have not confirmed it, with the reasons.
     pub async fn send_deletion(&self, change: &AccountChange) -> Vec<(String, String)> {
         let mut unconfirmed = Vec::new();
-        for other in self.others.iter().filter(|other| other.policy.gives(&change.user)) {
+        for other in self.others.iter().filter(|other| other.policy.sends(&change.user)) {
             if let Err(why) = other.send_change(change).await {
                 unconfirmed.push((other.name.clone(), why));
             }
@@ -47,7 +47,7 @@ impl Sites {
 
     /// Renames the account at all other sites that have it.
     pub async fn send_rename(&self, change: &AccountChange) -> Result<(), String> {
-        let others = || self.others.iter().filter(|other| other.policy.gives(&change.user));
+        let others = || self.others.iter().filter(|other| other.policy.sends(&change.user));
         if let Some(down) = others().find(|other| !*other.up.borrow()) {
             return Err(format!("site {} does not answer, and a rename needs all sites", down.name));
         }
@@ -58,7 +58,7 @@ impl Sites {
     }
 }
 
-impl Other {
+impl PeerSite {
     async fn send_change(&self, change: &AccountChange) -> Result<(), String> {
         let mut up = self.up.subscribe();
         let mut channel = self.any.borrow().clone();
@@ -84,10 +84,10 @@ impl Other {
 }
 
 /// Sends pending deletions whenever the peer comes back or a new deletion is recorded.
-pub(super) async fn keep_sending(services: &Services, other: &Other) {
+pub(super) async fn send_deletions_loop(services: &Services, other: &PeerSite) {
     let (mut up, mut told) = (other.up.subscribe(), None);
     while up.wait_for(|up| *up).await.is_ok() {
-        let trouble = send_owed(services, other).await.err();
+        let trouble = send_pending(services, other).await.err();
         if let Some(why) = trouble.as_ref().filter(|_| trouble != told) {
             tracing::warn!(
                 site = other.name,
@@ -104,23 +104,23 @@ pub(super) async fn keep_sending(services: &Services, other: &Other) {
     }
 }
 
-async fn send_owed(services: &Services, other: &Other) -> Result<(), String> {
+async fn send_pending(services: &Services, other: &PeerSite) -> Result<(), String> {
     let mut outcome = Ok(());
-    for (note, change) in deletion::owed(services, &other.name).await? {
+    for (note, change) in deletion::list_unconfirmed(services, &other.name).await? {
         match other.send_change(&change).await {
-            Ok(()) => deletion::settle(services, note).await?,
+            Ok(()) => deletion::mark_confirmed(services, note).await?,
             Err(why) => outcome = Err(format!("{}: {why}", change.user)),
         }
     }
     outcome
 }
 
-impl Taking {
+impl ChangeReceiver {
     /// Applies a peer's deletion or rename, if this node owns the account.
     pub(super) async fn change(
         &self,
-        sites: &Sites,
-        from: &Other,
+        sites: &Replicator,
+        from: &PeerSite,
         change: AccountChange,
     ) -> Result<(), Receipt> {
         let name = |text: &str| UserName::parse(text, None).map_err(|error| error.to_string());
@@ -132,7 +132,7 @@ impl Taking {
             return Err(Receipt::Unavailable(PAUSED.into()));
         }
         // The user may already have been removed locally or mapped to a different account.
-        let found = self.services.auth.lookup_or_former(user.as_str()).await;
+        let found = self.services.auth.lookup_or_removed(user.as_str()).await;
         let found = found
             .map_err(|error| Receipt::NotYet(error.to_string()))?
             .filter(|found| found.account == account);
@@ -143,7 +143,7 @@ impl Taking {
             mail: None,
             extra: Default::default(),
         });
-        self.place(account_id(&record.account)).await?;
+        self.require_owner(account_id(&record.account)).await?;
         match change.change {
             Change::Delete { at_us } => self.delete(sites, from, &record, at_us).await,
             Change::Rename { to, successor } => {
@@ -161,8 +161,8 @@ impl Taking {
 
     async fn delete(
         &self,
-        sites: &Sites,
-        from: &Other,
+        sites: &Replicator,
+        from: &PeerSite,
         record: &UserRecord,
         at_us: u64,
     ) -> Result<(), Receipt> {
@@ -182,9 +182,9 @@ impl Taking {
 
     /// Opens the account once both sites agree on its last deletion. `theirs_us` is the peer's deletion time,
     /// or 0 if there was none.
-    pub(super) async fn open_same_life(
+    pub(super) async fn open_after_deletions(
         &self,
-        (sites, from): (&Sites, &Other),
+        (sites, from): (&Replicator, &PeerSite),
         record: &UserRecord,
         theirs_us: u64,
     ) -> Result<Result<Arc<Account>, String>, Receipt> {
@@ -196,7 +196,7 @@ impl Taking {
         let ours_us =
             deletion::time_of(services, account_id(&record.account)).await.map_err(Receipt::NotYet)?;
         if theirs_us < ours_us {
-            deletion::owe(services, from.name.clone(), record.clone(), ours_us)
+            deletion::queue_for_site(services, from.name.clone(), record.clone(), ours_us)
                 .await
                 .map_err(Receipt::NotYet)?;
             from.owed.notify_one();
@@ -212,11 +212,11 @@ impl Taking {
     }
 }
 
-impl Other {
+impl PeerSite {
     fn check_may_change(&self, record: &UserRecord) -> Result<(), String> {
-        if self.policy.takes(record.user.as_str()) && self.policy.may(SiteRole::Originate) {
+        if self.policy.accepts(record.user.as_str()) && self.policy.may(SiteRole::Originate) {
             return Ok(());
         }
-        Err(NOT_TAKEN.into())
+        Err(NOT_ACCEPTED.into())
     }
 }

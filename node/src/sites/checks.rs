@@ -20,19 +20,19 @@ const ATTEMPTS: u8 = 5;
 
 /// The scrub schedule for one peer site.
 #[derive(Default)]
-pub(super) struct Checks(Mutex<Checked>);
+pub(super) struct ScrubSchedule(Mutex<ScrubState>);
 
 #[derive(Default)]
-struct Checked {
+struct ScrubState {
     hour: u64,
     done: HashSet<AccountId>,
     /// Accounts that are due regardless of the hour, with their remaining attempts.
     wanted: HashMap<AccountId, u8>,
 }
 
-impl Checks {
+impl ScrubSchedule {
     /// Whether the account is to be compared now. If so, this uses up one attempt.
-    pub(super) fn takes_due(&self, account: AccountId, unix_ms: u64) -> bool {
+    pub(super) fn begin_attempt(&self, account: AccountId, unix_ms: u64) -> bool {
         let hour = unix_ms / HOUR_MS;
         let mut checked = lock(&self.0);
         if checked.hour != hour {
@@ -61,7 +61,7 @@ impl Checks {
     }
 
     /// Makes the account due regardless of the hour.
-    pub(super) fn want(&self, account: AccountId) {
+    pub(super) fn request(&self, account: AccountId) {
         lock(&self.0).wanted.insert(account, ATTEMPTS);
     }
 }
@@ -75,30 +75,30 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_account_is_compared_once_a_day_and_when_somebody_asks() {
-        let checks = Checks::default();
+    fn each_account_is_compared_daily_and_on_request() {
+        let checks = ScrubSchedule::default();
         let [one, other] = [1, 2].map(|byte| AccountId::from_bytes([byte; 16]));
         let looks = |account| {
-            let minutes = (0..3 * 24 * 60).filter(|minute| checks.takes_due(account, minute * 60_000));
+            let minutes = (0..3 * 24 * 60).filter(|minute| checks.begin_attempt(account, minute * 60_000));
             minutes.inspect(|_| checks.conclude(account)).map(|minute| minute / 60).collect::<Vec<_>>()
         };
         let hours = looks(one);
         assert_eq!((hours.len(), hours[1] - hours[0], hours[2] - hours[1]), (3, 24, 24));
         assert_ne!(looks(other), hours);
         let idle_ms = (hours[0] + 1) * HOUR_MS;
-        assert!(!checks.takes_due(one, idle_ms));
-        checks.want(one);
-        assert!(checks.takes_due(one, idle_ms));
+        assert!(!checks.begin_attempt(one, idle_ms));
+        checks.request(one);
+        assert!(checks.begin_attempt(one, idle_ms));
         checks.conclude(one);
-        assert!(!checks.takes_due(one, idle_ms));
+        assert!(!checks.begin_attempt(one, idle_ms));
     }
 
     #[test]
     fn an_interrupted_comparison_is_repeated_a_few_times() {
-        let (checks, account) = (Checks::default(), AccountId::from_bytes([1; 16]));
-        let attempts = |hour| (0..100).filter(|_| checks.takes_due(account, hour * HOUR_MS)).count();
+        let (checks, account) = (ScrubSchedule::default(), AccountId::from_bytes([1; 16]));
+        let attempts = |hour| (0..100).filter(|_| checks.begin_attempt(account, hour * HOUR_MS)).count();
         assert_eq!((0..HOURS).map(attempts).sum::<usize>(), usize::from(ATTEMPTS));
-        checks.want(account);
+        checks.request(account);
         assert_eq!(attempts(HOURS), usize::from(ATTEMPTS));
     }
 }

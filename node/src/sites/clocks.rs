@@ -8,14 +8,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 /// A peer site's wall clock.
 #[derive(Default)]
-pub(super) struct TheirClock {
+pub(super) struct PeerClock {
     /// The peer's UNIX time at the moment this node started, or 0 if unknown.
     at_zero_ms: AtomicU64,
 }
 
-impl TheirClock {
+impl PeerClock {
     /// Records that the peer's time was `unix_ms` when this node's uptime was `now_ms`.
-    pub(super) fn hear(&self, unix_ms: u64, now_ms: u64) {
+    pub(super) fn observe(&self, unix_ms: u64, now_ms: u64) {
         self.at_zero_ms.store(unix_ms.saturating_sub(now_ms).max(1), Ordering::Relaxed);
     }
 
@@ -31,10 +31,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn another_sites_time_goes_on_between_greetings() {
-        let clock = TheirClock::default();
+    fn the_peer_clock_advances_between_heartbeats() {
+        let clock = PeerClock::default();
         assert_eq!(clock.unix_ms(7), None, "it has not said");
-        clock.hear(1_800_000_000_000, 1_000);
+        clock.observe(1_800_000_000_000, 1_000);
         assert_eq!(clock.unix_ms(1_500), Some(1_800_000_000_500));
     }
 }

@@ -12,20 +12,20 @@ use std::sync::Arc;
 
 use account::Request;
 use account::door::Reply;
-use account::exchange::{Ask, Told};
+use account::exchange::{SyncReply, SyncRequest};
 use account::feed::{decode_state, encode_state};
 use bytes::Bytes;
 use dsync::Report;
 use dsync::between::difference;
-use model::state::Parts;
-use model::state::ranges::{Both, Comparison, Summary};
+use model::state::PartialState;
+use model::state::ranges::{MergePreview, RangeComparison, StateSummary};
 use model::{AccountState, VersionVector};
 use replication::wire;
-use rpc::replication::{Broken, Line, Parcel, Receipt};
+use rpc::replication::{Receipt, ReplicationCall, ReplicationFrame, SiteCallError};
 
-use super::Other;
-use super::ended::Ended;
-use super::flow::{Class, Flow};
+use super::PeerSite;
+use super::ended::StreamEnd;
+use super::flow::{SendScheduler, TrafficClass};
 use super::ship::{RECEIPT_WAIT, send_pieces};
 use crate::registry::Account;
 
@@ -33,7 +33,7 @@ use crate::registry::Account;
 pub(super) const STATE_BYTES_MAX: u64 = 8 << 30;
 
 /// The traffic of one comparison, in both directions.
-pub(super) struct Sent {
+pub(super) struct CompareStats {
     pub(super) octets: usize,
     /// Number of comparison rounds, or `None` if the whole state was sent.
     pub(super) questions: Option<u32>,
@@ -41,40 +41,43 @@ pub(super) struct Sent {
 
 /// Sends the state that is missing at a peer with version `seen`. The caller ends the batch.
 pub(super) async fn send(
-    line: &mut Line,
-    flow: &Flow,
+    line: &mut ReplicationCall,
+    flow: &SendScheduler,
     state: AccountState,
     seen: &VersionVector,
-) -> Result<Sent, Ended> {
+) -> Result<CompareStats, StreamEnd> {
     let has_some = state.version().meet(seen).iter().next().is_some();
-    if !line.compares() || !has_some {
+    if !line.supports_compare() || !has_some {
         let octets = compute(move || encode_state(&state)).await??;
-        line.send(Parcel::State { octets: octets.len() as u64 }).await?;
-        let sent = Sent { octets: octets.len(), questions: None };
-        send_pieces(line, (flow, Class::Compare), octets.into()).await?;
+        line.send(ReplicationFrame::State { octets: octets.len() as u64 }).await?;
+        let sent = CompareStats { octets: octets.len(), questions: None };
+        send_pieces(line, (flow, TrafficClass::Compare), octets.into()).await?;
         return Ok(sent);
     }
-    let (comparison, questions, said) = find(line, state).await?;
+    let (comparison, questions, said) = find_differences(line, state).await?;
     let octets = compute(move || encode_state(&comparison.into_parts())).await??;
-    line.send(Parcel::Parts { octets: octets.len() as u64 }).await?;
-    let sent = Sent { octets: said + octets.len(), questions: Some(questions) };
-    send_pieces(line, (flow, Class::Compare), octets.into()).await?;
+    line.send(ReplicationFrame::Parts { octets: octets.len() as u64 }).await?;
+    let sent = CompareStats { octets: said + octets.len(), questions: Some(questions) };
+    send_pieces(line, (flow, TrafficClass::Compare), octets.into()).await?;
     Ok(sent)
 }
 
 /// Finds the ranges in which the peer differs. Also returns the number of rounds and the bytes exchanged.
-async fn find(line: &mut Line, state: AccountState) -> Result<(Comparison, u32, usize), Ended> {
+async fn find_differences(
+    line: &mut ReplicationCall,
+    state: AccountState,
+) -> Result<(RangeComparison, u32, usize), StreamEnd> {
     let (mut questions, mut said) = (0, 0);
-    let (mut comparison, mut question) = compute(move || ask(Comparison::new(state))).await??;
+    let (mut comparison, mut question) = compute(move || next_query(RangeComparison::new(state))).await??;
     while let Some(next) = question {
         questions += 1;
         said += next.len();
-        line.send(Parcel::Question(next)).await?;
-        let answer = answer_on(line).await?;
+        line.send(ReplicationFrame::Question(next)).await?;
+        let answer = receive_answer(line).await?;
         said += answer.len();
         (comparison, question) = compute(move || {
-            comparison.hear(&wire::decode_answer(&answer).map_err(refused)?).map_err(refused)?;
-            ask(comparison)
+            comparison.handle_reply(&wire::decode_answer(&answer).map_err(refused)?).map_err(refused)?;
+            next_query(comparison)
         })
         .await??;
     }
@@ -84,71 +87,77 @@ async fn find(line: &mut Line, state: AccountState) -> Result<(Comparison, u32, 
 /// Reports what a sync would change locally and at the peer, without changing either. `seen` is the peer's
 /// version.
 pub(super) async fn plan(
-    line: &mut Line,
-    other: &Other,
+    line: &mut ReplicationCall,
+    other: &PeerSite,
     state: AccountState,
     seen: &VersionVector,
-) -> Result<[Report; 2], Ended> {
-    let _comparing = other.flow.comparing().await;
+) -> Result<[Report; 2], StreamEnd> {
+    let _comparing = other.flow.acquire_compare().await;
     let has_some = state.version().meet(seen).iter().next().is_some();
     let (comparison, said) = if has_some {
-        let (comparison, _, said) = find(line, state).await?;
+        let (comparison, _, said) = find_differences(line, state).await?;
         (comparison, said)
     } else {
-        (compute(|| Comparison::new(state)).await?, 0)
+        (compute(|| RangeComparison::new(state)).await?, 0)
     };
     let wanted = wire::encode_wanted(&comparison.wanted()).map_err(refused)?;
-    other.numbers.sent(Class::Compare, (said + wanted.len()) as u64);
-    line.send(Parcel::Wanted(wanted.into())).await?;
+    other.numbers.sent(TrafficClass::Compare, (said + wanted.len()) as u64);
+    line.send(ReplicationFrame::Wanted(wanted.into())).await?;
     let mut shown = Vec::new();
     loop {
-        let piece = answer_on(line).await?;
+        let piece = receive_answer(line).await?;
         if piece.is_empty() {
             break;
         }
         shown.extend_from_slice(&piece);
         if shown.len() as u64 > STATE_BYTES_MAX {
-            return Err(refused(format!("cannot compare an account whose state exceeds {STATE_BYTES_MAX} bytes")));
+            return Err(refused(format!(
+                "cannot compare an account whose state exceeds {STATE_BYTES_MAX} bytes"
+            )));
         }
     }
     let plan = move || {
-        let Both { here, there, merged } = comparison.both(&decode_state(&shown)?).map_err(refused)?;
+        let MergePreview { here, there, merged } =
+            comparison.preview(&decode_state(&shown)?).map_err(refused)?;
         Ok([difference(&here, &there, &merged), difference(&there, &here, &merged)])
     };
     compute(plan).await?
 }
 
 /// Encodes the next range query, if there is one.
-fn ask(comparison: Comparison) -> Result<(Comparison, Option<Bytes>), Ended> {
-    let question = comparison.question().map(|question| wire::encode_question(&question));
+fn next_query(comparison: RangeComparison) -> Result<(RangeComparison, Option<Bytes>), StreamEnd> {
+    let question = comparison.next_query().map(|question| wire::encode_question(&question));
     let question = question.transpose().map_err(refused)?;
     Ok((comparison, question.map(Bytes::from)))
 }
 
-async fn answer_on(line: &mut Line) -> Result<Bytes, Ended> {
+async fn receive_answer(line: &mut ReplicationCall) -> Result<Bytes, StreamEnd> {
     let receipt = tokio::time::timeout(RECEIPT_WAIT, line.receipt()).await;
-    match receipt.map_err(|_| Ended::Broken("timed out waiting for the peer's comparison reply".into()))?? {
+    match receipt
+        .map_err(|_| StreamEnd::Broken("timed out waiting for the peer's comparison reply".into()))??
+    {
         Receipt::Answer(answer) => Ok(answer),
-        Receipt::NotYet(why) => Err(Ended::NotYet(why)),
-        Receipt::Unavailable(why) => Err(Ended::Refused(why)),
+        Receipt::NotYet(why) => Err(StreamEnd::NotYet(why)),
+        Receipt::Unavailable(why) => Err(StreamEnd::Refused(why)),
         Receipt::Joined(_) | Receipt::Elsewhere { .. } => {
-            Err(Ended::Refused("unexpected reply from the peer site".into()))
+            Err(StreamEnd::Refused("unexpected reply from the peer site".into()))
         }
     }
 }
 
-fn refused(error: impl std::fmt::Display) -> Ended {
-    Ended::Refused(error.to_string())
+fn refused(error: impl std::fmt::Display) -> StreamEnd {
+    StreamEnd::Refused(error.to_string())
 }
 
-async fn compute<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, Broken> {
-    tokio::task::spawn_blocking(work).await.map_err(|died| Broken(died.to_string()))
+async fn compute<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, SiteCallError> {
+    tokio::task::spawn_blocking(work).await.map_err(|died| SiteCallError(died.to_string()))
 }
 
 /// Returns a copy of the account's current state.
 pub(super) async fn state(account: &Account) -> Result<Box<AccountState>, String> {
-    let state = account.ask(Request::Exchange(Ask::State)).await.map_err(|error| error.to_string())?;
-    let Reply::Exchanged(Told::State(state)) = state.reply else {
+    let state =
+        account.request(Request::Exchange(SyncRequest::State)).await.map_err(|error| error.to_string())?;
+    let Reply::Exchanged(SyncReply::State(state)) = state.reply else {
         return Err("unexpected reply from the account".into());
     };
     Ok(state)
@@ -164,12 +173,12 @@ pub(super) async fn digest(state: Box<AccountState>) -> Result<(Box<AccountState
 }
 
 /// Builds the summary from which a peer's range queries are answered.
-pub(super) async fn summary(account: &Account) -> Result<Arc<Summary>, String> {
+pub(super) async fn summary(account: &Account) -> Result<Arc<StateSummary>, String> {
     let state = state(account).await?;
-    compute(move || Arc::new(Summary::of(&state))).await.map_err(|died| died.0)
+    compute(move || Arc::new(StateSummary::of(&state))).await.map_err(|died| died.0)
 }
 
-pub(super) async fn answer(summary: Arc<Summary>, question: Bytes) -> Result<Bytes, String> {
+pub(super) async fn answer(summary: Arc<StateSummary>, question: Bytes) -> Result<Bytes, String> {
     let answer = move || {
         let question = wire::decode_question(&question).map_err(|error| error.to_string())?;
         let answer = summary.answer(&question).map_err(|garbled| garbled.to_string())?;
@@ -179,19 +188,23 @@ pub(super) async fn answer(summary: Arc<Summary>, question: Bytes) -> Result<Byt
 }
 
 /// Encodes the ranges of the account's state that a peer requested.
-pub(super) async fn show(account: &Account, wanted: Bytes) -> Result<Bytes, String> {
+pub(super) async fn encode_ranges(account: &Account, wanted: Bytes) -> Result<Bytes, String> {
     let state = state(account).await?;
     let show = move || {
         let wanted = wire::decode_wanted(&wanted).map_err(|error| error.to_string())?;
-        encode_state(&wanted.of(*state)).map(Bytes::from).map_err(|error| error.to_string())
+        encode_state(&wanted.extract(*state)).map(Bytes::from).map_err(|error| error.to_string())
     };
     compute(show).await.map_err(|died| died.0)?
 }
 
 /// Decodes the state that [`send`] sent.
-pub(super) async fn read(octets: Vec<u8>, is_whole: bool) -> Result<Box<Parts>, String> {
+pub(super) async fn read(octets: Vec<u8>, is_whole: bool) -> Result<Box<PartialState>, String> {
     let read = move || {
-        if is_whole { decode_state::<AccountState>(&octets).map(Parts::from) } else { decode_state(&octets) }
+        if is_whole {
+            decode_state::<AccountState>(&octets).map(PartialState::from)
+        } else {
+            decode_state(&octets)
+        }
     };
     let parts = compute(read).await.map_err(|died| died.0)?;
     parts.map(Box::new).map_err(|error| error.to_string())

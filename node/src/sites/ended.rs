@@ -4,10 +4,10 @@
 //! - Only refusals park an account. A transient failure is not a refusal.
 
 use account::Refused;
-use rpc::replication::Broken;
+use rpc::replication::SiteCallError;
 
 /// Why a stream ended.
-pub(super) enum Ended {
+pub(super) enum StreamEnd {
     /// There was nothing to send for a while.
     Idle,
     /// The peer is unreachable or the connection broke. The stream restarts as soon as the peer is up.
@@ -20,8 +20,8 @@ pub(super) enum Ended {
     NotOurs,
 }
 
-impl Ended {
-    pub(super) fn into_words(self) -> String {
+impl StreamEnd {
+    pub(super) fn into_message(self) -> String {
         match self {
             Self::Broken(why) | Self::NotYet(why) | Self::Refused(why) => why,
             Self::Idle | Self::NotOurs => "the account has moved to another node".into(),
@@ -29,18 +29,18 @@ impl Ended {
     }
 }
 
-impl From<Broken> for Ended {
-    fn from(broken: Broken) -> Self {
+impl From<SiteCallError> for StreamEnd {
+    fn from(broken: SiteCallError) -> Self {
         Self::Broken(broken.0)
     }
 }
 
-impl From<Refused> for Ended {
+impl From<Refused> for StreamEnd {
     fn from(refused: Refused) -> Self {
         let why = refused.to_string();
         if matches!(refused, Refused::Deposed) {
             Self::NotOurs
-        } else if refused.passes() {
+        } else if refused.is_retryable() {
             Self::NotYet(why)
         } else {
             Self::Refused(why)

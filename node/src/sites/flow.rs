@@ -9,7 +9,7 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use replication::Budget;
+use replication::BandwidthLimiter;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::lock;
@@ -19,19 +19,19 @@ use crate::time;
 /// window.
 const LARGE_MAX: usize = 8;
 /// A batch with more message bytes than this is large.
-const LARGE: u64 = 64 << 10;
+const LARGE_BYTES: u64 = 64 << 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Class {
+pub(super) enum TrafficClass {
     /// Small or urgent batches, which are sent at once.
     Fresh,
-    /// Batches with more than [`LARGE`] bytes of messages.
+    /// Batches with more than [`LARGE_BYTES`] bytes of messages.
     Bulk,
     /// State comparison, for changes that are no longer in a journal.
     Compare,
 }
 
-impl Class {
+impl TrafficClass {
     pub(super) const ALL: [Self; 3] = [Self::Fresh, Self::Bulk, Self::Compare];
 
     pub(super) fn as_str(self) -> &'static str {
@@ -44,61 +44,61 @@ impl Class {
 }
 
 /// Permission to send one batch. It is dropped when the batch is acknowledged.
-pub(super) struct Turn {
-    pub(super) class: Class,
+pub(super) struct SendPermit {
+    pub(super) class: TrafficClass,
     _permit: Option<OwnedSemaphorePermit>,
 }
 
-impl Turn {
-    pub(super) const FRESH: Self = Self { class: Class::Fresh, _permit: None };
+impl SendPermit {
+    pub(super) const FRESH: Self = Self { class: TrafficClass::Fresh, _permit: None };
 }
 
-pub(super) struct Flow {
+pub(super) struct SendScheduler {
     large: Arc<Semaphore>,
-    all: Mutex<Budget>,
-    compare: Mutex<Budget>,
+    all: Mutex<BandwidthLimiter>,
+    compare: Mutex<BandwidthLimiter>,
 }
 
-impl Flow {
+impl SendScheduler {
     pub(super) fn new() -> Self {
         Self { large: Arc::new(Semaphore::new(LARGE_MAX)), all: Mutex::default(), compare: Mutex::default() }
     }
 
     /// Sets the limits for all traffic and for comparisons, in bytes per second. 0 means unlimited.
-    pub(super) fn limit(&self, all: u64, compare: u64) {
-        lock(&self.all).set(all);
-        lock(&self.compare).set(compare);
+    pub(super) fn set_limits(&self, all: u64, compare: u64) {
+        lock(&self.all).set_rate(all);
+        lock(&self.compare).set_rate(compare);
     }
 
     /// Acquires a permit for a batch of `octets` bytes.
     ///
     /// If the caller has batches in flight (`has_some`), returns `None` instead of waiting. The caller must
     /// then read their receipts first, because other streams may be waiting for its permits.
-    pub(super) async fn turn(&self, octets: u64, has_some: bool) -> Option<Turn> {
-        if octets <= LARGE {
-            return Some(Turn::FRESH);
+    pub(super) async fn acquire(&self, octets: u64, has_some: bool) -> Option<SendPermit> {
+        if octets <= LARGE_BYTES {
+            return Some(SendPermit::FRESH);
         }
         let large = Arc::clone(&self.large);
         // The semaphore is never closed.
         let permit =
             if has_some { large.try_acquire_owned().ok()? } else { large.acquire_owned().await.ok()? };
-        Some(Turn { class: Class::Bulk, _permit: Some(permit) })
+        Some(SendPermit { class: TrafficClass::Bulk, _permit: Some(permit) })
     }
 
     /// Acquires a permit for a state comparison.
-    pub(super) async fn comparing(&self) -> Turn {
+    pub(super) async fn acquire_compare(&self) -> SendPermit {
         let permit = Arc::clone(&self.large).acquire_owned().await.ok();
-        Turn { class: Class::Compare, _permit: permit }
+        SendPermit { class: TrafficClass::Compare, _permit: permit }
     }
 
     /// Waits until the rate limits allow `octets` bytes to be sent.
-    pub(super) async fn pass(&self, class: Class, octets: usize) {
+    pub(super) async fn throttle(&self, class: TrafficClass, octets: usize) {
         let (now_us, octets) = (time::unix_us(), octets as u64);
         let wait = lock(&self.all).spend(now_us, octets);
         let wait = match class {
-            Class::Fresh => return,
-            Class::Bulk => wait,
-            Class::Compare => wait.max(lock(&self.compare).spend(now_us, octets)),
+            TrafficClass::Fresh => return,
+            TrafficClass::Bulk => wait,
+            TrafficClass::Compare => wait.max(lock(&self.compare).spend(now_us, octets)),
         };
         if wait > Duration::ZERO {
             tokio::time::sleep(wait).await;
@@ -113,20 +113,23 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn large_batches_take_turns_and_short_ones_wait_for_nobody() {
-        let flow = Flow::new();
+    async fn large_batches_queue_and_small_batches_never_wait() {
+        let flow = SendScheduler::new();
         let mut turns = Vec::new();
         for _ in 0..LARGE_MAX {
-            turns.push(flow.turn(LARGE + 1, false).await.unwrap());
+            turns.push(flow.acquire(LARGE_BYTES + 1, false).await.unwrap());
         }
         assert!(
-            flow.turn(LARGE + 1, true).now_or_never().unwrap().is_none(),
+            flow.acquire(LARGE_BYTES + 1, true).now_or_never().unwrap().is_none(),
             "it hears of what it sent first"
         );
-        let mut next = std::pin::pin!(flow.turn(LARGE + 1, false));
+        let mut next = std::pin::pin!(flow.acquire(LARGE_BYTES + 1, false));
         assert!(next.as_mut().now_or_never().is_none());
-        assert_eq!(flow.turn(LARGE, false).now_or_never().unwrap().unwrap().class, Class::Fresh);
+        assert_eq!(
+            flow.acquire(LARGE_BYTES, false).now_or_never().unwrap().unwrap().class,
+            TrafficClass::Fresh
+        );
         turns.pop();
-        assert_eq!(next.await.unwrap().class, Class::Bulk);
+        assert_eq!(next.await.unwrap().class, TrafficClass::Bulk);
     }
 }

@@ -4,7 +4,7 @@
 //! recovers. While a heartbeat is unanswered, further heartbeats therefore use new connections.
 //!
 //! Invariants:
-//! - A peer that becomes reachable is detected within [`GREET_EVERY`], however long the outage was. It is
+//! - A peer that becomes reachable is detected within [`HEARTBEAT_INTERVAL`], however long the outage was. It is
 //!   detected at once if it calls this node.
 //! - A connection is replaced if its heartbeat stays unanswered while one on a new connection succeeds.
 
@@ -13,36 +13,36 @@ use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use rpc::peer::Channel;
-use rpc::replication::{self, Broken, Greeting};
+use rpc::replication::{self, SiteCallError, SiteHeartbeat};
 use tokio::time::MissedTickBehavior;
 
-use super::{Other, PAUSED, Sites, lock};
+use super::{PAUSED, PeerSite, Replicator, lock};
 use crate::metrics::Metrics;
 use crate::time;
 
-const GREET_EVERY: Duration = Duration::from_millis(500);
-const GREET_WAIT: Duration = Duration::from_secs(2);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
+const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(2);
 /// A connection is replaced if it is silent for this long while a new one gets a reply.
-const SILENT: Duration = Duration::from_millis(1400);
+const REPLACE_AFTER: Duration = Duration::from_millis(1400);
 /// A warning is logged if a peer's clock is further ahead than this.
-const AHEAD_MS: u64 = 5_000;
+const SKEW_WARNING_MS: u64 = 5_000;
 
 /// The result of one heartbeat.
-struct Greeted {
-    answer: Result<Greeting, Broken>,
+struct HeartbeatResult {
+    answer: Result<SiteHeartbeat, SiteCallError>,
     /// The new connection that was used, or `None` for the connection that carries the streams.
     anew: Option<Channel>,
     took: Duration,
 }
 
-pub(super) async fn keep_greeting(sites: &Sites, other: &Other) {
-    let mut ticks = tokio::time::interval(GREET_EVERY);
+pub(super) async fn heartbeat_loop(sites: &Replicator, other: &PeerSite) {
+    let mut ticks = tokio::time::interval(HEARTBEAT_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let greet = async |anew: Option<Channel>| {
         let channel = anew.clone().unwrap_or_else(|| other.any.borrow().clone());
         let began = time::now();
-        let answer = replication::greet(channel, &sites.greeting(), GREET_WAIT).await;
-        Greeted { answer, anew, took: time::now().duration_since(began) }
+        let answer = replication::send_heartbeat(channel, &sites.heartbeat(), HEARTBEAT_TIMEOUT).await;
+        HeartbeatResult { answer, anew, took: time::now().duration_since(began) }
     };
     let mut under_way = FuturesUnordered::new();
     let mut begun = time::now();
@@ -55,18 +55,18 @@ pub(super) async fn keep_greeting(sites: &Sites, other: &Other) {
             Some(greeted) = under_way.next() => Some(greeted),
         };
         let up = *other.up.borrow();
-        let Some(Greeted { answer, anew, took }) = greeted else {
-            other.measure();
-            sites.tidy();
+        let Some(HeartbeatResult { answer, anew, took }) = greeted else {
+            other.update_lag();
+            sites.prune();
             if other.is_paused() {
                 under_way.clear();
-                other.goes(PAUSED.to_owned());
+                other.mark_down(PAUSED.to_owned());
                 continue;
             }
-            if time::now().duration_since(begun) >= SILENT
+            if time::now().duration_since(begun) >= REPLACE_AFTER
                 && let Some(channel) = better.take()
             {
-                other.moves_to(channel);
+                other.switch_channel(channel);
                 under_way.clear();
             }
             let is_first = under_way.is_empty();
@@ -81,14 +81,15 @@ pub(super) async fn keep_greeting(sites: &Sites, other: &Other) {
             continue;
         }
         // Do not measure the round trip on a new connection, where it includes the handshake.
-        let learn = |greeting| other.learn(sites.now_ms(), greeting, anew.is_none().then_some(took));
+        let learn =
+            |greeting| other.record_heartbeat(sites.now_ms(), greeting, anew.is_none().then_some(took));
         let has_gone_on = answer.as_ref().is_ok_and(learn);
         if up && !has_gone_on && answer.as_ref().is_ok_and(|greeting| greeting.run != 0) {
             // Either the peer was restored from a backup too quickly to be marked down, or a different node
             // is answering for the first time.
-            other.reached.forget();
+            other.reached.clear();
         }
-        let found = answer.map_err(|broken| broken.0).and_then(|found| other.recognise(&found));
+        let found = answer.map_err(|broken| broken.0).and_then(|found| other.check_identity(&found));
         match (found, anew) {
             (Ok(()), Some(channel)) if up => {
                 other.heard_ms.store(sites.now_ms().max(1), Ordering::Relaxed);
@@ -97,40 +98,40 @@ pub(super) async fn keep_greeting(sites: &Sites, other: &Other) {
             (Ok(()), anew) => {
                 other.heard_ms.store(sites.now_ms().max(1), Ordering::Relaxed);
                 if let Some(channel) = anew {
-                    other.moves_to(channel);
+                    other.switch_channel(channel);
                 }
                 under_way.clear();
                 if !up {
-                    sites.note_back(other, has_gone_on);
+                    sites.on_peer_up(other, has_gone_on);
                 }
-                other.comes();
+                other.mark_up();
             }
             (Err(_), Some(_)) if up => {}
             (Err(why), anew) => match better.take().filter(|_| anew.is_none()) {
                 Some(channel) => {
-                    other.moves_to(channel);
+                    other.switch_channel(channel);
                     under_way.clear();
                 }
-                None => other.goes(why),
+                None => other.mark_down(why),
             },
         }
     }
 }
 
-impl Other {
+impl PeerSite {
     /// Updates the link and clock state from a heartbeat reply. Returns whether the peer node has run
     /// continuously since its previous reply.
-    fn learn(&self, at_ms: u64, greeting: &Greeting, round_trip: Option<Duration>) -> bool {
-        let has_gone_on = lock(&self.running).hear(greeting.run, greeting.up_ms, at_ms);
+    fn record_heartbeat(&self, at_ms: u64, greeting: &SiteHeartbeat, round_trip: Option<Duration>) -> bool {
+        let has_gone_on = lock(&self.running).observe(greeting.run, greeting.up_ms, at_ms);
         self.hears.store(greeting.hears, Ordering::Relaxed);
         if let Some(took) = round_trip {
             Metrics::set_float(&self.numbers.round_trip, took.as_secs_f64());
         }
         let Some(theirs_ms) = greeting.unix_ms else { return has_gone_on };
-        self.clock.hear(theirs_ms, at_ms);
-        let ahead_ms = lock(&self.ahead).hear(at_ms, theirs_ms, time::unix_us() / 1000);
+        self.clock.observe(theirs_ms, at_ms);
+        let ahead_ms = lock(&self.ahead).observe(at_ms, theirs_ms, time::unix_us() / 1000);
         Metrics::set_float(&self.numbers.clock_ahead, ahead_ms as f64 / 1000.0);
-        let is_ahead = ahead_ms > AHEAD_MS;
+        let is_ahead = ahead_ms > SKEW_WARNING_MS;
         if self.is_ahead.swap(is_ahead, Ordering::Relaxed) == is_ahead {
             return has_gone_on;
         }
@@ -149,14 +150,14 @@ impl Other {
         has_gone_on
     }
 
-    fn comes(&self) {
+    fn mark_up(&self) {
         self.was_called.store(true, Ordering::Relaxed);
         if !self.up.send_replace(true) {
             tracing::info!(site = self.name, "another site answers");
         }
     }
 
-    fn goes(&self, why: String) {
+    fn mark_down(&self, why: String) {
         self.was_called.store(true, Ordering::Relaxed);
         if self.up.send_replace(false) {
             tracing::warn!(site = self.name, why, "another site does not answer");
@@ -164,8 +165,8 @@ impl Other {
         *lock(&self.trouble) = why;
     }
 
-    fn moves_to(&self, channel: Channel) {
-        self.nodes.renew();
+    fn switch_channel(&self, channel: Channel) {
+        self.nodes.reconnect_all();
         self.any.send_replace(channel);
     }
 }

@@ -6,21 +6,21 @@
 use std::collections::BTreeSet;
 use std::sync::Mutex;
 
-use account::join::Guarded;
+use account::join::BlockedMerge;
 use model::AccountId;
 use prometheus_client::metrics::gauge::Gauge;
 
-use super::{Sites, lock};
+use super::{Replicator, lock};
 use crate::cli::logging::AUDIT;
 use crate::registry::Account;
 
 /// The guarded accounts for one peer site.
-pub(super) struct Guards {
+pub(super) struct GuardedAccounts {
     accounts: Mutex<BTreeSet<AccountId>>,
     count: Gauge,
 }
 
-impl Guards {
+impl GuardedAccounts {
     pub(super) fn new(count: Gauge) -> Self {
         Self { accounts: Mutex::default(), count }
     }
@@ -40,14 +40,14 @@ impl Guards {
     }
 
     /// Drops accounts that have moved to another node, which counts them instead.
-    pub(super) fn keep(&self, is_here: impl Fn(AccountId) -> bool) {
+    pub(super) fn retain(&self, is_here: impl Fn(AccountId) -> bool) {
         let mut accounts = lock(&self.accounts);
         accounts.retain(|account| is_here(*account));
         self.count.set(i64::try_from(accounts.len()).unwrap_or(i64::MAX));
     }
 
     /// Clears the account's guard because the peer's state has been merged.
-    pub(super) fn pass(&self, account: &Account, site: &str) {
+    pub(super) fn release(&self, account: &Account, site: &str) {
         if self.remove(account.id) {
             let user = &account.user;
             tracing::info!(target: AUDIT, user, site, "removal guard cleared; the peer site's state is merged again");
@@ -55,9 +55,9 @@ impl Guards {
     }
 }
 
-impl Sites {
+impl Replicator {
     /// Records that the removal guard rejected a peer's state, and logs the first occurrence.
-    pub fn guard(&self, account: &Account, guarded: Guarded) {
+    pub fn record_guarded(&self, account: &Account, guarded: BlockedMerge) {
         let Some(other) = self.others.iter().find(|other| other.slot == guarded.site) else { return };
         if other.guards.add(account.id) {
             let (user, site, removals) = (&account.user, &other.name, guarded.removals);
@@ -81,14 +81,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_account_is_told_of_once_however_often_its_state_is_refused() {
-        let guards = Guards::new(Gauge::default());
+    fn a_guarded_account_is_counted_once() {
+        let guards = GuardedAccounts::new(Gauge::default());
         let [one, other] = [1, 2].map(|byte| AccountId::from_bytes([byte; 16]));
         assert_eq!([one, one, other].map(|account| guards.add(account)), [true, false, true]);
         assert_eq!(guards.count.get(), 2);
         assert_eq!([one, one].map(|account| guards.remove(account)), [true, false]);
         assert_eq!(guards.count.get(), 1);
-        guards.keep(|account| account == one);
+        guards.retain(|account| account == one);
         assert_eq!(guards.count.get(), 0, "it is another node's");
     }
 }

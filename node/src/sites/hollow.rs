@@ -8,19 +8,19 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 use crate::asking::Services;
-use crate::router::Owner;
+use crate::router::OwnerNode;
 use crate::time;
 
 /// A warning is logged once an account has had pending bodies for this long.
-const LONG: Duration = Duration::from_secs(600);
-const LOOK: Duration = Duration::from_secs(10);
+const WARN_AFTER: Duration = Duration::from_secs(600);
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Returns the user on this node whose account has had pending bodies the longest, and for how long.
-pub fn longest(services: &Services) -> Option<(String, Duration)> {
+pub fn longest_pending(services: &Services) -> Option<(String, Duration)> {
     let accounts = services.registry.accounts();
-    let waiting = accounts.iter().filter_map(|account| Some((account.hollow_since_us()?, account)));
+    let waiting = accounts.iter().filter_map(|account| Some((account.pending_bodies_since_us()?, account)));
     // An account that has moved is reported by its new owner.
-    let ours = waiting.filter(|(_, account)| services.router.owner(account.id) == Owner::Here);
+    let ours = waiting.filter(|(_, account)| services.router.owner(account.id) == OwnerNode::Here);
     let (since_us, account) = ours.min_by_key(|(since_us, _)| *since_us)?;
     Some((account.user.clone(), Duration::from_micros(time::unix_us().saturating_sub(since_us))))
 }
@@ -29,7 +29,7 @@ pub fn longest(services: &Services) -> Option<(String, Duration)> {
 pub(super) async fn watch(services: Arc<Services>, mut ended: watch::Receiver<bool>) {
     let mut is_told = false;
     loop {
-        let late = longest(&services).filter(|(_, waited)| *waited > LONG);
+        let late = longest_pending(&services).filter(|(_, waited)| *waited > WARN_AFTER);
         match &late {
             Some((user, waited)) if !is_told => tracing::warn!(
                 user,
@@ -43,7 +43,7 @@ pub(super) async fn watch(services: Arc<Services>, mut ended: watch::Receiver<bo
         }
         is_told = late.is_some();
         tokio::select! {
-            () = tokio::time::sleep(LOOK) => {}
+            () = tokio::time::sleep(CHECK_INTERVAL) => {}
             _ = ended.wait_for(|ended| *ended) => return,
         }
     }

@@ -4,22 +4,22 @@ use std::sync::Arc;
 
 use account::Request;
 use account::door::Reply;
-use account::doubts::Doubted;
-use account::exchange::{Ask, Told};
+use account::doubts::BlockedRemoval;
+use account::exchange::{SyncReply, SyncRequest};
 use dsync::Report;
 use model::VersionVector;
 use serde::Serialize;
 
-use super::ended::Ended;
-use super::ship::{Looked, look};
-use super::{Sites, compare, lock};
+use super::ended::StreamEnd;
+use super::ship::{PeerProbe, probe_peer};
+use super::{Replicator, compare, lock};
 use crate::cli::logging::AUDIT;
 use crate::registry::Account;
 use crate::time;
 
 /// The operations and message bodies that two sites have yet to exchange.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Level {
+pub struct SyncBacklog {
     /// Number of local operations that the peer lacks.
     pub to_send: u64,
     pub to_receive: u64,
@@ -34,7 +34,7 @@ pub struct Level {
 
 /// What a sync would change at a site.
 #[derive(Debug, Serialize)]
-pub struct Planned {
+pub struct SitePlan {
     /// Why the site currently refuses the changes, if it does.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub refused: Option<String>,
@@ -44,35 +44,35 @@ pub struct Planned {
 
 /// The cost of querying the peer.
 #[derive(Clone, Copy, Debug, Serialize)]
-pub struct Cost {
+pub struct ProbeCost {
     pub round_trips: u32,
     pub took_us: u64,
 }
 
-impl Level {
+impl SyncBacklog {
     /// The total number of operations and bodies that are unsent or in flight.
     pub fn missing(&self) -> u64 {
         self.to_send + self.to_receive + (self.awaited_there + self.awaited_here) as u64
     }
 }
 
-impl Sites {
+impl Replicator {
     /// Returns the removals in the peer's state that the removal guard blocked (R-L3G). With `believe`, they
     /// are accepted the next time that state arrives.
-    pub async fn doubted(
+    pub async fn guarded_removals(
         &self,
         account: &Account,
         site: &str,
         believe: bool,
-    ) -> Result<Vec<Doubted>, String> {
+    ) -> Result<Vec<BlockedRemoval>, String> {
         let site = self.slot_of(site).ok_or_else(|| format!("there is no site {site}"))?;
-        let asked = Request::Exchange(Ask::Doubted { site, believe });
-        let told = account.ask(asked).await.map_err(|refused| refused.to_string())?;
-        let Reply::Exchanged(Told::Doubted(doubted)) = told.reply else {
+        let asked = Request::Exchange(SyncRequest::Doubted { site, believe });
+        let told = account.request(asked).await.map_err(|refused| refused.to_string())?;
+        let Reply::Exchanged(SyncReply::Doubted(doubted)) = told.reply else {
             return Err("unexpected reply from the account".into());
         };
         if believe && !doubted.is_empty() {
-            let (user, site) = (&account.user, self.called(site));
+            let (user, site) = (&account.user, self.site_name(site));
             tracing::warn!(target: AUDIT, user, site, "an operator overrode the removal guard; messages that the peer site lacks will also \
              be removed here");
         }
@@ -80,51 +80,54 @@ impl Sites {
     }
 
     /// Queries a peer for the account's backlog in both directions. The error is a message for the operator.
-    pub async fn level(
+    pub async fn backlog(
         self: &Arc<Self>,
         account: &Arc<Account>,
         site: &str,
-    ) -> Result<(Level, Cost), String> {
+    ) -> Result<(SyncBacklog, ProbeCost), String> {
         let began = time::now();
         let other = self.others.iter().find(|other| other.name == site);
         let other = other.ok_or_else(|| format!("there is no site {site}"))?;
-        let told = account.ask(Request::Exchange(Ask::Seen)).await.map_err(|refused| refused.to_string())?;
-        let Reply::Exchanged(Told::Joined { version: here, awaited }) = told.reply else {
+        let told = account
+            .request(Request::Exchange(SyncRequest::Seen))
+            .await
+            .map_err(|refused| refused.to_string())?;
+        let Reply::Exchanged(SyncReply::Joined { version: here, awaited }) = told.reply else {
             return Err("unexpected reply from the account".into());
         };
-        let Looked { seen: there, awaited: awaited_there, round_trips, .. } =
-            look(self, other, account, &here).await?;
+        let PeerProbe { seen: there, awaited: awaited_there, round_trips, .. } =
+            probe_peer(self, other, account, &here).await?;
         let took_us = u64::try_from(began.elapsed().as_micros()).unwrap_or(u64::MAX);
-        let level = Level {
-            to_send: beyond(&here, &there),
-            to_receive: beyond(&there, &here),
+        let level = SyncBacklog {
+            to_send: ops_ahead(&here, &there),
+            to_receive: ops_ahead(&there, &here),
             awaited_there: awaited_there.len(),
             awaited_here: awaited.len(),
             seen_there: there,
         };
-        Ok((level, Cost { round_trips, took_us }))
+        Ok((level, ProbeCost { round_trips, took_us }))
     }
 
     /// Reports what a sync would change for users, first locally and then at the peer. The error is a message
     /// for the operator.
-    pub async fn plan(self: &Arc<Self>, account: &Arc<Account>, site: &str) -> Result<[Planned; 2], String> {
+    pub async fn plan(self: &Arc<Self>, account: &Arc<Account>, site: &str) -> Result<[SitePlan; 2], String> {
         let other = self.others.iter().find(|other| other.name == site);
         let other = other.ok_or_else(|| format!("there is no site {site}"))?;
         let state = compare::state(account).await?;
-        let mut there = look(self, other, account, state.version()).await?;
+        let mut there = probe_peer(self, other, account, state.version()).await?;
         let reports = compare::plan(&mut there.line, other, *state, &there.seen).await;
-        let [here, there] = reports.map_err(Ended::into_words)?;
-        let refused_here = other.policy.refuses(&account.user).map(str::to_owned);
+        let [here, there] = reports.map_err(StreamEnd::into_message)?;
+        let refused_here = other.policy.user_refusal(&account.user).map(str::to_owned);
         let line = lock(&other.lines).get(&account.id).cloned();
-        let refused_there = line.and_then(|line| line.behind(time::unix_us() / 1000)?.trouble);
+        let refused_there = line.and_then(|line| line.lag(time::unix_us() / 1000)?.trouble);
         Ok([
-            Planned { refused: refused_here, report: here },
-            Planned { refused: refused_there, report: there },
+            SitePlan { refused: refused_here, report: here },
+            SitePlan { refused: refused_there, report: there },
         ])
     }
 }
 
 /// The number of operations that are in `one` but not in `other`.
-pub(super) fn beyond(one: &VersionVector, other: &VersionVector) -> u64 {
+pub(super) fn ops_ahead(one: &VersionVector, other: &VersionVector) -> u64 {
     one.iter().map(|(replica, head)| head.seq.saturating_sub(other.seq(replica))).sum()
 }

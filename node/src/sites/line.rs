@@ -4,15 +4,15 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use model::{ModSeq, VersionVector};
-use replication::{CatchUp, Pace};
+use replication::{CatchUp, StreamProgress};
 use tokio::sync::Notify;
 
-use super::level::beyond;
+use super::level::ops_ahead;
 use super::lock;
-use super::status::Seen;
+use super::status::SiteVersions;
 use crate::registry::Account;
 
-pub(super) struct Line {
+pub(super) struct ReplicationStream {
     pub(super) user: String,
     pub(super) account: Arc<Account>,
     /// Signalled when the account has changed.
@@ -24,7 +24,7 @@ pub(super) struct Line {
 
 #[derive(Default)]
 struct State {
-    pace: Pace,
+    pace: StreamProgress,
     /// True if the account changed after the sender last checked it. The stream must not end while this is
     /// set.
     fresh: bool,
@@ -38,7 +38,7 @@ struct State {
 }
 
 /// A peer's replication lag for one account.
-pub(super) struct Behind {
+pub(super) struct AccountLag {
     pub(super) lag_ms: u64,
     /// Number of unacknowledged operations, if the peer has reported its version.
     pub(super) changes: Option<u64>,
@@ -48,7 +48,7 @@ pub(super) struct Behind {
     pub(super) trouble: Option<String>,
 }
 
-impl Line {
+impl ReplicationStream {
     pub(super) fn new(account: Arc<Account>) -> Self {
         Self {
             user: account.user.clone(),
@@ -59,10 +59,10 @@ impl Line {
         }
     }
 
-    pub(super) fn hear(&self, now_ms: u64) {
+    pub(super) fn notify_changed(&self, now_ms: u64) {
         let shown = self.account.snapshot().and_then(|snapshot| snapshot.shown.clone());
         let mut state = lock(&self.state);
-        state.pace.news(now_ms, shown.as_ref().map(|shown| shown.modseq));
+        state.pace.record_change(now_ms, shown.as_ref().map(|shown| shown.modseq));
         state.here = shown.map(|shown| shown.seen);
         state.fresh = true;
         drop(state);
@@ -74,85 +74,85 @@ impl Line {
     }
 
     /// Clears the change marker. The sender calls this just before it checks for changes.
-    pub(super) fn looks(&self) {
+    pub(super) fn clear_changed(&self) {
         lock(&self.state).fresh = false;
     }
 
     /// Marks the peer as caught up, unless the account has changed meanwhile. Returns `true` if this unparks
     /// the account.
-    pub(super) fn level(&self) -> bool {
+    pub(super) fn mark_caught_up(&self) -> bool {
         let mut state = lock(&self.state);
         state.catch_up = Some(CatchUp::Stream);
-        !state.fresh && state.pace.level()
+        !state.fresh && state.pace.mark_caught_up()
     }
 
     /// Records how changes are being sent. `None` means that the stream is not connected.
-    pub(super) fn goes(&self, catch_up: Option<CatchUp>) {
+    pub(super) fn set_catch_up(&self, catch_up: Option<CatchUp>) {
         lock(&self.state).catch_up = catch_up;
     }
 
     /// Whether the peer has caught up and now receives changes as they are committed.
-    pub(super) fn streams(&self) -> bool {
+    pub(super) fn is_streaming(&self) -> bool {
         lock(&self.state).catch_up == Some(CatchUp::Stream)
     }
 
-    pub(super) fn saw(&self, seen: &VersionVector) {
+    pub(super) fn set_peer_version(&self, seen: &VersionVector) {
         lock(&self.state).there = Some(seen.clone());
     }
 
     /// Records the oldest change that the peer has not acknowledged.
-    pub(super) fn lacks(&self, oldest: ModSeq) {
-        lock(&self.state).pace.lacks(oldest);
+    pub(super) fn set_oldest_unacked(&self, oldest: ModSeq) {
+        lock(&self.state).pace.set_oldest_unacked(oldest);
     }
 
-    pub(super) fn may_lack_bytes(&self) {
+    pub(super) fn request_body_check(&self) {
         lock(&self.state).lacks_bytes = true;
     }
 
     /// Returns whether the peer should be asked which bodies it lacks, and clears the request.
-    pub(super) fn takes_lack(&self) -> bool {
+    pub(super) fn take_body_check(&self) -> bool {
         std::mem::take(&mut lock(&self.state).lacks_bytes)
     }
 
     /// Records an acknowledgement. Returns `true` if this unparks the account.
-    pub(super) fn moved(&self, now_ms: u64) -> bool {
-        lock(&self.state).pace.moved(now_ms)
+    pub(super) fn record_ack(&self, now_ms: u64) -> bool {
+        lock(&self.state).pace.record_ack(now_ms)
     }
 
-    pub(super) fn put_off(&self, why: String) -> Duration {
-        lock(&self.state).pace.put_off(why)
+    pub(super) fn record_transient(&self, why: String) -> Duration {
+        lock(&self.state).pace.record_transient(why)
     }
 
-    pub(super) fn refused(&self, why: String) -> Duration {
-        lock(&self.state).pace.refused(why)
+    pub(super) fn record_refusal(&self, why: String) -> Duration {
+        lock(&self.state).pace.record_refusal(why)
     }
 
-    pub(super) fn has_news(&self) -> bool {
+    pub(super) fn has_changes(&self) -> bool {
         lock(&self.state).fresh
     }
 
     /// The local and peer versions. Returns `None` while message bodies are pending locally.
-    pub(super) fn seen(&self) -> Option<Seen> {
+    pub(super) fn versions(&self) -> Option<SiteVersions> {
         let snapshot = self.account.snapshot()?;
-        Some(Seen::of(&snapshot.shown.as_ref()?.seen, lock(&self.state).there.as_ref()))
+        Some(SiteVersions::of(&snapshot.shown.as_ref()?.seen, lock(&self.state).there.as_ref()))
     }
 
     /// The peer's lag, or `None` if it is caught up.
-    pub(super) fn behind(&self, now_ms: u64) -> Option<Behind> {
+    pub(super) fn lag(&self, now_ms: u64) -> Option<AccountLag> {
         let state = lock(&self.state);
         let State { pace, catch_up, here, there, .. } = &*state;
-        let is_behind = pace.is_behind() || pace.trouble().is_some();
-        is_behind.then(|| Behind {
+        let is_behind = pace.is_behind() || pace.last_error().is_some();
+        is_behind.then(|| AccountLag {
             lag_ms: pace.lag_ms(now_ms),
-            changes: here.as_ref().zip(there.as_ref()).map(|(here, there)| beyond(here, there)),
+            changes: here.as_ref().zip(there.as_ref()).map(|(here, there)| ops_ahead(here, there)),
             catch_up: *catch_up,
             is_parked: pace.parked().is_some(),
-            trouble: pace.trouble().map(str::to_owned),
+            trouble: pace.last_error().map(str::to_owned),
         })
     }
 
-    pub(super) fn is_kept_up(&self, now_ms: u64) -> bool {
-        lock(&self.state).pace.is_kept_up(now_ms)
+    pub(super) fn is_progressing(&self, now_ms: u64) -> bool {
+        lock(&self.state).pace.is_progressing(now_ms)
     }
 
     pub(super) fn is_refused(&self) -> bool {

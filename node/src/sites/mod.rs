@@ -1,7 +1,7 @@
 //! The replicator, which tracks peer sites and the replication streams to them.
 //!
 //! Each account's owner sends the changes that peers lack and applies the changes that they send. Requests
-//! wait for a peer if semi-synchronous replication is configured for new messages ([`Sites::confirmed`]).
+//! wait for a peer if semi-synchronous replication is configured for new messages ([`Replicator::wait_for_ack`]).
 //! They also wait for the rollback check when an account is first used after the node starts.
 //!
 //! Invariants:
@@ -44,16 +44,16 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 use account::Reply;
-use account::door::Done;
+use account::door::AccountResponse;
 use anyhow::{Context, Result};
 use config::{Config, ReplicationMode, ReplicationSite};
 use futures::future::select_all;
 use locking::Locking;
 use model::{AccountId, SiteId};
 use nfs_compat::{Fs, publish};
-use replication::{Ahead, Begun};
+use replication::{PartialBodies, SkewEstimator};
 use rpc::peer::{self, Channel, Channels};
-use rpc::replication::Greeting;
+use rpc::replication::SiteHeartbeat;
 use rpc::tls::NodeTls;
 use store::spool::Incoming;
 use tokio::sync::{Notify, mpsc, watch};
@@ -62,26 +62,26 @@ use crate::asking::Services;
 use crate::cli::logging::AUDIT;
 use crate::metrics::Metrics;
 use crate::registry::Account;
-use crate::router::Owner;
+use crate::router::OwnerNode;
 use crate::time;
-use checks::Checks;
-use clocks::TheirClock;
-use confirm::Confirmed;
-use flow::Flow;
-use guards::Guards;
-use line::Line;
-use modes::{Modes, is_awaited};
-use numbers::Numbers;
-use policy::Policy;
-use reached::Reached;
-use running::Running;
+use checks::ScrubSchedule;
+use clocks::PeerClock;
+use confirm::PeerAcks;
+use flow::SendScheduler;
+use guards::GuardedAccounts;
+use line::ReplicationStream;
+use modes::{AckModes, is_semi_sync};
+use numbers::PeerMetrics;
+use policy::PeerPolicy;
+use reached::AckedPositions;
+use running::RestartCheck;
 use status::by_level;
-use sweep::Progress;
+use sweep::CatchUpProgress;
 
 /// After this long without a heartbeat, a peer is no longer relied on to assign UIDs (R-U3).
-const SILENCE: Duration = Duration::from_secs(5);
+const PEER_TIMEOUT: Duration = Duration::from_secs(5);
 /// The interval between checks while waiting for peers to be marked down.
-const SILENCE_LOOK: Duration = Duration::from_millis(20);
+const PEER_POLL: Duration = Duration::from_millis(20);
 /// In `semi-prefer` mode, a new message is acknowledged without a peer's confirmation after this long.
 const PREFERRED_WAIT: Duration = Duration::from_secs(2);
 /// In `semi-require` mode, the outcome is reported as unknown if no peer confirms within this time.
@@ -97,15 +97,15 @@ const PAUSED: &str = "it was paused by `roost replication pause`";
 /// Prefix of a marker file on the mail volume, followed by a peer's name. While the file exists, nodes start
 /// with that peer paused.
 const PAUSED_FILE: &str = "paused-";
-const PAUSED_WORD: &[u8] =
+const PAUSED_CONTENTS: &[u8] =
     b"`roost replication pause` made this file: nothing goes to that site or is taken from it.\n";
 
 /// This node's replication state for all peer sites.
-pub struct Sites {
-    own: Greeting,
+pub struct Replicator {
+    own: SiteHeartbeat,
     slot: SiteId,
-    others: Vec<Arc<Other>>,
-    modes: Modes,
+    others: Vec<Arc<PeerSite>>,
+    modes: AckModes,
     /// `replication.strict_uids`.
     pub has_strict_uids: bool,
     /// Queue of changed accounts. `None` if there are no peers.
@@ -117,9 +117,9 @@ pub struct Sites {
     /// The directory for marker files, which all nodes of this site share.
     directory: PathBuf,
     began: Instant,
-    progress: Mutex<Progress>,
+    progress: Mutex<CatchUpProgress>,
     /// Partially received message bodies.
-    begun: Mutex<Begun<Box<Incoming>>>,
+    begun: Mutex<PartialBodies<Box<Incoming>>>,
     /// True if the last semi-synchronous wait ended without a peer's confirmation.
     is_unconfirmed: AtomicBool,
     /// Set when a peer comes back up.
@@ -129,7 +129,7 @@ pub struct Sites {
 }
 
 /// The connections and replication state for one peer site.
-pub struct Other {
+pub struct PeerSite {
     pub name: String,
     pub slot: SiteId,
     /// A channel to any node of the peer. Replacing it restarts the streams.
@@ -145,7 +145,7 @@ pub struct Other {
     called: Notify,
     /// Signalled when an account deletion is pending for this peer.
     owed: Notify,
-    clock: TheirClock,
+    clock: PeerClock,
     /// When the peer last reported a full volume, in milliseconds since this node started. 0 if it has free
     /// space.
     full_ms: AtomicU64,
@@ -155,30 +155,30 @@ pub struct Other {
     /// True if an operator has paused replication with this peer in both directions.
     paused: AtomicBool,
     mode: ReplicationMode,
-    policy: Policy,
-    flow: Flow,
-    confirmed: Confirmed,
+    policy: PeerPolicy,
+    flow: SendScheduler,
+    confirmed: PeerAcks,
     /// Why the peer is down.
     trouble: Mutex<String>,
     /// True from the lag warning until the peer catches up.
     late: AtomicBool,
     /// The lag in whole days at the last measurement.
     late_days: AtomicU64,
-    lines: Mutex<HashMap<AccountId, Arc<Line>>>,
-    numbers: Numbers,
-    guards: Guards,
-    checks: Checks,
-    reached: Reached,
-    running: Mutex<Running>,
-    ahead: Mutex<Ahead>,
+    lines: Mutex<HashMap<AccountId, Arc<ReplicationStream>>>,
+    numbers: PeerMetrics,
+    guards: GuardedAccounts,
+    checks: ScrubSchedule,
+    reached: AckedPositions,
+    running: Mutex<RestartCheck>,
+    ahead: Mutex<SkewEstimator>,
     /// True from the clock skew warning until the skew is corrected.
     is_ahead: AtomicBool,
 }
 
-impl Sites {
-    /// Sets up the peers from the configuration. No peer is contacted before [`Self::begin`].
+impl Replicator {
+    /// Sets up the peers from the configuration. No peer is contacted before [`Self::start`].
     pub fn new(config: &Config, fs: &Arc<dyn Fs>, tls: &NodeTls, metrics: Arc<Metrics>) -> Result<Arc<Self>> {
-        let own = Greeting {
+        let own = SiteHeartbeat {
             site: config.cluster.site.clone(),
             slot: config.replication.slot,
             unix_ms: None,
@@ -192,10 +192,10 @@ impl Sites {
         for site in &config.replication.site.0 {
             let paused = fs.exists(&directory.join(format!("{PAUSED_FILE}{}", site.name)))?;
             let (to, name, peers) = (tls.clone(), site.name.clone(), site.peers.clone());
-            let dial = move || peer::any_of(to.clone(), &name, peers.clone());
-            let numbers = metrics.sites.of(&site.name);
+            let dial = move || peer::site_channel(to.clone(), &name, peers.clone());
+            let numbers = metrics.sites.for_peer(&site.name);
             let slot = SiteId::new(site.slot).context("replication.site.slot is above 15")?;
-            others.push(Arc::new(Other {
+            others.push(Arc::new(PeerSite {
                 name: site.name.clone(),
                 slot,
                 any: watch::Sender::new(dial()),
@@ -205,23 +205,23 @@ impl Sites {
                 hears: AtomicU16::new(0),
                 called: Notify::new(),
                 owed: Notify::new(),
-                clock: TheirClock::default(),
+                clock: PeerClock::default(),
                 full_ms: AtomicU64::new(0),
                 up: watch::Sender::new(false),
                 was_called: AtomicBool::new(false),
                 paused: AtomicBool::new(paused),
                 mode: site.mode,
-                policy: Policy::new(slot, site),
-                flow: Flow::new(),
-                confirmed: Confirmed::default(),
+                policy: PeerPolicy::new(slot, site),
+                flow: SendScheduler::new(),
+                confirmed: PeerAcks::default(),
                 trouble: Mutex::new("it has not answered yet".to_owned()),
                 late: AtomicBool::new(false),
                 late_days: AtomicU64::new(0),
                 lines: Mutex::default(),
-                guards: Guards::new(numbers.guarded.clone()),
+                guards: GuardedAccounts::new(numbers.guarded.clone()),
                 numbers,
-                checks: Checks::default(),
-                reached: Reached::default(),
+                checks: ScrubSchedule::default(),
+                reached: AckedPositions::default(),
                 running: Mutex::default(),
                 ahead: Mutex::default(),
                 is_ahead: AtomicBool::new(false),
@@ -234,7 +234,7 @@ impl Sites {
             slot: SiteId::new(config.replication.slot).context("replication.slot is above 15")?,
             others,
             has_strict_uids: config.replication.strict_uids,
-            modes: Modes::new(&config.replication.accounts.0),
+            modes: AckModes::new(&config.replication.accounts.0),
             news,
             coming: Mutex::new(coming),
             services: OnceLock::new(),
@@ -248,21 +248,21 @@ impl Sites {
             has_come: AtomicBool::new(false),
             comes: Notify::new(),
         });
-        sites.limit(&config.replication.site.0);
+        sites.set_bandwidth(&config.replication.site.0);
         Ok(sites)
     }
 
     /// Applies the configured bandwidth limits to each peer.
-    pub fn limit(&self, configured: &[ReplicationSite]) {
+    pub fn set_bandwidth(&self, configured: &[ReplicationSite]) {
         for site in configured {
             if let Some(other) = self.others.iter().find(|other| other.name == site.name) {
-                other.flow.limit(site.bandwidth.0, site.compare_bandwidth.0);
+                other.flow.set_limits(site.bandwidth.0, site.compare_bandwidth.0);
             }
         }
     }
 
     /// Reports that the account has committed changes that peers may lack. Does not block.
-    pub fn news(&self, account: &Arc<Account>) {
+    pub fn notify_changed(&self, account: &Arc<Account>) {
         if let Some(news) = &self.news {
             // The receiver is gone during shutdown.
             let _ = news.send(Arc::clone(account));
@@ -271,34 +271,34 @@ impl Sites {
 
     /// Makes the stream ask the peer which bodies it lacks, even if it has all operations. Called when the
     /// peer reports that bodies arrived or were lost.
-    fn may_lack_bytes(&self, other: &Other, account: &Arc<Account>) {
+    fn request_body_check(&self, other: &PeerSite, account: &Arc<Account>) {
         if let Some(line) = lock(&other.lines).get(&account.id) {
-            line.may_lack_bytes();
+            line.request_body_check();
         }
-        self.news(account);
+        self.notify_changed(account);
     }
 
     /// The effective replication mode for this peer and user.
-    fn mode(&self, other: &Other, user: &str) -> ReplicationMode {
-        if other.policy.gives(user) { self.modes.of(user, other.mode) } else { ReplicationMode::Async }
+    fn mode(&self, other: &PeerSite, user: &str) -> ReplicationMode {
+        if other.policy.sends(user) { self.modes.for_user(user, other.mode) } else { ReplicationMode::Async }
     }
 
     /// The reachable peers that are semi-synchronous for this user. Any one of them can confirm a new
     /// message.
-    fn awaited(&self, user: &str) -> impl Iterator<Item = &Arc<Other>> {
-        self.others.iter().filter(move |other| is_awaited(self.mode(other, user)) && *other.up.borrow())
+    fn semi_sync_peers(&self, user: &str) -> impl Iterator<Item = &Arc<PeerSite>> {
+        self.others.iter().filter(move |other| is_semi_sync(self.mode(other, user)) && *other.up.borrow())
     }
 
     /// Whether this user's messages must be refused if no peer can store them.
-    fn requires(&self, user: &str) -> bool {
+    fn requires_ack(&self, user: &str) -> bool {
         self.others.iter().any(|other| self.mode(other, user) == ReplicationMode::SemiRequire)
     }
 
     /// Wakes the catch-up scan for a peer that is back. Unless the peer ran continuously, it may have lost
     /// data, so its acknowledgements are discarded.
-    fn note_back(&self, other: &Other, has_gone_on: bool) {
+    fn on_peer_up(&self, other: &PeerSite, has_gone_on: bool) {
         if !has_gone_on {
-            other.reached.forget();
+            other.reached.clear();
         }
         self.has_come.store(true, Ordering::Relaxed);
         self.comes.notify_one();
@@ -307,7 +307,8 @@ impl Sites {
     /// Returns a reason to refuse this user's new messages if a peer must confirm them and none can.
     pub fn refusal(&self, user: &str) -> Option<String> {
         let now_ms = self.now_ms();
-        let refuses = self.requires(user) && !self.awaited(user).any(|other| other.has_room(now_ms));
+        let refuses =
+            self.requires_ack(user) && !self.semi_sync_peers(user).any(|other| other.has_free_space(now_ms));
         refuses.then(|| {
             "no other site answers that has room, and the account's replication mode is semi-require"
                 .to_owned()
@@ -315,7 +316,7 @@ impl Sites {
     }
 
     /// The name of a site, or its slot if it is no longer configured.
-    pub fn called(&self, site: SiteId) -> String {
+    pub fn site_name(&self, site: SiteId) -> String {
         if site.slot() == self.own.slot {
             return self.own.site.clone();
         }
@@ -325,33 +326,33 @@ impl Sites {
 
     /// In the semi-synchronous modes, waits for a peer site to acknowledge the new messages. Returns `false`
     /// only if the mode is `semi-require` and no peer acknowledged them in time.
-    pub async fn confirmed(&self, account: AccountId, user: &str, done: &Done) -> bool {
-        let waits = self.others.iter().any(|other| is_awaited(self.mode(other, user)));
+    pub async fn wait_for_ack(&self, account: AccountId, user: &str, done: &AccountResponse) -> bool {
+        let waits = self.others.iter().any(|other| is_semi_sync(self.mode(other, user)));
         let Some(until) = done.snapshot.last_own.filter(|_| waits) else { return true };
         let entries = if let Reply::Appended { entries, .. } | Reply::Copied { entries, .. } = &done.reply {
             entries.as_slice()
         } else {
             &[]
         };
-        let requires = self.requires(user);
-        let there = |other: &Arc<Other>| {
+        let requires = self.requires_ack(user);
+        let there = |other: &Arc<PeerSite>| {
             let (other, entries) = (Arc::clone(other), entries.to_vec());
-            Box::pin(async move { other.confirmed.until(account, until, entries).await })
+            Box::pin(async move { other.confirmed.wait_for(account, until, entries).await })
         };
         // Only `semi-require` waits for a peer whose stream for this account is stalled.
-        let waited_for = self.awaited(user).filter(|other| requires || other.keeps_up(account));
+        let waited_for = self.semi_sync_peers(user).filter(|other| requires || other.is_progressing(account));
         let one: Vec<_> = waited_for.map(there).collect();
         let wait = if requires { REQUIRED_WAIT } else { PREFERRED_WAIT };
         let confirmed = !one.is_empty() && tokio::time::timeout(wait, select_all(one)).await.is_ok();
         if !confirmed {
             self.metrics.replication_unconfirmed.inc();
         }
-        self.tell_of_unconfirmed(user, !confirmed);
+        self.log_unconfirmed(user, !confirmed);
         confirmed || !requires
     }
 
     /// Logs when confirmations start to fail and when they recover.
-    fn tell_of_unconfirmed(&self, user: &str, is_unconfirmed: bool) {
+    fn log_unconfirmed(&self, user: &str, is_unconfirmed: bool) {
         if self.is_unconfirmed.swap(is_unconfirmed, Ordering::Relaxed) == is_unconfirmed {
             return;
         }
@@ -368,8 +369,8 @@ impl Sites {
     }
 
     /// Whether this user's changes are sent to any peer.
-    pub fn gives(&self, user: &str) -> bool {
-        self.others.iter().any(|other| other.policy.gives(user))
+    pub fn replicates(&self, user: &str) -> bool {
+        self.others.iter().any(|other| other.policy.sends(user))
     }
 
     /// For each peer that receives this user's changes and is not in the slot bitmask `told`, yields whether
@@ -377,12 +378,12 @@ impl Sites {
     ///
     /// A peer that is down is omitted if a reachable peer in `told` is in contact with it and therefore has
     /// its changes.
-    pub fn untold(&self, user: &str, told: u16) -> impl Iterator<Item = bool> {
-        let is_among = |sites: u16, other: &Other| sites & 1 << other.slot.slot() != 0;
+    pub fn unreported_peers(&self, user: &str, told: u16) -> impl Iterator<Item = bool> {
+        let is_among = |sites: u16, other: &PeerSite| sites & 1 << other.slot.slot() != 0;
         let relays = self.others.iter().filter(|other| is_among(told, other) && *other.up.borrow());
         let heard = relays.fold(0, |heard, other| heard | other.hears.load(Ordering::Relaxed));
         let others =
-            self.others.iter().filter(move |other| other.policy.gives(user) && !is_among(told, other));
+            self.others.iter().filter(move |other| other.policy.sends(user) && !is_among(told, other));
         others.filter_map(move |other| {
             let answers = *other.up.borrow();
             (answers || !is_among(heard, other)).then_some(answers)
@@ -390,10 +391,11 @@ impl Sites {
     }
 
     /// Waits until every peer has been tried and is down.
-    pub async fn silence(&self) {
-        let may_answer = |other: &Arc<Other>| !other.was_called.load(Ordering::Relaxed) || *other.up.borrow();
+    pub async fn wait_until_all_down(&self) {
+        let may_answer =
+            |other: &Arc<PeerSite>| !other.was_called.load(Ordering::Relaxed) || *other.up.borrow();
         while self.others.iter().any(may_answer) {
-            tokio::time::sleep(SILENCE_LOOK).await;
+            tokio::time::sleep(PEER_POLL).await;
         }
     }
 
@@ -405,13 +407,13 @@ impl Sites {
     /// Retries the account's streams at once, skipping any backoff, and schedules a digest comparison.
     pub fn retry(&self, account: &Arc<Account>) {
         for other in &self.others {
-            other.checks.want(account.id);
+            other.checks.request(account.id);
             lock(&other.lines)
                 .values()
                 .filter(|line| line.user == account.user)
                 .for_each(|line| line.retry());
         }
-        self.news(account);
+        self.notify_changed(account);
     }
 
     /// Pauses or resumes replication with a peer in both directions. The setting survives node restarts.
@@ -420,7 +422,7 @@ impl Sites {
         let Some(other) = self.others.iter().find(|other| other.name == site) else { return Ok(false) };
         let name = format!("{PAUSED_FILE}{site}");
         if pause {
-            publish::publish(&*self.fs, &self.directory, &name, PAUSED_WORD)?;
+            publish::publish(&*self.fs, &self.directory, &name, PAUSED_CONTENTS)?;
         } else {
             match self.fs.unlink(&self.directory.join(name)) {
                 Err(error) if !error.is_not_found() => return Err(error),
@@ -438,7 +440,7 @@ impl Sites {
     }
 
     /// Starts the replication tasks, which run until `ended` is set.
-    pub fn begin(self: &Arc<Self>, services: Arc<Services>, locking: Locking, ended: &watch::Receiver<bool>) {
+    pub fn start(self: &Arc<Self>, services: Arc<Services>, locking: Locking, ended: &watch::Receiver<bool>) {
         let Some(mut coming) = lock(&self.coming).take() else { return };
         // This runs only once, so the cell is empty.
         let _ = self.services.set(Arc::clone(&services));
@@ -448,8 +450,8 @@ impl Sites {
             let services = Arc::clone(&services);
             tokio::spawn(async move {
                 tokio::select! {
-                    () = greet::keep_greeting(&sites, &other) => {}
-                    () = changes::keep_sending(&services, &other) => {}
+                    () = greet::heartbeat_loop(&sites, &other) => {}
+                    () = changes::send_deletions_loop(&services, &other) => {}
                     _ = ended.wait_for(|ended| *ended) => {}
                 }
             });
@@ -462,24 +464,24 @@ impl Sites {
                     _ = over.wait_for(|ended| *ended) => return,
                 };
                 let Some(account) = account else { return };
-                sites.others.iter().for_each(|other| ship::hear(&sites, other, &account));
+                sites.others.iter().for_each(|other| ship::wake_stream(&sites, other, &account));
             }
         });
         tokio::spawn(sweep::run(Arc::clone(self), locking, ended.clone()));
     }
 
     /// Builds a heartbeat with this site's identity and current time.
-    fn greeting(&self) -> Greeting {
+    fn heartbeat(&self) -> SiteHeartbeat {
         let (unix_ms, up_ms) = (Some(time::unix_us() / 1000), self.now_ms());
-        Greeting { unix_ms, hears: self.heard(), up_ms, ..self.own.clone() }
+        SiteHeartbeat { unix_ms, hears: self.reachable_mask(), up_ms, ..self.own.clone() }
     }
 
     /// Drops abandoned partial bodies, and the guard entries of accounts that this node no longer owns.
-    fn tidy(&self) {
+    fn prune(&self) {
         let Some(services) = self.services.get() else { return };
-        lock(&self.begun).tidy(self.now_ms(), services.registry.is_full());
-        let is_here = |account| services.router.owner(account) == Owner::Here;
-        self.others.iter().for_each(|other| other.guards.keep(is_here));
+        lock(&self.begun).prune(self.now_ms(), services.registry.is_full());
+        let is_here = |account| services.router.owner(account) == OwnerNode::Here;
+        self.others.iter().for_each(|other| other.guards.retain(is_here));
     }
 
     fn now_ms(&self) -> u64 {
@@ -487,9 +489,9 @@ impl Sites {
     }
 }
 
-impl Other {
+impl PeerSite {
     /// Checks that the peer's name and slot match the configuration.
-    fn recognise(&self, found: &Greeting) -> Result<(), String> {
+    fn check_identity(&self, found: &SiteHeartbeat) -> Result<(), String> {
         if (found.site.as_str(), found.slot) == (self.name.as_str(), self.slot.slot()) {
             return Ok(());
         }
@@ -499,13 +501,13 @@ impl Other {
         ))
     }
 
-    fn note_room(&self, is_full: bool, now_ms: u64) {
+    fn record_full(&self, is_full: bool, now_ms: u64) {
         self.full_ms.store(if is_full { now_ms.max(1) } else { 0 }, Ordering::Relaxed);
     }
 
     /// Whether the peer is assumed to have free space. A report of a full volume expires, because no stream
     /// may have refreshed it.
-    fn has_room(&self, now_ms: u64) -> bool {
+    fn has_free_space(&self, now_ms: u64) -> bool {
         let full_ms = self.full_ms.load(Ordering::Relaxed);
         full_ms == 0 || now_ms.saturating_sub(full_ms) > FULL_FOR_MS
     }
@@ -515,10 +517,10 @@ impl Other {
     }
 
     /// Updates the lag metrics and logs any lag warnings.
-    fn measure(&self) {
+    fn update_lag(&self) {
         let behind: Vec<_> = {
             let now_ms = time::unix_us() / 1000;
-            lock(&self.lines).values().filter_map(|line| line.behind(now_ms)).collect()
+            lock(&self.lines).values().filter_map(|line| line.lag(now_ms)).collect()
         };
         let lag_ms = behind.iter().map(|behind| behind.lag_ms).max().unwrap_or(0);
         let parked = behind.iter().filter(|behind| behind.is_parked).count();
@@ -529,12 +531,12 @@ impl Other {
         self.numbers.changes_behind.set(wide(changes));
         self.numbers.parked.set(wide(parked as u64));
         self.numbers.set_levels(&by_level(&behind));
-        self.tell_of(lag_ms, behind.len(), parked);
+        self.log_lag(lag_ms, behind.len(), parked);
     }
 
     /// Logs when the peer starts to lag and when it has caught up.
-    fn tell_of(&self, lag_ms: u64, accounts: usize, parked: usize) {
-        self.tell_of_days(lag_ms / DAY_MS, accounts);
+    fn log_lag(&self, lag_ms: u64, accounts: usize, parked: usize) {
+        self.log_lag_days(lag_ms / DAY_MS, accounts);
         let was_late = self.late.load(Ordering::Relaxed);
         let is_late = lag_ms > if was_late { CAUGHT_UP_MS } else { LATE_MS };
         self.late.store(is_late, Ordering::Relaxed);
@@ -558,7 +560,7 @@ impl Other {
 
     /// Repeats the warning for each day of lag, because records of removals are kept until the peer has
     /// received them (R-GC1).
-    fn tell_of_days(&self, days: u64, accounts: usize) {
+    fn log_lag_days(&self, days: u64, accounts: usize) {
         if self.late_days.swap(days, Ordering::Relaxed) < days {
             tracing::warn!(
                 site = self.name,

@@ -5,14 +5,14 @@ use config::{ReplicationMode, ReplicationUsers};
 use crate::cli::wildcard;
 
 /// The per-user rules. The first match overrides the peer's mode.
-pub(super) struct Modes(Vec<ReplicationUsers>);
+pub(super) struct AckModes(Vec<ReplicationUsers>);
 
-impl Modes {
+impl AckModes {
     pub(super) fn new(users: &[ReplicationUsers]) -> Self {
         Self(users.to_vec())
     }
 
-    pub(super) fn of(&self, user: &str, site: ReplicationMode) -> ReplicationMode {
+    pub(super) fn for_user(&self, user: &str, site: ReplicationMode) -> ReplicationMode {
         let names = |one: &&ReplicationUsers| {
             one.users.iter().any(|pattern| wildcard::matches(&pattern.to_ascii_lowercase(), user))
         };
@@ -21,7 +21,7 @@ impl Modes {
 }
 
 /// Whether this mode waits for a peer to confirm new messages.
-pub(super) fn is_awaited(mode: ReplicationMode) -> bool {
+pub(super) fn is_semi_sync(mode: ReplicationMode) -> bool {
     matches!(mode, ReplicationMode::SemiPrefer | ReplicationMode::SemiRequire)
 }
 
@@ -30,16 +30,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_that_names_a_user_counts_and_else_the_sites_own() {
+    fn the_first_matching_rule_overrides_the_site_mode() {
         let users = |patterns: &[&str], mode| ReplicationUsers {
             users: patterns.iter().map(|pattern| (*pattern).to_owned()).collect(),
             mode,
         };
-        let modes = Modes::new(&[
+        let modes = AckModes::new(&[
             users(&["bulk@example.org", "*@lists.example.org"], ReplicationMode::Async),
             users(&["*@Example.org"], ReplicationMode::SemiRequire),
         ]);
-        let of = |user| modes.of(user, ReplicationMode::SemiPrefer);
+        let of = |user| modes.for_user(user, ReplicationMode::SemiPrefer);
         assert_eq!(of("bulk@example.org"), ReplicationMode::Async);
         assert_eq!(of("ada@example.org"), ReplicationMode::SemiRequire);
         assert_eq!(of("ada@example.net"), ReplicationMode::SemiPrefer);

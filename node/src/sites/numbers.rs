@@ -7,14 +7,14 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
-use super::flow::Class;
+use super::flow::TrafficClass;
 use super::status::{LEVELS, LevelStatus};
 use crate::metrics::{ByClass, ByLevel, BySite, Metrics};
 
 type Seconds = Gauge<f64, AtomicU64>;
 
 #[derive(Default)]
-pub struct SitesMetrics {
+pub struct ReplicationMetrics {
     lag: Family<BySite, Seconds>,
     accounts_behind: Family<BySite, Gauge>,
     changes_behind: Family<BySite, Gauge>,
@@ -32,7 +32,7 @@ pub struct SitesMetrics {
 }
 
 /// The metrics for one peer site.
-pub(super) struct Numbers {
+pub(super) struct PeerMetrics {
     pub(super) lag: Seconds,
     pub(super) accounts_behind: Gauge,
     pub(super) changes_behind: Gauge,
@@ -41,21 +41,20 @@ pub(super) struct Numbers {
     pub(super) round_trip: Seconds,
     pub(super) clock_ahead: Seconds,
     pub(super) sent_operations: Counter,
-    sent_bytes: [Counter; Class::ALL.len()],
+    sent_bytes: [Counter; TrafficClass::ALL.len()],
     levels: [(Gauge, Seconds); LEVELS.len()],
     pub(super) compared: Counter,
     pub(super) checked: Counter,
     pub(super) differing: Counter,
 }
 
-impl SitesMetrics {
+impl ReplicationMetrics {
     pub(crate) fn register(&self, registry: &mut Registry) {
         let help = "Age of the oldest change that the peer site has not acknowledged";
         registry.register("replication_lag_seconds", help, self.lag.clone());
         let help = "Accounts for which the peer site is behind";
         registry.register("replication_accounts_behind", help, self.accounts_behind.clone());
-        let help =
-            "Unacknowledged changes in accounts for which the peer site has reported its version";
+        let help = "Unacknowledged changes in accounts for which the peer site has reported its version";
         registry.register("replication_changes_behind", help, self.changes_behind.clone());
         let help = "Accounts that the peer site has refused repeatedly";
         registry.register("replication_accounts_parked", help, self.parked.clone());
@@ -64,8 +63,7 @@ impl SitesMetrics {
         registry.register("replication_accounts_guarded", help, self.guarded.clone());
         let help = "Round-trip time of a heartbeat";
         registry.register("replication_round_trip_seconds", help, self.round_trip.clone());
-        let help =
-            "Largest lead of the peer site's clock over this node's in the last minute, or 0 if \
+        let help = "Largest lead of the peer site's clock over this node's in the last minute, or 0 if \
              it was not ahead";
         registry.register("replication_clock_ahead_seconds", help, self.clock_ahead.clone());
         let help = "Operations sent to the peer site, including resends";
@@ -80,8 +78,7 @@ impl SitesMetrics {
         let help = "State comparisons and full state transfers, used when the journal cannot supply all that \
          the peer site lacks";
         registry.register("replication_compared", help, self.compared.clone());
-        let help =
-            "Completed comparisons of an account's digest with the peer site's, whether or not \
+        let help = "Completed comparisons of an account's digest with the peer site's, whether or not \
              they matched";
         registry.register("replication_checked", help, self.checked.clone());
         let help = "Accounts whose digest differed from the peer site's at the same version, which means \
@@ -89,9 +86,9 @@ impl SitesMetrics {
         registry.register("replication_differing", help, self.differing.clone());
     }
 
-    pub(super) fn of(&self, site: &str) -> Numbers {
+    pub(super) fn for_peer(&self, site: &str) -> PeerMetrics {
         let by = BySite { site: site.to_owned() };
-        Numbers {
+        PeerMetrics {
             lag: self.lag.get_or_create(&by).clone(),
             accounts_behind: self.accounts_behind.get_or_create(&by).clone(),
             changes_behind: self.changes_behind.get_or_create(&by).clone(),
@@ -100,7 +97,7 @@ impl SitesMetrics {
             round_trip: self.round_trip.get_or_create(&by).clone(),
             clock_ahead: self.clock_ahead.get_or_create(&by).clone(),
             sent_operations: self.sent_operations.get_or_create(&by).clone(),
-            sent_bytes: Class::ALL.map(|class| {
+            sent_bytes: TrafficClass::ALL.map(|class| {
                 let by = ByClass { site: site.to_owned(), class: class.as_str() };
                 self.sent_bytes.get_or_create(&by).clone()
             }),
@@ -115,8 +112,8 @@ impl SitesMetrics {
     }
 }
 
-impl Numbers {
-    pub(super) fn sent(&self, class: Class, octets: u64) {
+impl PeerMetrics {
+    pub(super) fn sent(&self, class: TrafficClass, octets: u64) {
         self.sent_bytes[class as usize].inc_by(octets);
     }
 

@@ -16,20 +16,20 @@ use super::lock;
 
 /// The acknowledged journal position of each account.
 #[derive(Default)]
-pub(super) struct Reached(Mutex<HashMap<AccountId, u64>>);
+pub(super) struct AckedPositions(Mutex<HashMap<AccountId, u64>>);
 
-impl Reached {
+impl AckedPositions {
     /// Records that the peer has everything up to `lsn`.
-    pub(super) fn note(&self, account: AccountId, lsn: u64) {
+    pub(super) fn record(&self, account: AccountId, lsn: u64) {
         lock(&self.0).insert(account, lsn);
     }
 
-    pub(super) fn has(&self, account: AccountId, lsn: u64) -> bool {
+    pub(super) fn covers(&self, account: AccountId, lsn: u64) -> bool {
         lock(&self.0).get(&account).is_some_and(|reached| *reached >= lsn)
     }
 
     /// Discards all positions, because the peer may have lost data.
-    pub(super) fn forget(&self) {
+    pub(super) fn clear(&self) {
         *lock(&self.0) = HashMap::new();
     }
 }

@@ -13,31 +13,33 @@ use std::time::Duration;
 
 use account::Request;
 use account::door::Reply;
-use account::exchange::{Ask, Told};
-use account::feed::{Held, Missing, Outgoing};
-use account::snapshot::Shown;
+use account::exchange::{SyncReply, SyncRequest};
+use account::feed::{BodyRef, OutgoingRecord, PeerBacklog};
+use account::snapshot::VisibleVersion;
 use bytes::Bytes;
 use model::{AccountId, EntryId, ModSeq, ReplicaId, VersionVector};
 use replication::{CatchUp, wire};
 use rpc::peer::Channel;
-use rpc::replication::{self as line_protocol, Broken, Joined, Opening, PIECE_BYTES_MAX, Parcel, Receipt};
+use rpc::replication::{
+    self as line_protocol, BatchAck, PIECE_BYTES_MAX, Receipt, ReplicationFrame, SiteCallError, StreamOpening,
+};
 use store::body::Body;
 
 use super::compare;
-use super::confirm::Has;
-use super::ended::Ended;
-use super::flow::{Class, Flow, Turn};
-use super::line::Line;
-use super::modes::is_awaited;
-use super::relaying::Relaying;
+use super::confirm::AckedState;
+use super::ended::StreamEnd;
+use super::flow::{SendPermit, SendScheduler, TrafficClass};
+use super::line::ReplicationStream;
+use super::modes::is_semi_sync;
+use super::relaying::RelayBackoff;
 use super::take::{FULL, NO_USER};
-use super::under_way::{Begun, UnderWay};
-use super::{Other, Sites, lock};
+use super::under_way::{InFlightBatches, ResumeOffsets};
+use super::{PeerSite, Replicator, lock};
 use crate::accounts::deletion;
 use crate::cli::logging::AUDIT;
 use crate::registry::Account;
 use crate::registry::past::RETURN_WAIT;
-use crate::router::Owner;
+use crate::router::OwnerNode;
 use crate::time;
 
 /// An idle stream is closed after this long.
@@ -45,9 +47,9 @@ const IDLE: Duration = Duration::from_secs(30);
 /// Maximum number of peer nodes tried while following redirects to the owner.
 const REDIRECTS_MAX: u32 = 4;
 /// Delay before restarting a stream that ended without a refusal.
-const AGAIN: Duration = Duration::from_millis(100);
+const RESTART_DELAY: Duration = Duration::from_millis(100);
 /// Interval between checks that the peer has returned operations lost in a local rollback.
-const RETURN_LOOK: Duration = Duration::from_millis(50);
+const ROLLBACK_POLL: Duration = Duration::from_millis(50);
 /// The stream restarts if a batch is not acknowledged within this time.
 pub(super) const RECEIPT_WAIT: Duration = Duration::from_secs(60);
 /// Maximum batches in flight: enough to fill the peer's receive, write, sync and commit stages.
@@ -59,28 +61,28 @@ const READ_AT_ONCE: usize = 32;
 /// Size of one read from a message.
 const READ_BYTES: usize = 1 << 20;
 
-const UNASKED: &str = "unexpected reply from the peer site";
+const UNEXPECTED_REPLY: &str = "unexpected reply from the peer site";
 
 /// Wakes the account's stream to this peer, or starts one.
-pub(super) fn hear(sites: &Arc<Sites>, other: &Arc<Other>, account: &Arc<Account>) {
-    if !other.policy.gives(&account.user) {
+pub(super) fn wake_stream(sites: &Arc<Replicator>, other: &Arc<PeerSite>, account: &Arc<Account>) {
+    if !other.policy.sends(&account.user) {
         return;
     }
     let now_ms = time::unix_us() / 1000;
     let mut lines = lock(&other.lines);
     // An account that left this node and returned has a new handle. The old handle's stream ends.
     if let Some(line) = lines.get(&account.id).filter(|line| Arc::ptr_eq(&line.account, account)) {
-        return line.hear(now_ms);
+        return line.notify_changed(now_ms);
     }
-    let line = Arc::new(Line::new(Arc::clone(account)));
-    line.hear(now_ms);
+    let line = Arc::new(ReplicationStream::new(Arc::clone(account)));
+    line.notify_changed(now_ms);
     lines.insert(account.id, Arc::clone(&line));
-    tokio::spawn(Shipping { sites: Arc::clone(sites), other: Arc::clone(other), line }.run());
+    tokio::spawn(StreamSender { sites: Arc::clone(sites), other: Arc::clone(other), line }.run());
 }
 
 /// A newly opened stream and the state that the peer reported on it.
-pub(super) struct Looked {
-    pub(super) line: line_protocol::Line,
+pub(super) struct PeerProbe {
+    pub(super) line: line_protocol::ReplicationCall,
     pub(super) seen: VersionVector,
     /// The first of the messages whose bodies the peer lacks.
     pub(super) awaited: Vec<EntryId>,
@@ -88,29 +90,29 @@ pub(super) struct Looked {
 }
 
 /// Asks a peer for its state of an account, without sending changes.
-pub(super) async fn look(
-    sites: &Arc<Sites>,
-    other: &Arc<Other>,
+pub(super) async fn probe_peer(
+    sites: &Arc<Replicator>,
+    other: &Arc<PeerSite>,
     account: &Arc<Account>,
     seen: &VersionVector,
-) -> Result<Looked, String> {
-    if !other.policy.gives(&account.user) {
+) -> Result<PeerProbe, String> {
+    if !other.policy.sends(&account.user) {
         return Err("this account is not replicated to that site (replication.site.users, direction)".into());
     }
     if !*other.up.borrow() {
         return Err(lock(&other.trouble).clone());
     }
-    let line = Arc::new(Line::new(Arc::clone(account)));
-    let looking = Shipping { sites: Arc::clone(sites), other: Arc::clone(other), line };
+    let line = Arc::new(ReplicationStream::new(Arc::clone(account)));
+    let looking = StreamSender { sites: Arc::clone(sites), other: Arc::clone(other), line };
     let opened = tokio::time::timeout(RECEIPT_WAIT, looking.open(seen)).await;
-    let Opened { line, there, round_trips, .. } =
-        opened.map_err(|_| "it does not answer".to_owned())?.map_err(Ended::into_words)?;
-    Ok(Looked { line, seen: there.has.seen, awaited: there.has.awaited, round_trips })
+    let OpenedStream { line, there, round_trips, .. } =
+        opened.map_err(|_| "it does not answer".to_owned())?.map_err(StreamEnd::into_message)?;
+    Ok(PeerProbe { line, seen: there.has.seen, awaited: there.has.awaited, round_trips })
 }
 
 /// A decoded receipt.
-struct There {
-    has: Has,
+struct PeerReceipt {
+    has: AckedState,
     /// The highest mod-sequence that the peer has shown to clients.
     told: Option<ModSeq>,
     /// True if the peer's mail volume is full.
@@ -122,26 +124,26 @@ struct There {
 }
 
 /// A stream connected to the account's owner at the peer site.
-struct Opened {
-    line: line_protocol::Line,
+struct OpenedStream {
+    line: line_protocol::ReplicationCall,
     /// The peer's initial state.
-    there: There,
-    begun: Begun,
+    there: PeerReceipt,
+    begun: ResumeOffsets,
     round_trips: u32,
 }
 
 /// Decodes the peer's committed state and the offsets of its partial bodies.
-fn there(joined: Joined) -> Result<(There, Begun), Ended> {
-    let Joined { seen, awaited, told, whole, begun, full: is_full, bodiless: is_bodiless, digest } = joined;
-    let seen = wire::decode_version(&seen).map_err(|error| Ended::Refused(error.to_string()))?;
+fn decode_receipt(joined: BatchAck) -> Result<(PeerReceipt, ResumeOffsets), StreamEnd> {
+    let BatchAck { seen, awaited, told, whole, begun, full: is_full, bodiless: is_bodiless, digest } = joined;
+    let seen = wire::decode_version(&seen).map_err(|error| StreamEnd::Refused(error.to_string()))?;
     let entries = |entries: Vec<[u8; 16]>| entries.into_iter().map(EntryId::from_bytes).collect();
-    let has = Has { seen, awaited: entries(awaited), whole: entries(whole) };
+    let has = AckedState { seen, awaited: entries(awaited), whole: entries(whole) };
     let begun = begun.into_iter().map(|(entry, octets)| (EntryId::from_bytes(entry), octets)).collect();
-    Ok((There { has, told: told.map(ModSeq), is_full, is_bodiless, digest }, begun))
+    Ok((PeerReceipt { has, told: told.map(ModSeq), is_full, is_bodiless, digest }, begun))
 }
 
 /// A message that is being sent.
-struct Reading {
+struct OutgoingBody {
     body: Body,
     size: u64,
     /// Number of leading bytes that the peer already has.
@@ -151,7 +153,7 @@ struct Reading {
 }
 
 /// The result of trying to send pending bodies.
-enum Bodies {
+enum BodySendOutcome {
     Sent,
     /// The batches in flight must be acknowledged first.
     Later,
@@ -159,13 +161,13 @@ enum Bodies {
     Gone,
 }
 
-struct Shipping {
-    sites: Arc<Sites>,
-    other: Arc<Other>,
-    line: Arc<Line>,
+struct StreamSender {
+    sites: Arc<Replicator>,
+    other: Arc<PeerSite>,
+    line: Arc<ReplicationStream>,
 }
 
-impl Shipping {
+impl StreamSender {
     async fn run(self) {
         let mut up = self.other.up.subscribe();
         let mut any = self.other.any.subscribe();
@@ -177,38 +179,48 @@ impl Shipping {
             any.mark_unchanged();
             let ended = tokio::select! {
                 ended = self.serve() => ended,
-                _ = any.changed() => Ended::Broken("the connection stopped responding".into()),
-                _ = up.wait_for(|up| !*up) => Ended::Broken("the peer site is unreachable".into()),
+                _ = any.changed() => StreamEnd::Broken("the connection stopped responding".into()),
+                _ = up.wait_for(|up| !*up) => StreamEnd::Broken("the peer site is unreachable".into()),
             };
-            self.line.goes(None);
-            let wait = match if self.is_anothers() { Ended::NotOurs } else { ended } {
-                Ended::Idle | Ended::NotOurs => {
-                    if self.ends() {
+            self.line.set_catch_up(None);
+            let wait = match if self.has_moved() { StreamEnd::NotOurs } else { ended } {
+                StreamEnd::Idle | StreamEnd::NotOurs => {
+                    if self.try_close() {
                         return;
                     }
-                    AGAIN
+                    RESTART_DELAY
                 }
-                Ended::Broken(why) => {
-                    tracing::debug!(user = self.line.user, site = self.other.name, why, "stream broke; reconnecting");
-                    AGAIN
+                StreamEnd::Broken(why) => {
+                    tracing::debug!(
+                        user = self.line.user,
+                        site = self.other.name,
+                        why,
+                        "stream broke; reconnecting"
+                    );
+                    RESTART_DELAY
                 }
-                Ended::NotYet(why) => {
-                    tracing::debug!(user = self.line.user, site = self.other.name, why, "transient error; retrying");
-                    self.line.put_off(why)
+                StreamEnd::NotYet(why) => {
+                    tracing::debug!(
+                        user = self.line.user,
+                        site = self.other.name,
+                        why,
+                        "transient error; retrying"
+                    );
+                    self.line.record_transient(why)
                 }
-                Ended::Refused(why) if why.starts_with(NO_USER) && self.has_no_user().await => {
+                StreamEnd::Refused(why) if why.starts_with(NO_USER) && self.has_no_user().await => {
                     let (user, site) = (&self.line.user, &self.other.name);
                     tracing::info!(
                         user,
                         site,
                         "the user no longer exists at either site; unreplicated mail stays here"
                     );
-                    self.leaves(&mut lock(&self.other.lines));
+                    self.unregister(&mut lock(&self.other.lines));
                     return;
                 }
-                Ended::Refused(why) => {
+                StreamEnd::Refused(why) => {
                     let was_parked = self.line.is_parked();
-                    let wait = self.line.refused(why.clone());
+                    let wait = self.line.record_refusal(why.clone());
                     // Log only once: thousands of accounts can be parked, each retrying every minute.
                     if self.line.is_parked() && !was_parked {
                         let (user, site) = (&self.line.user, &self.other.name);
@@ -234,7 +246,7 @@ impl Shipping {
         }
     }
 
-    fn goes_on(&self, was_parked: bool) {
+    fn log_if_unparked(&self, was_parked: bool) {
         if was_parked {
             let (user, site) = (&self.line.user, &self.other.name);
             tracing::info!(target: AUDIT, user, site, "an account that was parked is replicated again");
@@ -242,23 +254,23 @@ impl Shipping {
     }
 
     /// Whether the account was handed over or taken over. Its new owner sends the remaining changes.
-    fn is_anothers(&self) -> bool {
+    fn has_moved(&self) -> bool {
         let account = &self.line.account;
         let owner = self.sites.services.get().map(|services| services.router.owner(account.id));
-        account.has_left() || matches!(owner, Some(Owner::Node(_)))
+        account.has_moved() || matches!(owner, Some(OwnerNode::Node(_)))
     }
 
     /// Unregisters the stream. Returns `false` instead if it has new changes to send.
-    fn ends(&self) -> bool {
+    fn try_close(&self) -> bool {
         let mut lines = lock(&self.other.lines);
-        if self.line.has_news() && !self.is_anothers() {
+        if self.line.has_changes() && !self.has_moved() {
             return false;
         }
-        self.leaves(&mut lines);
+        self.unregister(&mut lines);
         true
     }
 
-    fn leaves(&self, lines: &mut HashMap<AccountId, Arc<Line>>) {
+    fn unregister(&self, lines: &mut HashMap<AccountId, Arc<ReplicationStream>>) {
         let account = self.line.account.id;
         if lines.get(&account).is_some_and(|line| Arc::ptr_eq(line, &self.line)) {
             lines.remove(&account);
@@ -273,54 +285,61 @@ impl Shipping {
         matches!(services.auth.lookup(&self.line.user).await, Ok(None))
     }
 
-    async fn serve(&self) -> Ended {
+    async fn serve(&self) -> StreamEnd {
         match self.try_serve().await {
             Ok(ended) | Err(ended) => ended,
         }
     }
 
-    async fn try_serve(&self) -> Result<Ended, Ended> {
-        let had = self.seen().await?;
-        let Opened { mut line, mut there, begun, .. } = self.open(&had).await?;
-        self.note(&there.has);
-        self.line.goes(Some(CatchUp::Incremental));
-        let mut had = Some(self.with_its_past(had, &there.has.seen).await?);
-        let (mut under_way, mut relaying) = (UnderWay::after(begun), Relaying::default());
+    async fn try_serve(&self) -> Result<StreamEnd, StreamEnd> {
+        let had = self.local_version().await?;
+        let OpenedStream { mut line, mut there, begun, .. } = self.open(&had).await?;
+        self.record_state(&there.has);
+        self.line.set_catch_up(Some(CatchUp::Incremental));
+        let mut had = Some(self.await_lost_ops(had, &there.has.seen).await?);
+        let (mut under_way, mut relaying) = (InFlightBatches::new(begun), RelayBackoff::default());
         // An inconclusive comparison is repeated only after the next change.
         let mut has_checked = false;
         loop {
             // Holds the comparison permit until the peer acknowledges the state.
             let _comparing;
-            self.line.looks();
+            self.line.clear_changed();
             let lsn = self.line.account.snapshot().map_or(0, |snapshot| snapshot.lsn);
             match self.missing(&mut there, &under_way, had.take()).await? {
-                Missing::Records(mut records) if !records.is_empty() => {
+                PeerBacklog::Records(mut records) if !records.is_empty() => {
                     if there.is_full || there.is_bodiless {
                         records.iter_mut().for_each(|outgoing| outgoing.bytes = None);
                     }
-                    if !self.is_awaited() {
-                        relaying.leave_out(&mut records, &there.has.seen, |replica| self.hears(replica));
+                    if !self.is_semi_sync() {
+                        relaying
+                            .hold_back(&mut records, &there.has.seen, |replica| self.peer_reaches(replica));
                     }
                     if records.is_empty() {
                         if under_way.batches.is_empty() {
-                            self.wait_for_others(relaying.wait()).await;
+                            self.wait_for_origin(relaying.wait()).await;
                             self.end_batch(&line, self.shown(), false).await?;
                             there = self.receipt(&mut line).await?;
                             continue;
                         }
-                        self.confirm_first(&mut line, &mut there, &mut under_way).await?;
+                        self.await_ack(&mut line, &mut there, &mut under_way).await?;
                         continue;
                     }
                     let bytes = records.iter().filter_map(|outgoing| outgoing.bytes.as_ref());
                     let octets = bytes.map(|held| held.size).sum();
                     // A client may be waiting for this batch, so skip the queue.
-                    let is_awaited = self.is_awaited() && self.line.streams();
-                    let turn =
-                        if is_awaited { Some(Turn::FRESH) } else { self.turn(octets, &under_way).await };
+                    let is_awaited = self.is_semi_sync() && self.line.is_streaming();
+                    let turn = if is_awaited {
+                        Some(SendPermit::FRESH)
+                    } else {
+                        self.permit(octets, &under_way).await
+                    };
                     if let Some(turn) = turn {
                         let class = turn.class;
                         under_way.add(&records, turn);
-                        under_way.oldest().into_iter().for_each(|oldest| self.line.lacks(oldest));
+                        under_way
+                            .oldest()
+                            .into_iter()
+                            .for_each(|oldest| self.line.set_oldest_unacked(oldest));
                         self.send_records(&line, records, &mut under_way, class).await?;
                         self.end_batch(&line, self.shown(), false).await?;
                         if under_way.batches.len() < BATCHES_MAX {
@@ -328,68 +347,68 @@ impl Shipping {
                         }
                     }
                 }
-                Missing::Records(_) if self.fill(&line, &there, &mut under_way).await? => {
+                PeerBacklog::Records(_) if self.fill(&line, &there, &mut under_way).await? => {
                     if under_way.batches.len() < BATCHES_MAX {
                         continue;
                     }
                 }
-                Missing::Records(_) | Missing::State(_) | Missing::Unsure
+                PeerBacklog::Records(_) | PeerBacklog::State(_) | PeerBacklog::Unsure
                     if !under_way.batches.is_empty() => {}
-                Missing::Records(_) => {
-                    if under_way.ends(&there.has, &self.waited()) {
+                PeerBacklog::Records(_) => {
+                    if under_way.finish_round(&there.has, &self.urgent()) {
                         continue;
                     }
-                    relaying.rest();
-                    self.goes_on(self.line.level());
+                    relaying.reset();
+                    self.log_if_unparked(self.line.mark_caught_up());
                     if there.has.awaited.is_empty() {
-                        self.other.reached.note(self.line.account.id, lsn);
+                        self.other.reached.record(self.line.account.id, lsn);
                     }
                     if !std::mem::take(&mut has_checked)
-                        && self.other.checks.takes_due(self.line.account.id, time::unix_us() / 1000)
+                        && self.other.checks.begin_attempt(self.line.account.id, time::unix_us() / 1000)
                     {
                         has_checked = true;
-                        there = self.check(&mut line).await?;
+                        there = self.scrub(&mut line).await?;
                         continue;
                     }
                     tokio::select! {
                         () = self.line.news.notified() => {}
-                        () = tokio::time::sleep(IDLE) => return Ok(Ended::Idle),
+                        () = tokio::time::sleep(IDLE) => return Ok(StreamEnd::Idle),
                         // No batch is in flight, so this detects the end of the stream.
                         heard = self.receipt(&mut line) => there = heard?,
                     }
-                    if self.line.takes_lack() {
+                    if self.line.take_body_check() {
                         self.end_batch(&line, self.shown(), false).await?;
                         there = self.receipt(&mut line).await?;
                     }
                     continue;
                 }
-                Missing::State(state) => {
-                    self.line.goes(Some(CatchUp::Compare));
-                    _comparing = self.other.flow.comparing().await;
-                    self.say(compare::send(&mut line, &self.other.flow, *state, &there.has.seen).await?);
+                PeerBacklog::State(state) => {
+                    self.line.set_catch_up(Some(CatchUp::Compare));
+                    _comparing = self.other.flow.acquire_compare().await;
+                    self.report(compare::send(&mut line, &self.other.flow, *state, &there.has.seen).await?);
                     self.end_batch(&line, self.shown(), false).await?;
                 }
-                Missing::Unsure => {
-                    had = Some(self.seen().await?);
+                PeerBacklog::Unsure => {
+                    had = Some(self.local_version().await?);
                     self.end_batch(&line, self.shown(), false).await?;
                     there = self.receipt(&mut line).await?;
                     continue;
                 }
             }
-            self.confirm_first(&mut line, &mut there, &mut under_way).await?;
+            self.await_ack(&mut line, &mut there, &mut under_way).await?;
         }
     }
 
     /// Whether `replica` belongs to a third site that the peer reaches directly.
-    fn hears(&self, replica: ReplicaId) -> bool {
+    fn peer_reaches(&self, replica: ReplicaId) -> bool {
         let site = replica.site();
         site != self.sites.slot && self.other.hears.load(Ordering::Relaxed) & 1 << site.slot() != 0
     }
 
     /// Gives the peer time to receive operations from their origin. Semi-sync streams do not wait.
-    async fn wait_for_others(&self, wait: Duration) {
+    async fn wait_for_origin(&self, wait: Duration) {
         let awaited = async {
-            while !self.is_awaited() {
+            while !self.is_semi_sync() {
                 self.line.news.notified().await;
             }
         };
@@ -397,34 +416,34 @@ impl Shipping {
     }
 
     /// Acquires a permit for `octets` bytes. `None` means that batches in flight must be acknowledged first.
-    async fn turn(&self, octets: u64, under_way: &UnderWay) -> Option<Turn> {
-        self.other.flow.turn(octets, !under_way.batches.is_empty()).await
+    async fn permit(&self, octets: u64, under_way: &InFlightBatches) -> Option<SendPermit> {
+        self.other.flow.acquire(octets, !under_way.batches.is_empty()).await
     }
 
     /// Returns the local version after a bounded wait for any operations that this site issued but lost in a
     /// rollback. The peer sends those back unprompted.
-    async fn with_its_past(
+    async fn await_lost_ops(
         &self,
         mut had: VersionVector,
         there: &VersionVector,
-    ) -> Result<VersionVector, Ended> {
+    ) -> Result<VersionVector, StreamEnd> {
         let until = time::now() + RETURN_WAIT;
         while had.lacks_some_of(self.sites.slot, there) {
             if time::now() >= until {
-                self.line.account.go_on_without_past();
+                self.line.account.end_rollback_wait();
                 return Ok(had);
             }
-            self.line.account.hear_of_loss();
-            tokio::time::sleep(RETURN_LOOK).await;
-            had = self.seen().await?;
+            self.line.account.on_rollback_detected();
+            tokio::time::sleep(ROLLBACK_POLL).await;
+            had = self.local_version().await?;
         }
-        self.line.account.hear_of_no_loss(self.other.slot);
+        self.line.account.on_no_rollback(self.other.slot);
         Ok(had)
     }
 
-    async fn seen(&self) -> Result<VersionVector, Ended> {
-        let Told::Joined { version, .. } = self.ask(Ask::Seen).await? else {
-            return Err(Ended::Refused("unexpected reply from the account".into()));
+    async fn local_version(&self) -> Result<VersionVector, StreamEnd> {
+        let SyncReply::Joined { version, .. } = self.exchange(SyncRequest::Seen).await? else {
+            return Err(StreamEnd::Refused("unexpected reply from the account".into()));
         };
         Ok(version)
     }
@@ -432,27 +451,27 @@ impl Shipping {
     /// Asks the owner what the peer lacks. `had` is the local version from before the peer was last queried.
     async fn missing(
         &self,
-        there: &mut There,
-        under_way: &UnderWay,
+        there: &mut PeerReceipt,
+        under_way: &InFlightBatches,
         had: Option<VersionVector>,
-    ) -> Result<Missing, Ended> {
+    ) -> Result<PeerBacklog, StreamEnd> {
         let (site, seen, told) = (self.other.slot, there.has.seen.clone(), there.told.take());
-        let asked = Ask::Missing { site, seen, told, had, under_way: under_way.sent() };
-        let Told::Missing(missing) = self.ask(asked).await? else {
-            return Err(Ended::Refused("unexpected reply from the account".into()));
+        let asked = SyncRequest::Missing { site, seen, told, had, under_way: under_way.sent() };
+        let SyncReply::Missing(missing) = self.exchange(asked).await? else {
+            return Err(StreamEnd::Refused("unexpected reply from the account".into()));
         };
         Ok(missing)
     }
 
     /// Processes the receipt for the oldest batch in flight.
-    async fn confirm_first(
+    async fn await_ack(
         &self,
-        line: &mut line_protocol::Line,
-        there: &mut There,
-        under_way: &mut UnderWay,
-    ) -> Result<(), Ended> {
+        line: &mut line_protocol::ReplicationCall,
+        there: &mut PeerReceipt,
+        under_way: &mut InFlightBatches,
+    ) -> Result<(), StreamEnd> {
         let before = std::mem::replace(there, self.receipt(line).await?);
-        let is_in = under_way.batches.pop_front().map(|batch| batch.sent.is_in(&there.has.seen));
+        let is_in = under_way.batches.pop_front().map(|batch| batch.sent.is_covered_by(&there.has.seen));
         if is_in == Some(false) {
             // Later batches do not follow on from what the peer applied, so they are sent again.
             under_way.bodies.clear();
@@ -460,46 +479,46 @@ impl Shipping {
                 *there = self.receipt(line).await?;
             }
         }
-        let has = |there: &There| (there.has.seen.clone(), there.has.awaited.clone());
+        let has = |there: &PeerReceipt| (there.has.seen.clone(), there.has.awaited.clone());
         if is_in != Some(true) && has(there) == has(&before) {
-            return Err(Ended::Refused("the peer site applied none of the changes".into()));
+            return Err(StreamEnd::Refused("the peer site applied none of the changes".into()));
         }
         // A full peer accepts operations but not their bodies, which is not progress.
         if !there.is_full {
-            self.goes_on(self.line.moved(time::unix_us() / 1000));
+            self.log_if_unparked(self.line.record_ack(time::unix_us() / 1000));
         }
-        under_way.oldest().into_iter().for_each(|oldest| self.line.lacks(oldest));
+        under_way.oldest().into_iter().for_each(|oldest| self.line.set_oldest_unacked(oldest));
         Ok(())
     }
 
     /// Sends bodies that the peer lacks. Returns `false` if nothing can be sent now.
     async fn fill(
         &self,
-        line: &line_protocol::Line,
-        there: &There,
-        under_way: &mut UnderWay,
-    ) -> Result<bool, Ended> {
+        line: &line_protocol::ReplicationCall,
+        there: &PeerReceipt,
+        under_way: &mut InFlightBatches,
+    ) -> Result<bool, StreamEnd> {
         loop {
-            let unsent = under_way.unsent(&there.has, &self.waited());
+            let unsent = under_way.unsent(&there.has, &self.urgent());
             let waits = there.is_full && !under_way.batches.is_empty();
             if unsent.is_empty() || waits || there.is_bodiless {
                 return Ok(false);
             }
             if there.is_full {
-                return Err(Ended::Refused(FULL.into()));
+                return Err(StreamEnd::Refused(FULL.into()));
             }
             match self.send_bodies(line, &unsent, under_way).await? {
-                Bodies::Sent => return Ok(true),
-                Bodies::Later => return Ok(false),
-                Bodies::Gone => {}
+                BodySendOutcome::Sent => return Ok(true),
+                BodySendOutcome::Later => return Ok(false),
+                BodySendOutcome::Gone => {}
             }
         }
     }
 
     /// Compares digests with a peer that has caught up. If they differ, the two states are merged.
-    async fn check(&self, line: &mut line_protocol::Line) -> Result<There, Ended> {
-        let state = compare::state(&self.line.account).await.map_err(Ended::Refused)?;
-        let (state, here) = compare::digest(state).await.map_err(Ended::Refused)?;
+    async fn scrub(&self, line: &mut line_protocol::ReplicationCall) -> Result<PeerReceipt, StreamEnd> {
+        let state = compare::state(&self.line.account).await.map_err(StreamEnd::Refused)?;
+        let (state, here) = compare::digest(state).await.map_err(StreamEnd::Refused)?;
         self.end_batch(line, self.shown(), true).await?;
         let there = self.receipt(line).await?;
         if there.digest.is_empty() || there.has.seen != *state.version() {
@@ -521,17 +540,17 @@ impl Shipping {
              has lost data. The copies are being merged. Please report this, with the logs of \
              both sites"
         );
-        let _comparing = self.other.flow.comparing().await;
-        self.say(compare::send(line, &self.other.flow, *state, &there.has.seen).await?);
+        let _comparing = self.other.flow.acquire_compare().await;
+        self.report(compare::send(line, &self.other.flow, *state, &there.has.seen).await?);
         self.end_batch(line, self.shown(), false).await?;
         self.receipt(line).await
     }
 
     /// Logs and counts a state transfer, which is rare and can be large.
-    fn say(&self, compare::Sent { octets, questions }: compare::Sent) {
+    fn report(&self, compare::CompareStats { octets, questions }: compare::CompareStats) {
         let (user, site) = (&self.line.user, &self.other.name);
         self.other.numbers.compared.inc();
-        self.other.numbers.sent(Class::Compare, octets as u64);
+        self.other.numbers.sent(TrafficClass::Compare, octets as u64);
         match questions {
             None => tracing::info!(user, site, octets, "the whole account is sent"),
             Some(questions) => {
@@ -540,116 +559,121 @@ impl Shipping {
         }
     }
 
-    async fn ask(&self, ask: Ask) -> Result<Told, Ended> {
-        let reply = self.line.account.ask(Request::Exchange(ask)).await?.reply;
+    async fn exchange(&self, ask: SyncRequest) -> Result<SyncReply, StreamEnd> {
+        let reply = self.line.account.request(Request::Exchange(ask)).await?.reply;
         let Reply::Exchanged(told) = reply else {
-            return Err(Ended::Refused("unexpected reply from the account".into()));
+            return Err(StreamEnd::Refused("unexpected reply from the account".into()));
         };
         Ok(told)
     }
 
-    async fn open(&self, seen: &VersionVector) -> Result<Opened, Ended> {
-        let seen = wire::encode_version(seen).map_err(|error| Ended::Refused(error.to_string()))?;
+    async fn open(&self, seen: &VersionVector) -> Result<OpenedStream, StreamEnd> {
+        let seen = wire::encode_version(seen).map_err(|error| StreamEnd::Refused(error.to_string()))?;
         let (user, slot) = (self.line.user.clone(), self.sites.own.slot);
         let account = Bytes::copy_from_slice(self.line.account.id.as_bytes());
-        let services = self.sites.services.get().ok_or(Ended::NotOurs)?;
-        let deleted_us = deletion::time_of(services, self.line.account.id).await.map_err(Ended::NotYet)?;
-        let opening = Opening { user, slot, seen: seen.into(), account, deleted_us };
+        let services = self.sites.services.get().ok_or(StreamEnd::NotOurs)?;
+        let deleted_us =
+            deletion::time_of(services, self.line.account.id).await.map_err(StreamEnd::NotYet)?;
+        let opening = StreamOpening { user, slot, seen: seen.into(), account, deleted_us };
         let mut channel: Channel = self.other.any.borrow().clone();
         for round_trips in 1..=REDIRECTS_MAX {
-            let mut line = line_protocol::Line::open(channel, &opening).await?;
+            let mut line = line_protocol::ReplicationCall::open(channel, &opening).await?;
             match line.receipt().await? {
                 Receipt::Joined(joined) => {
-                    let (there, begun) = there(joined)?;
-                    self.other.note_room(there.is_full, self.sites.now_ms());
-                    return Ok(Opened { line, there, begun, round_trips });
+                    let (there, begun) = decode_receipt(joined)?;
+                    self.other.record_full(there.is_full, self.sites.now_ms());
+                    return Ok(OpenedStream { line, there, begun, round_trips });
                 }
                 Receipt::Elsewhere { node, address } => {
                     self.other.nodes.set_address(node, address);
-                    let no_such = || Ended::Refused(format!("node {node} has no address"));
+                    let no_such = || StreamEnd::Refused(format!("node {node} has no address"));
                     channel = self.other.nodes.to(node).ok_or_else(no_such)?;
                 }
-                Receipt::NotYet(why) => return Err(Ended::NotYet(why)),
-                Receipt::Unavailable(why) => return Err(Ended::Refused(why)),
-                Receipt::Answer(_) => return Err(Ended::Refused(UNASKED.into())),
+                Receipt::NotYet(why) => return Err(StreamEnd::NotYet(why)),
+                Receipt::Unavailable(why) => return Err(StreamEnd::Refused(why)),
+                Receipt::Answer(_) => return Err(StreamEnd::Refused(UNEXPECTED_REPLY.into())),
             }
         }
-        Err(Ended::NotYet("its nodes do not agree yet on who owns the account".into()))
+        Err(StreamEnd::NotYet("its nodes do not agree yet on who owns the account".into()))
     }
 
     /// Records the peer's state and wakes semi-sync waiters.
-    fn note(&self, has: &Has) {
-        self.line.saw(&has.seen);
-        if self.is_awaited() {
-            self.other.confirmed.saw(self.line.account.id, has);
+    fn record_state(&self, has: &AckedState) {
+        self.line.set_peer_version(&has.seen);
+        if self.is_semi_sync() {
+            self.other.confirmed.record(self.line.account.id, has);
         }
     }
 
-    fn is_awaited(&self) -> bool {
-        is_awaited(self.sites.modes.of(&self.line.user, self.other.mode))
+    fn is_semi_sync(&self) -> bool {
+        is_semi_sync(self.sites.modes.for_user(&self.line.user, self.other.mode))
     }
 
     /// Messages that have a semi-sync waiter.
-    fn waited(&self) -> Vec<EntryId> {
-        if self.is_awaited() { self.other.confirmed.waited(self.line.account.id) } else { Vec::new() }
+    fn urgent(&self) -> Vec<EntryId> {
+        if self.is_semi_sync() {
+            self.other.confirmed.waiting_entries(self.line.account.id)
+        } else {
+            Vec::new()
+        }
     }
 
     async fn end_batch(
         &self,
-        line: &line_protocol::Line,
-        shown: Option<line_protocol::Shown>,
+        line: &line_protocol::ReplicationCall,
+        shown: Option<line_protocol::ClientVisible>,
         checks: bool,
-    ) -> Result<(), Broken> {
-        let waited = self.waited().iter().map(|entry| *entry.as_bytes()).collect();
-        line.send(Parcel::BatchEnd { shown, waited, checks }).await
+    ) -> Result<(), SiteCallError> {
+        let waited = self.urgent().iter().map(|entry| *entry.as_bytes()).collect();
+        line.send(ReplicationFrame::BatchEnd { shown, waited, checks }).await
     }
 
-    async fn receipt(&self, line: &mut line_protocol::Line) -> Result<There, Ended> {
+    async fn receipt(&self, line: &mut line_protocol::ReplicationCall) -> Result<PeerReceipt, StreamEnd> {
         let receipt = tokio::time::timeout(RECEIPT_WAIT, line.receipt()).await;
-        match receipt.map_err(|_| Ended::Broken("timed out waiting for a receipt".into()))?? {
+        match receipt.map_err(|_| StreamEnd::Broken("timed out waiting for a receipt".into()))?? {
             Receipt::Joined(joined) => {
-                let (there, _) = there(joined)?;
-                self.other.note_room(there.is_full, self.sites.now_ms());
-                self.note(&there.has);
+                let (there, _) = decode_receipt(joined)?;
+                self.other.record_full(there.is_full, self.sites.now_ms());
+                self.record_state(&there.has);
                 Ok(there)
             }
             Receipt::Elsewhere { .. } => {
-                Err(Ended::Broken("the account has moved to another node there".into()))
+                Err(StreamEnd::Broken("the account has moved to another node there".into()))
             }
-            Receipt::NotYet(why) => Err(Ended::NotYet(why)),
-            Receipt::Unavailable(why) => Err(Ended::Refused(why)),
-            Receipt::Answer(_) => Err(Ended::Refused(UNASKED.into())),
+            Receipt::NotYet(why) => Err(StreamEnd::NotYet(why)),
+            Receipt::Unavailable(why) => Err(StreamEnd::Refused(why)),
+            Receipt::Answer(_) => Err(StreamEnd::Refused(UNEXPECTED_REPLY.into())),
         }
     }
 
     /// The version and mod-sequence that local clients currently see.
-    fn shown(&self) -> Option<line_protocol::Shown> {
+    fn shown(&self) -> Option<line_protocol::ClientVisible> {
         let snapshot = self.line.account.snapshot()?;
-        let Shown { modseq, seen } = snapshot.shown.as_ref()?;
+        let VisibleVersion { modseq, seen } = snapshot.shown.as_ref()?;
         let seen = wire::encode_version(seen).ok()?.into();
-        Some(line_protocol::Shown { seen, told: modseq.0 })
+        Some(line_protocol::ClientVisible { seen, told: modseq.0 })
     }
 
     async fn send_records(
         &self,
-        line: &line_protocol::Line,
-        records: Vec<Outgoing>,
-        under_way: &mut UnderWay,
-        class: Class,
-    ) -> Result<(), Ended> {
+        line: &line_protocol::ReplicationCall,
+        records: Vec<OutgoingRecord>,
+        under_way: &mut InFlightBatches,
+        class: TrafficClass,
+    ) -> Result<(), StreamEnd> {
         for records in records.chunks(READ_AT_ONCE) {
             let held = records.iter().filter_map(|outgoing| outgoing.bytes.clone()).collect();
             let mut bodies = self.read(held, under_way).await?.into_iter();
-            for Outgoing { record, bytes } in records {
+            for OutgoingRecord { record, bytes } in records {
                 let record =
-                    wire::encode_record(record).map_err(|error| Ended::Refused(error.to_string()))?;
+                    wire::encode_record(record).map_err(|error| StreamEnd::Refused(error.to_string()))?;
                 let reading = bytes.as_ref().and_then(|held| Some((held.entry, bodies.next().flatten()?)));
                 let octets = reading.as_ref().map(|(_, reading)| reading.size);
                 let offset = reading.as_ref().map_or(0, |(_, reading)| reading.offset);
                 self.other.numbers.sent_operations.inc();
                 self.other.numbers.sent(class, record.len() as u64);
-                self.other.flow.pass(class, record.len()).await;
-                line.send(Parcel::Operation { record: record.into(), octets, offset }).await?;
+                self.other.flow.throttle(class, record.len()).await;
+                line.send(ReplicationFrame::Operation { record: record.into(), octets, offset }).await?;
                 if let Some((entry, reading)) = reading {
                     under_way.bodies.insert(entry);
                     self.send_body(line, reading, class).await?;
@@ -662,12 +686,13 @@ impl Shipping {
     /// Sends a batch of pending bodies and records which were sent or are unavailable.
     async fn send_bodies(
         &self,
-        line: &line_protocol::Line,
+        line: &line_protocol::ReplicationCall,
         awaited: &[EntryId],
-        under_way: &mut UnderWay,
-    ) -> Result<Bodies, Ended> {
-        let Told::Located(mut located) = self.ask(Ask::Locate(awaited.to_vec())).await? else {
-            return Err(Ended::Refused("unexpected reply from the account".into()));
+        under_way: &mut InFlightBatches,
+    ) -> Result<BodySendOutcome, StreamEnd> {
+        let SyncReply::Located(mut located) = self.exchange(SyncRequest::Locate(awaited.to_vec())).await?
+        else {
+            return Err(StreamEnd::Refused("unexpected reply from the account".into()));
         };
         let here: HashSet<EntryId> = located.iter().map(|held| held.entry).collect();
         under_way.bodies.extend(awaited.iter().filter(|entry| !here.contains(entry)));
@@ -678,62 +703,66 @@ impl Shipping {
             fits
         });
         // Bodies with a semi-sync waiter skip the queue.
-        let is_waited_for = self.waited().iter().any(|entry| awaited.contains(entry));
-        let turn = if is_waited_for { Some(Turn::FRESH) } else { self.turn(octets, under_way).await };
-        let Some(turn) = turn else { return Ok(Bodies::Later) };
+        let is_waited_for = self.urgent().iter().any(|entry| awaited.contains(entry));
+        let turn = if is_waited_for { Some(SendPermit::FRESH) } else { self.permit(octets, under_way).await };
+        let Some(turn) = turn else { return Ok(BodySendOutcome::Later) };
         let mut any = false;
         for held in located.chunks(READ_AT_ONCE) {
             for (held, reading) in held.iter().zip(self.read(held.to_vec(), under_way).await?) {
                 under_way.bodies.insert(held.entry);
                 let Some(reading) = reading else { continue };
                 let (entry, offset) = (*held.entry.as_bytes(), reading.offset);
-                line.send(Parcel::Body { entry, octets: reading.size, offset }).await?;
+                line.send(ReplicationFrame::Body { entry, octets: reading.size, offset }).await?;
                 self.send_body(line, reading, turn.class).await?;
                 any = true;
             }
         }
         if !any {
-            return Ok(Bodies::Gone);
+            return Ok(BodySendOutcome::Gone);
         }
         self.end_batch(line, None, false).await?;
         under_way.add(&[], turn);
-        Ok(Bodies::Sent)
+        Ok(BodySendOutcome::Sent)
     }
 
     /// Opens each message and reads the first chunk that the peer lacks. Yields `None` for a message that is
     /// unreadable or has the wrong size.
-    async fn read(&self, held: Vec<Held>, under_way: &mut UnderWay) -> Result<Vec<Option<Reading>>, Ended> {
+    async fn read(
+        &self,
+        held: Vec<BodyRef>,
+        under_way: &mut InFlightBatches,
+    ) -> Result<Vec<Option<OutgoingBody>>, StreamEnd> {
         if held.is_empty() {
             return Ok(Vec::new());
         }
         let Some(reader) = self.line.account.reader() else {
-            return Err(Ended::Broken("the account was closed".into()));
+            return Err(StreamEnd::Broken("the account was closed".into()));
         };
         // Use each offset once. If the peer's partial body is wrong, the retry sends the whole message.
-        let offset = |held: Held| {
+        let offset = |held: BodyRef| {
             let begun = under_way.begun.remove(&held.entry).filter(|octets| *octets < held.size);
             (held, begun.unwrap_or(0))
         };
         let held: Vec<_> = held.into_iter().map(offset).collect();
-        let read = move |(held, offset): &(Held, u64)| {
+        let read = move |(held, offset): &(BodyRef, u64)| {
             let (size, offset) = (held.size, *offset);
-            let body = reader.open_held(held).ok()?;
+            let body = reader.open_body_ref(held).ok()?;
             let first = body.read_stored(offset, READ_BYTES).ok()?;
             let is_whole =
                 body.size().ok()? == size && first.len() as u64 == (size - offset).min(READ_BYTES as u64);
-            is_whole.then(|| Reading { body, size, offset, first: first.into() })
+            is_whole.then(|| OutgoingBody { body, size, offset, first: first.into() })
         };
         self.on_volume(move || held.iter().map(read).collect()).await
     }
 
     async fn send_body(
         &self,
-        line: &line_protocol::Line,
-        reading: Reading,
-        class: Class,
-    ) -> Result<(), Ended> {
+        line: &line_protocol::ReplicationCall,
+        reading: OutgoingBody,
+        class: TrafficClass,
+    ) -> Result<(), StreamEnd> {
         let flow = &self.other.flow;
-        let Reading { mut body, size, offset, first } = reading;
+        let OutgoingBody { mut body, size, offset, first } = reading;
         self.other.numbers.sent(class, size - offset);
         let mut sent = offset + first.len() as u64;
         send_pieces(line, (flow, class), first).await?;
@@ -745,9 +774,9 @@ impl Shipping {
                 })
                 .await?;
             body = back;
-            let next = next.map_err(|error| Ended::Broken(error.to_string()))?;
+            let next = next.map_err(|error| StreamEnd::Broken(error.to_string()))?;
             if next.is_empty() {
-                return Err(Ended::Broken("a message became shorter while it was sent".into()));
+                return Err(StreamEnd::Broken("a message became shorter while it was sent".into()));
             }
             sent += next.len() as u64;
             send_pieces(line, (flow, class), next.into()).await?;
@@ -758,21 +787,23 @@ impl Shipping {
     async fn on_volume<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<T, Ended> {
-        let Some(services) = self.sites.services.get() else { return Err(Ended::Broken("not started".into())) };
-        services.threads.run_for_site(work).await.map_err(|why| Ended::Broken(why.to_string()))
+    ) -> Result<T, StreamEnd> {
+        let Some(services) = self.sites.services.get() else {
+            return Err(StreamEnd::Broken("not started".into()));
+        };
+        services.threads.run_for_site(work).await.map_err(|why| StreamEnd::Broken(why.to_string()))
     }
 }
 
 pub(super) async fn send_pieces(
-    line: &line_protocol::Line,
-    (flow, class): (&Flow, Class),
+    line: &line_protocol::ReplicationCall,
+    (flow, class): (&SendScheduler, TrafficClass),
     mut octets: Bytes,
-) -> Result<(), Broken> {
+) -> Result<(), SiteCallError> {
     while !octets.is_empty() {
         let piece = octets.split_to(octets.len().min(PIECE_BYTES_MAX));
-        flow.pass(class, piece.len()).await;
-        line.send(Parcel::Piece(piece)).await?;
+        flow.throttle(class, piece.len()).await;
+        line.send(ReplicationFrame::Piece(piece)).await?;
     }
     Ok(())
 }

@@ -20,9 +20,9 @@ use crate::asking::Services;
 use crate::cli::logging::AUDIT;
 
 /// Interval between checks of the marker file, which another node may have changed.
-const LOOK: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 const PROMOTED: &str = "promoted";
-const WORD: &[u8] =
+const PROMOTED_CONTENTS: &[u8] =
     b"`roost replication promote` made this file: the site serves though its configuration says standby.\n";
 /// The reason given to sessions that are closed on demotion.
 pub const DEMOTED: &str = "this site is a standby now";
@@ -69,42 +69,44 @@ impl Standby {
     /// Promotes or demotes the site. The change is durable on return. Blocking.
     pub fn promote(&self, promote: bool) -> Result<()> {
         if promote {
-            publish::publish(&*self.fs, &self.directory, PROMOTED, WORD)?;
+            publish::publish(&*self.fs, &self.directory, PROMOTED, PROMOTED_CONTENTS)?;
         } else {
             match self.fs.unlink(&self.directory.join(PROMOTED)) {
                 Err(error) if !error.is_not_found() => return Err(error),
                 Ok(()) | Err(_) => self.fs.sync_dir(&self.directory)?,
             }
         }
-        self.note(promote);
+        self.set_promoted(promote);
         Ok(())
     }
 
     /// Rereads the marker file. Blocking.
-    fn look(&self) {
+    fn refresh(&self) {
         let path = self.directory.join(PROMOTED);
         match self.fs.revalidate(&path).and_then(|()| self.fs.exists(&path)) {
-            Ok(promoted) => self.note(promoted),
+            Ok(promoted) => self.set_promoted(promoted),
             Err(error) => {
                 tracing::warn!(%error, "cannot check whether this standby is promoted; its role is unchanged")
             }
         }
     }
 
-    fn note(&self, promoted: bool) {
+    fn set_promoted(&self, promoted: bool) {
         let changed = self.promoted.send_if_modified(|was| std::mem::replace(was, promoted) != promoted);
         match (changed, promoted) {
             (true, true) => {
                 tracing::warn!(target: AUDIT, "this standby site is promoted: it serves users and takes mail")
             }
-            (true, false) => tracing::warn!(target: AUDIT, "this site is a standby again and stops serving users"),
+            (true, false) => {
+                tracing::warn!(target: AUDIT, "this site is a standby again and stops serving users")
+            }
             (false, _) => {}
         }
     }
 }
 
 /// Polls the marker file until shutdown, and closes sessions when the site's role changes.
-pub async fn follow(services: Arc<Services>, mut ended: watch::Receiver<bool>) {
+pub async fn watch_promotion(services: Arc<Services>, mut ended: watch::Receiver<bool>) {
     if !services.standby.is_configured() {
         return;
     }
@@ -113,7 +115,7 @@ pub async fn follow(services: Arc<Services>, mut ended: watch::Receiver<bool>) {
     let mut stood_by = services.standby.reason().is_some();
     loop {
         let standby = Arc::clone(&services.standby);
-        if let Err(why) = services.threads.run_command(move || standby.look()).await {
+        if let Err(why) = services.threads.run_command(move || standby.refresh()).await {
             tracing::debug!(%why, "cannot run the standby promotion check; it will be retried");
         }
         let stands_by = services.standby.reason().is_some();
@@ -125,7 +127,7 @@ pub async fn follow(services: Arc<Services>, mut ended: watch::Receiver<bool>) {
         stood_by = stands_by;
         tokio::select! {
             _ = promoted.changed() => {}
-            () = tokio::time::sleep(LOOK) => {}
+            () = tokio::time::sleep(POLL_INTERVAL) => {}
             _ = ended.wait_for(|ended| *ended) => return,
         }
     }

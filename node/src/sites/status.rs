@@ -4,9 +4,9 @@ use model::VersionVector;
 use replication::CatchUp;
 use serde::Serialize;
 
-use super::line::Behind;
-pub use super::sweep::Looked;
-use super::{Sites, lock};
+use super::line::AccountLag;
+pub use super::sweep::CatchUpStatus;
+use super::{Replicator, lock};
 use crate::time;
 
 #[derive(Clone, Debug, Serialize)]
@@ -20,26 +20,26 @@ pub struct SiteStatus {
     /// Age of the oldest change that the peer has not acknowledged.
     pub lag_seconds: f64,
     /// Progress of the catch-up scan. Accounts that it has not reached may also be behind.
-    pub looked: Looked,
+    pub looked: CatchUpStatus,
     /// This node's accounts for which the peer is behind.
     pub behind: Vec<AccountStatus>,
     /// Totals of `behind` by catch-up level.
     pub levels: Vec<LevelStatus>,
     /// Both sites' versions, if the status is for a single user who has a stream.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub seen: Option<Seen>,
+    pub seen: Option<SiteVersions>,
 }
 
 /// An account's version at both sites. Each item is a replica's last operation, as `SLOT.INCARNATION:NUMBER`.
 #[derive(Clone, Debug, Serialize)]
-pub struct Seen {
+pub struct SiteVersions {
     pub here: Vec<String>,
     /// Absent until the peer reports its version.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub there: Option<Vec<String>>,
 }
 
-impl Seen {
+impl SiteVersions {
     pub(super) fn of(here: &VersionVector, there: Option<&VersionVector>) -> Self {
         let each = |version: &VersionVector| {
             version.iter().map(|(replica, head)| format!("{replica}:{}", head.seq)).collect()
@@ -73,7 +73,7 @@ fn level_of(catch_up: Option<CatchUp>) -> &'static str {
 }
 
 /// Totals the accounts by level, omitting empty levels.
-pub(super) fn by_level(behind: &[Behind]) -> Vec<LevelStatus> {
+pub(super) fn by_level(behind: &[AccountLag]) -> Vec<LevelStatus> {
     let sum = |level: &'static str| {
         let mut sum = LevelStatus { level, accounts: 0, changes: None, lag_seconds: 0.0 };
         for account in behind.iter().filter(|account| level_of(account.catch_up) == level) {
@@ -102,20 +102,20 @@ pub struct AccountStatus {
     pub why: Option<String>,
 }
 
-impl Sites {
+impl Replicator {
     /// This node's view of each peer, for one user or for all accounts with a stream.
     pub fn status(&self, user: Option<&str>) -> Vec<SiteStatus> {
         let now_ms = time::unix_us() / 1000;
         // Read the scan's progress first. Otherwise it could include accounts whose streams started after the
         // list below was built.
-        let looked = self.looked();
+        let looked = self.catch_up_status();
         let each = self.others.iter().map(|other| {
             let lines = lock(&other.lines);
             let about = lines.values().filter(|line| user.is_none_or(|user| line.user == user));
             let (users, behind): (Vec<_>, Vec<_>) =
-                about.filter_map(|line| Some((&line.user, line.behind(now_ms)?))).unzip();
+                about.filter_map(|line| Some((&line.user, line.lag(now_ms)?))).unzip();
             let levels = by_level(&behind);
-            let seen = user.and_then(|user| lines.values().find(|line| line.user == user)?.seen());
+            let seen = user.and_then(|user| lines.values().find(|line| line.user == user)?.versions());
             let mut behind: Vec<_> = users
                 .into_iter()
                 .zip(behind)

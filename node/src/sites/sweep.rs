@@ -19,16 +19,16 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use auth::Listed;
+use auth::ListedUser;
 use locking::Locking;
 use model::user::UserName;
 use model::{AccountId, Epoch};
 use serde::Serialize;
 use tokio::sync::{Semaphore, watch};
 
-use super::{Other, Sites, lock, ship};
+use super::{PeerSite, Replicator, lock, ship};
 use crate::asking::Services;
-use crate::router::Owner;
+use crate::router::OwnerNode;
 use crate::tenure::{last_change, last_record};
 use crate::time;
 use crate::users::account_id;
@@ -36,19 +36,19 @@ use crate::users::account_id;
 /// Pause after each account, to limit the effect on users.
 const PAUSE: Duration = Duration::from_millis(5);
 /// Accounts checked concurrently, so that one slow open does not block the others.
-const AT_ONCE: usize = 4;
+const CONCURRENCY: usize = 4;
 /// Delay before ownership is read again, because it changes in bursts.
-const SETTLE: Duration = Duration::from_secs(1);
+const DEBOUNCE: Duration = Duration::from_secs(1);
 /// Interval between rounds if nothing changes.
-const EVERY: Duration = Duration::from_secs(3600);
+const ROUND_INTERVAL: Duration = Duration::from_secs(3600);
 /// Interval between rounds if a peer has returned and may have lost data.
-const AFTER_AWAY: Duration = Duration::from_secs(300);
+const ROUND_AFTER_OUTAGE: Duration = Duration::from_secs(300);
 /// How long the user list is cached. Also the first retry delay for accounts that could not be checked.
-const LIST_FOR: Duration = Duration::from_secs(10);
+const USER_LIST_TTL: Duration = Duration::from_secs(10);
 
 /// The progress of a node's catch-up scan. The replication state of unchecked accounts is unknown.
 #[derive(Clone, Debug, Default, Serialize)]
-pub struct Looked {
+pub struct CatchUpStatus {
     /// True if the node has checked every account that it owns.
     pub all: bool,
     pub at: usize,
@@ -60,12 +60,12 @@ pub struct Looked {
 
 /// The scan state from which the status is computed.
 #[derive(Default)]
-pub(super) struct Progress {
+pub(super) struct CatchUpProgress {
     /// Each bucket that has users, with one of its accounts and its user count. `None` until the users have
     /// been listed.
     buckets: Option<Vec<(u16, AccountId, usize)>>,
     /// Buckets whose accounts have all been checked since this node acquired them.
-    done: Held,
+    done: BucketEpochs,
     /// Number of accounts checked since a bucket was last acquired.
     at: usize,
     trouble: Option<String>,
@@ -75,77 +75,77 @@ pub(super) struct Progress {
     unopened: BTreeSet<String>,
 }
 
-impl Sites {
+impl Replicator {
     /// Reports that an account was opened. If its check had failed, the scan retries now instead of waiting
     /// out its backoff.
-    pub fn opened(&self, user: &str) {
+    pub fn on_account_opened(&self, user: &str) {
         if lock(&self.progress).unopened.remove(user) {
             self.comes.notify_one();
         }
     }
 
-    pub(super) fn looked(&self) -> Looked {
+    pub(super) fn catch_up_status(&self) -> CatchUpStatus {
         let progress = lock(&self.progress);
         let trouble = progress.trouble.clone();
         let (Some(services), Some(buckets)) = (self.services.get(), &progress.buckets) else {
-            return Looked { trouble, ..Looked::default() };
+            return CatchUpStatus { trouble, ..CatchUpStatus::default() };
         };
         let (mut of, mut done, mut is_any_unowned) = (0, 0, false);
         for (bucket, account, users) in buckets {
             match services.router.owner(*account) {
-                Owner::Here => {
+                OwnerNode::Here => {
                     of += users;
                     done += if progress.done.contains_key(bucket) { *users } else { 0 };
                 }
-                Owner::Node(_) => {}
+                OwnerNode::Node(_) => {}
                 // No node scans an unowned bucket.
-                Owner::Nobody => is_any_unowned = true,
+                OwnerNode::Nobody => is_any_unowned = true,
             }
         }
-        Looked { all: done == of && !is_any_unowned, at: done.max(progress.at.min(of)), of, trouble }
+        CatchUpStatus { all: done == of && !is_any_unowned, at: done.max(progress.at.min(of)), of, trouble }
     }
 }
 
-pub(super) async fn run(sites: Arc<Sites>, locking: Locking, mut ended: watch::Receiver<bool>) {
+pub(super) async fn run(sites: Arc<Replicator>, locking: Locking, mut ended: watch::Receiver<bool>) {
     let Some(services) = sites.services.get().cloned() else { return };
-    let sweep = Sweep { sites, services, locking, at_once: Arc::new(Semaphore::new(AT_ONCE)) };
+    let sweep = CatchUpScan { sites, services, locking, at_once: Arc::new(Semaphore::new(CONCURRENCY)) };
     tokio::select! {
-        () = sweep.go_on() => {}
+        () = sweep.scan_loop() => {}
         _ = ended.wait_for(|ended| *ended) => {}
     }
 }
 
-struct Sweep {
-    sites: Arc<Sites>,
+struct CatchUpScan {
+    sites: Arc<Replicator>,
     services: Arc<Services>,
     locking: Locking,
     at_once: Arc<Semaphore>,
 }
 
 /// The accounts and users of each bucket.
-type Users = BTreeMap<u16, Vec<(AccountId, UserName)>>;
+type UsersByBucket = BTreeMap<u16, Vec<(AccountId, UserName)>>;
 
 /// This node's buckets with their epochs. A standalone node owns all buckets but has epochs only for those it
 /// has used.
-type Held = BTreeMap<u16, Option<Epoch>>;
+type BucketEpochs = BTreeMap<u16, Option<Epoch>>;
 
 /// Whether this node has owned the bucket continuously since `epoch`.
-fn has_stayed(held: &Held, bucket: u16, epoch: Option<Epoch>) -> bool {
+fn is_still_owned(held: &BucketEpochs, bucket: u16, epoch: Option<Epoch>) -> bool {
     held.get(&bucket).is_some_and(|other| other.zip(epoch).is_none_or(|(other, epoch)| other == epoch))
 }
 
-impl Sweep {
-    async fn go_on(&self) {
+impl CatchUpScan {
+    async fn scan_loop(&self) {
         let mut version = self.services.router.version();
-        let (mut users, mut listed) = (Users::new(), None::<Instant>);
-        let (mut queue, mut round, mut again) = (Queue::default(), time::now(), LIST_FOR);
+        let (mut users, mut listed) = (UsersByBucket::new(), None::<Instant>);
+        let (mut queue, mut round, mut again) = (CatchUpQueue::default(), time::now(), USER_LIST_TTL);
         let mut began = None::<Instant>;
         // Buckets acquired since the users were listed. They may have users that the list lacks.
         let mut unsure = Vec::new();
         loop {
             version.borrow_and_update();
             let looked = time::now();
-            if listed.is_none_or(|listed| looked.duration_since(listed) >= LIST_FOR)
+            if listed.is_none_or(|listed| looked.duration_since(listed) >= USER_LIST_TTL)
                 && let Some(all) = self.users().await
             {
                 for bucket in std::mem::take(&mut unsure) {
@@ -158,32 +158,32 @@ impl Sweep {
                 (users, listed) = (all, Some(looked));
             }
             if self.sites.has_come.swap(false, Ordering::Relaxed) {
-                round = round.min(began.map_or(looked, |began| began + AFTER_AWAY));
+                round = round.min(began.map_or(looked, |began| began + ROUND_AFTER_OUTAGE));
             }
             if looked >= round {
                 queue.begin_round();
-                (began, round) = (Some(looked), looked + EVERY);
+                (began, round) = (Some(looked), looked + ROUND_INTERVAL);
             }
-            let taken = self.note_taken(&users, &mut queue);
+            let taken = self.queue_acquired(&users, &mut queue);
             if !taken.is_empty() {
-                again = LIST_FOR;
+                again = USER_LIST_TTL;
             }
             if listed != Some(looked) {
                 unsure.extend(taken);
             }
             while let Some(user) = queue.next() {
-                self.look(user).await;
-                if version.has_changed().unwrap_or(false) && looked.elapsed() > SETTLE {
+                self.spawn_check(user).await;
+                if version.has_changed().unwrap_or(false) && looked.elapsed() > DEBOUNCE {
                     break;
                 }
             }
             if !queue.is_empty() {
                 continue;
             }
-            let Some(has_looked) = self.has_looked(&mut queue, &mut version).await else {
+            let Some(has_looked) = self.finish_checks(&mut queue, &mut version).await else {
                 // An ownership change must not increase the backoff, because rebalancing can last for
                 // minutes.
-                tokio::time::sleep(SETTLE).await;
+                tokio::time::sleep(DEBOUNCE).await;
                 continue;
             };
             let until = if has_looked && listed.is_some() && unsure.is_empty() {
@@ -192,7 +192,11 @@ impl Sweep {
             } else {
                 let next = time::now() + again;
                 // Only a failure backs off. A recently acquired bucket just waits for the next user list.
-                again = if has_looked && listed.is_some() { LIST_FOR } else { (again * 2).min(EVERY) };
+                again = if has_looked && listed.is_some() {
+                    USER_LIST_TTL
+                } else {
+                    (again * 2).min(ROUND_INTERVAL)
+                };
                 next.min(round)
             };
             if !self.wait(&mut version, until, &users, &queue).await {
@@ -203,11 +207,15 @@ impl Sweep {
 
     /// Waits for the running checks and requeues those that failed. Returns whether all succeeded, or `None`
     /// if ownership changes first.
-    async fn has_looked(&self, queue: &mut Queue, version: &mut watch::Receiver<u64>) -> Option<bool> {
+    async fn finish_checks(
+        &self,
+        queue: &mut CatchUpQueue,
+        version: &mut watch::Receiver<u64>,
+    ) -> Option<bool> {
         tokio::select! {
             biased;
             // The semaphore is never closed.
-            _all = self.at_once.acquire_many(AT_ONCE as u32) => {}
+            _all = self.at_once.acquire_many(CONCURRENCY as u32) => {}
             Ok(()) = version.changed() => return None,
         }
         let mut progress = lock(&self.sites.progress);
@@ -226,17 +234,17 @@ impl Sweep {
         &self,
         version: &mut watch::Receiver<u64>,
         until: Instant,
-        users: &Users,
-        queue: &Queue,
+        users: &UsersByBucket,
+        queue: &CatchUpQueue,
     ) -> bool {
         loop {
             tokio::select! {
                 changed = version.changed() => {
-                    tokio::time::sleep(SETTLE).await;
+                    tokio::time::sleep(DEBOUNCE).await;
                     if changed.is_err() {
                         return false;
                     }
-                    if self.held(users) != queue.held {
+                    if self.owned_buckets(users) != queue.held {
                         return true;
                     }
                 }
@@ -247,7 +255,7 @@ impl Sweep {
     }
 
     /// Lists the users by bucket. Returns `None` if the user database fails.
-    async fn users(&self) -> Option<Users> {
+    async fn users(&self) -> Option<UsersByBucket> {
         let all = match self.services.auth.users().await {
             Ok(all) => all,
             Err(why) => {
@@ -256,8 +264,8 @@ impl Sweep {
                 return None;
             }
         };
-        let mut users = Users::new();
-        for Listed { user, account } in all {
+        let mut users = UsersByBucket::new();
+        for ListedUser { user, account } in all {
             let account = account_id(&account);
             users.entry(account.bucket()).or_default().push((account, user));
         }
@@ -268,22 +276,22 @@ impl Sweep {
     }
 
     /// This node's buckets that have users.
-    fn held(&self, users: &Users) -> Held {
+    fn owned_buckets(&self, users: &UsersByBucket) -> BucketEpochs {
         let is_here = |of: &[(AccountId, UserName)]| {
-            of.first().is_some_and(|(account, _)| self.services.router.owner(*account) == Owner::Here)
+            of.first().is_some_and(|(account, _)| self.services.router.owner(*account) == OwnerNode::Here)
         };
         let here = users.iter().filter(|(_, of)| is_here(of));
         here.map(|(bucket, _)| (*bucket, self.locking.held(*bucket))).collect()
     }
 
     /// Queues the accounts of newly acquired buckets and returns those buckets.
-    fn note_taken(&self, users: &Users, queue: &mut Queue) -> Vec<u16> {
-        let held = self.held(users);
+    fn queue_acquired(&self, users: &UsersByBucket, queue: &mut CatchUpQueue) -> Vec<u16> {
+        let held = self.owned_buckets(users);
         {
             let mut progress = lock(&self.sites.progress);
-            progress.done.retain(|bucket, epoch| has_stayed(&held, *bucket, *epoch));
+            progress.done.retain(|bucket, epoch| is_still_owned(&held, *bucket, *epoch));
         }
-        let taken = queue.hold(held);
+        let taken = queue.set_owned(held);
         if !taken.is_empty() {
             lock(&self.sites.progress).at = 0;
         }
@@ -293,13 +301,13 @@ impl Sweep {
         taken
     }
 
-    async fn look(&self, user: UserName) {
+    async fn spawn_check(&self, user: UserName) {
         // The semaphore is never closed.
         let Ok(permit) = Arc::clone(&self.at_once).acquire_owned().await else { return };
         let (sites, services) = (Arc::clone(&self.sites), Arc::clone(&self.services));
         let locking = self.locking.clone();
         tokio::spawn(async move {
-            let looked = tell_of(&sites, &services, &locking, &user).await;
+            let looked = check_account(&sites, &services, &locking, &user).await;
             let mut progress = lock(&sites.progress);
             match looked {
                 Ok(()) => progress.at += 1,
@@ -318,24 +326,24 @@ impl Sweep {
 
 /// Starts the account's streams if this node still owns it and a peer may be behind. After an error the check
 /// must be repeated.
-async fn tell_of(
-    sites: &Arc<Sites>,
+async fn check_account(
+    sites: &Arc<Replicator>,
     services: &Services,
     locking: &Locking,
     user: &UserName,
 ) -> Result<(), String> {
     let record = services.auth.lookup(user.as_str()).await.map_err(|error| error.to_string())?;
     let Some(record) =
-        record.filter(|record| services.router.owner(account_id(&record.account)) == Owner::Here)
+        record.filter(|record| services.router.owner(account_id(&record.account)) == OwnerNode::Here)
     else {
         return Ok(());
     };
     let (account, name) = (account_id(&record.account), record.user.as_str());
     let last = last_record(locking, account);
     let unix_ms = time::unix_us() / 1000;
-    let has_it = |other: &Arc<Other>| {
-        !other.policy.gives(name)
-            || (other.reached.has(account, last) && !other.checks.is_due(account, unix_ms))
+    let has_it = |other: &Arc<PeerSite>| {
+        !other.policy.sends(name)
+            || (other.reached.covers(account, last) && !other.checks.is_due(account, unix_ms))
     };
     if last > 0 && sites.others.iter().all(has_it) {
         return Ok(());
@@ -350,30 +358,30 @@ async fn tell_of(
     let account = services.open_replica(&record).await?;
     // Start the streams before the check completes, so that the account shows as behind until the peer
     // answers.
-    sites.others.iter().for_each(|other| ship::hear(sites, other, &account));
+    sites.others.iter().for_each(|other| ship::wake_stream(sites, other, &account));
     Ok(())
 }
 
 /// The users that are waiting to be checked.
 #[derive(Default)]
-struct Queue {
+struct CatchUpQueue {
     /// The buckets that this node owned at the last ownership check.
-    held: Held,
+    held: BucketEpochs,
     /// Ordered by the ownership check that queued the user, then by change time, both newest first.
     waiting: BTreeSet<(Reverse<u64>, Reverse<u64>, UserName)>,
     look: u64,
 }
 
-impl Queue {
+impl CatchUpQueue {
     /// Starts a full round by treating every bucket as newly acquired.
     fn begin_round(&mut self) {
         self.held.clear();
     }
 
     /// Replaces the set of owned buckets and returns the newly acquired ones.
-    fn hold(&mut self, held: Held) -> Vec<u16> {
+    fn set_owned(&mut self, held: BucketEpochs) -> Vec<u16> {
         self.look += 1;
-        let taken = held.iter().filter(|(bucket, epoch)| !has_stayed(&self.held, **bucket, **epoch));
+        let taken = held.iter().filter(|(bucket, epoch)| !is_still_owned(&self.held, **bucket, **epoch));
         let taken = taken.map(|(bucket, _)| *bucket).collect();
         self.held = held;
         taken
@@ -400,57 +408,57 @@ mod tests {
         Some(Epoch::new(1, counter))
     }
 
-    fn take(queue: &mut Queue, held: &[u16], users: &[(u16, &str, u64)]) {
-        let taken = queue.hold(held.iter().map(|bucket| (*bucket, epoch(1))).collect());
+    fn acquire(queue: &mut CatchUpQueue, held: &[u16], users: &[(u16, &str, u64)]) {
+        let taken = queue.set_owned(held.iter().map(|bucket| (*bucket, epoch(1))).collect());
         for (_, user, changed) in users.iter().filter(|(bucket, ..)| taken.contains(bucket)) {
             queue.add(UserName::parse(user, None).unwrap(), *changed);
         }
     }
 
-    fn next(queue: &mut Queue) -> Option<String> {
+    fn next(queue: &mut CatchUpQueue) -> Option<String> {
         queue.next().map(|user| user.as_str().to_owned())
     }
 
     #[test]
-    fn what_was_taken_over_goes_first_and_of_that_what_was_changed_last() {
+    fn new_buckets_go_first_and_recently_changed_accounts_first_among_them() {
         let users =
             [(1, "old", 5), (1, "new", 9), (2, "dead-old", 1), (2, "dead-new", 3), (2, "dead-none", 0)];
-        let mut queue = Queue::default();
-        take(&mut queue, &[1], &users);
+        let mut queue = CatchUpQueue::default();
+        acquire(&mut queue, &[1], &users);
         assert_eq!(next(&mut queue).as_deref(), Some("new"));
         // The owner of bucket 2 dies during the round.
-        take(&mut queue, &[1, 2], &users);
-        take(&mut queue, &[1, 2], &users);
+        acquire(&mut queue, &[1, 2], &users);
+        acquire(&mut queue, &[1, 2], &users);
         let order: Vec<_> = std::iter::from_fn(|| next(&mut queue)).collect();
         assert_eq!(order, ["dead-new", "dead-old", "dead-none", "old"]);
-        take(&mut queue, &[1, 2], &users);
+        acquire(&mut queue, &[1, 2], &users);
         assert!(queue.is_empty(), "nothing has changed");
     }
 
     #[test]
-    fn what_left_and_came_back_between_two_looks_is_known_by_its_epoch() {
-        let mut queue = Queue::default();
-        assert_eq!(queue.hold(Held::from([(1, epoch(1)), (2, epoch(1))])), [1, 2]);
-        assert_eq!(queue.hold(Held::from([(1, epoch(1)), (2, epoch(3))])), [2]);
-        assert_eq!(queue.hold(Held::from([(3, None)])), [3]);
+    fn a_reacquired_bucket_is_detected_by_its_epoch() {
+        let mut queue = CatchUpQueue::default();
+        assert_eq!(queue.set_owned(BucketEpochs::from([(1, epoch(1)), (2, epoch(1))])), [1, 2]);
+        assert_eq!(queue.set_owned(BucketEpochs::from([(1, epoch(1)), (2, epoch(3))])), [2]);
+        assert_eq!(queue.set_owned(BucketEpochs::from([(3, None)])), [3]);
         assert_eq!(
-            queue.hold(Held::from([(3, epoch(1))])),
+            queue.set_owned(BucketEpochs::from([(3, epoch(1))])),
             [0; 0],
             "a node alone has used it for the first time"
         );
     }
 
     #[test]
-    fn what_left_and_came_back_is_looked_at_again_and_so_is_everything_in_the_next_round() {
+    fn a_reacquired_bucket_is_rescanned_and_a_new_round_rescans_all() {
         let users = [(1, "one", 0), (2, "two", 0)];
-        let mut queue = Queue::default();
+        let mut queue = CatchUpQueue::default();
         for (held, wanted) in [(&[1, 2][..], &["one", "two"][..]), (&[1], &[]), (&[1, 2], &["two"])] {
-            take(&mut queue, held, &users);
+            acquire(&mut queue, held, &users);
             let order: Vec<_> = std::iter::from_fn(|| next(&mut queue)).collect();
             assert_eq!(order, wanted);
         }
         queue.begin_round();
-        take(&mut queue, &[1, 2], &users);
+        acquire(&mut queue, &[1, 2], &users);
         assert_eq!(std::iter::from_fn(|| next(&mut queue)).count(), 2);
     }
 }

@@ -15,92 +15,92 @@ use std::time::Duration;
 
 use account::Request;
 use account::door::Reply;
-use account::exchange::{Ask, Told};
-use account::join::Received;
-use account::snapshot::{Shown, Snapshot};
+use account::exchange::{SyncReply, SyncRequest};
+use account::join::ReceivedRecord;
+use account::snapshot::{Snapshot, VisibleVersion};
 use auth::UserRecord;
 use bytes::Bytes;
 use config::SiteRole;
 use futures::future::{try_join_all, try_join4};
-use locking::Standing;
-use model::state::Parts;
-use model::state::ranges::Summary;
+use locking::LeaseState;
+use model::state::PartialState;
+use model::state::ranges::StateSummary;
 use model::{AccountId, EntryId, ModSeq, Op, Record, SiteId};
-use replication::begun::Way;
+use replication::begun::StreamKey;
 use replication::wire;
 use rpc::PeerIdentity;
 use rpc::replication::{
-    AccountChange, Arriving, Greeting, Handler, Joined, Opening, PIECE_BYTES_MAX, Parcel, Parcels, Receipt,
-    Receipts,
+    AccountChange, BatchAck, FrameReceiver, Handler, InboundCall, PIECE_BYTES_MAX, Receipt, ReceiptSender,
+    ReplicationFrame, SiteHeartbeat, StreamOpening,
 };
 use store::spool::{Incoming, Spooled};
 use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
 
-use super::flow::Class;
-use super::policy::NOT_TAKEN;
-use super::{Other, PAUSED, Sites, compare, lock};
+use super::flow::TrafficClass;
+use super::policy::NOT_ACCEPTED;
+use super::{PAUSED, PeerSite, Replicator, compare, lock};
 use crate::asking::Services;
 use crate::registry::Account;
-use crate::router::Place;
+use crate::router::AccountRoute;
 use crate::time;
 use crate::users::account_id;
 
 /// How long to wait for an unowned account to get an owner before telling the peer to retry.
-const PLACE_WAIT: Duration = Duration::from_secs(5);
+const OWNER_WAIT: Duration = Duration::from_secs(5);
 /// How long to drain input after a refusal, so that the peer can read it and close the stream.
-const LAST_WORDS: Duration = Duration::from_secs(10);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Sent to a peer whose message bodies were refused for lack of space. Its operations have been applied.
 pub(super) const FULL: &str = "the mail volume is full: messages are taken when there is room";
 /// The sender matches this prefix and then checks whether it still has the user itself.
 pub(super) const NO_USER: &str = "there is no user";
-const UNASKED: &str = "unexpected reply from the account";
-const ELSEWHERE: &str = "another stream has resumed this message";
+const UNEXPECTED_REPLY: &str = "unexpected reply from the account";
+const RESUMED_ELSEWHERE: &str = "another stream has resumed this message";
 
 /// Maximum number of parallel I/O jobs that write or sync one batch.
-const SHARES: usize = 16;
+const IO_JOBS_MAX: usize = 16;
 
-/// Node-wide memory limit for the messages of uncommitted batches, in units of [`MEMORY_PIECE`].
+/// Node-wide memory limit for the messages of uncommitted batches, in units of [`MEMORY_UNIT_BYTES`].
 static MEMORY: Semaphore = Semaphore::const_new(32 << 10);
-const MEMORY_PIECE: u64 = 4 << 10;
+const MEMORY_UNIT_BYTES: u64 = 4 << 10;
 /// Node-wide limit on files that are waiting to be synced. Each holds a file descriptor.
 static FILES: Semaphore = Semaphore::const_new(FILES_MAX);
 const FILES_MAX: usize = 1024;
 
 /// The RPC handler for peer sites. It exists before the node is ready to serve.
 #[derive(Default)]
-pub struct Door(OnceLock<Taking>);
+pub struct ReplicationHandler(OnceLock<ChangeReceiver>);
 
 /// The handles that a running node needs to receive changes.
-pub struct Taking {
-    pub sites: Weak<Sites>,
+pub struct ChangeReceiver {
+    pub sites: Weak<Replicator>,
     pub services: Arc<Services>,
     /// Looks up the address of another node of this site.
     pub address_of: Box<dyn Fn(u8) -> Option<String> + Send + Sync>,
 }
 
-impl Door {
+impl ReplicationHandler {
     /// Starts accepting changes.
-    pub fn open(&self, taking: Taking) {
+    pub fn open(&self, taking: ChangeReceiver) {
         // A second call has no effect.
         let _ = self.0.set(taking);
     }
 }
 
-impl Handler for Door {
-    fn greet(&self, from: PeerIdentity, greeting: Greeting) -> Result<Greeting, String> {
+impl Handler for ReplicationHandler {
+    fn on_heartbeat(&self, from: PeerIdentity, greeting: SiteHeartbeat) -> Result<SiteHeartbeat, String> {
         let sites = self.0.get().and_then(|taking| taking.sites.upgrade()).ok_or("this node is starting")?;
         let known = sites.others.iter().find(|other| other.name == from.site);
         let known =
             known.ok_or_else(|| format!("site {} is not among [[replication.site]] here", from.site))?;
-        known.recognise(&greeting)?;
+        known.check_identity(&greeting)?;
         if known.is_paused() {
             return Err(format!("site {} has paused it", sites.own.site));
         }
         if !*known.up.borrow() {
             known.called.notify_one();
         }
-        Ok(sites.greeting())
+        Ok(sites.heartbeat())
     }
 
     async fn change(&self, from: PeerIdentity, change: AccountChange) -> Receipt {
@@ -111,16 +111,20 @@ impl Handler for Door {
         let Some(other) = sites.others.iter().find(|other| other.name == from.site) else {
             return Receipt::Unavailable(format!("site {} is not known here", from.site));
         };
-        taking.change(&sites, other, change).await.err().unwrap_or_else(|| Receipt::Joined(Joined::default()))
+        taking
+            .change(&sites, other, change)
+            .await
+            .err()
+            .unwrap_or_else(|| Receipt::Joined(BatchAck::default()))
     }
 
-    async fn receive(&self, from: PeerIdentity, opening: Opening, mut arriving: Arriving) {
+    async fn receive(&self, from: PeerIdentity, opening: StreamOpening, mut arriving: InboundCall) {
         let Some(taking) = self.0.get() else { return };
         let ended = match taking.admit(&from, &opening).await {
             Ok(taking_in) => {
                 let ended = taking_in.run(&opening.seen, &mut arriving.parcels, &arriving.receipts).await;
-                let TakingIn { sites, .. } = &taking_in;
-                lock(&sites.begun).leave(taking_in.way(), sites.now_ms());
+                let InboundStream { sites, .. } = &taking_in;
+                lock(&sites.begun).abandon(taking_in.key(), sites.now_ms());
                 ended
             }
             Err(receipt) => Err(receipt),
@@ -130,14 +134,18 @@ impl Handler for Door {
             // Drain the input. Otherwise a peer that is still sending would see a closed stream instead of
             // the reason.
             let hangs_up = async { while arriving.parcels.next().await.is_some() {} };
-            let _ = tokio::time::timeout(LAST_WORDS, hangs_up).await;
+            let _ = tokio::time::timeout(DRAIN_TIMEOUT, hangs_up).await;
         }
     }
 }
 
-impl Taking {
+impl ChangeReceiver {
     /// Checks the sending peer and opens the account, which this node must own.
-    async fn admit(&self, from: &PeerIdentity, opening: &Opening) -> Result<TakingIn<'_>, Receipt> {
+    async fn admit(
+        &self,
+        from: &PeerIdentity,
+        opening: &StreamOpening,
+    ) -> Result<InboundStream<'_>, Receipt> {
         let refused = |why: String| Receipt::Unavailable(why);
         let sites = self.sites.upgrade().ok_or_else(|| Receipt::NotYet("this node is stopping".into()))?;
         let other = sites.others.iter().find(|other| other.name == from.site);
@@ -148,8 +156,8 @@ impl Taking {
         if other.slot.slot() != opening.slot {
             return Err(refused(format!("site {} has another slot here", from.site)));
         }
-        if !other.policy.takes(&opening.user) {
-            return Err(refused(NOT_TAKEN.into()));
+        if !other.policy.accepts(&opening.user) {
+            return Err(refused(NOT_ACCEPTED.into()));
         }
         let record = self.record(&opening.user).await.map_err(refused)?;
         let id = account_id(&record.account);
@@ -160,20 +168,22 @@ impl Taking {
             );
             return Err(refused(why));
         }
-        self.place(id).await?;
-        let passes = || self.services.is_on_its_way(id) || self.services.router.standing() != Standing::Held;
-        let account = self.open_same_life((&sites, other), &record, opening.deleted_us).await?;
+        self.require_owner(id).await?;
+        let passes = || {
+            self.services.is_moving_or_remote(id) || self.services.router.lease_state() != LeaseState::Held
+        };
+        let account = self.open_after_deletions((&sites, other), &record, opening.deleted_us).await?;
         let account = account.map_err(|why| if passes() { Receipt::NotYet(why) } else { refused(why) })?;
         let from = Arc::clone(other);
-        Ok(TakingIn { taking: self, sites, account, from })
+        Ok(InboundStream { taking: self, sites, account, from })
     }
 
     /// Succeeds if this node owns the account.
-    pub(super) async fn place(&self, id: AccountId) -> Result<(), Receipt> {
-        self.services.departures.settled(id.bucket()).await;
-        match self.services.router.place(id, time::now() + PLACE_WAIT).await {
-            Ok(Place::Here) => Ok(()),
-            Ok(Place::Node(node)) => Err(match (self.address_of)(node) {
+    pub(super) async fn require_owner(&self, id: AccountId) -> Result<(), Receipt> {
+        self.services.departures.wait_for_handover(id.bucket()).await;
+        match self.services.router.wait_for_owner(id, time::now() + OWNER_WAIT).await {
+            Ok(AccountRoute::Here) => Ok(()),
+            Ok(AccountRoute::Node(node)) => Err(match (self.address_of)(node) {
                 Some(address) => Receipt::Elsewhere { node, address },
                 None => Receipt::Unavailable(format!("node {node} has no address")),
             }),
@@ -188,29 +198,29 @@ impl Taking {
 }
 
 /// One account's incoming stream from a peer.
-struct TakingIn<'a> {
-    taking: &'a Taking,
-    sites: Arc<Sites>,
+struct InboundStream<'a> {
+    taking: &'a ChangeReceiver,
+    sites: Arc<Replicator>,
     account: Arc<Account>,
-    from: Arc<Other>,
+    from: Arc<PeerSite>,
 }
 
 /// The contents of a batch received so far.
 #[derive(Default)]
-struct Batch {
-    received: Vec<(Record, Option<Written>)>,
-    bodies: Vec<(EntryId, Written)>,
-    state: Option<Box<Parts>>,
+struct InboundBatch {
+    received: Vec<(Record, Option<ReceivedBody>)>,
+    bodies: Vec<(EntryId, ReceivedBody)>,
+    state: Option<Box<PartialState>>,
     /// The summary from which range queries are answered.
-    summary: Option<Arc<Summary>>,
+    summary: Option<Arc<StateSummary>>,
     /// The state that the peer's clients saw at the end of the batch.
-    shown: Option<Shown>,
+    shown: Option<VisibleVersion>,
     /// Messages with a semi-sync waiter. The receipt reports which of their bodies are stored.
     waited: Vec<EntryId>,
     /// True if the receipt must include the account's digest.
     checks: bool,
     /// The body or state that is currently being received.
-    open: Option<Open>,
+    open: Option<PartialItem>,
     /// True if a pending body was dropped for lack of space.
     is_refused: bool,
     /// True if the stream broke during this batch.
@@ -218,42 +228,47 @@ struct Batch {
 }
 
 /// A batch's message files, written but not yet synced.
-struct Files {
+struct UnsyncedFiles {
     written: Vec<Arc<Spooled>>,
     _open: SemaphorePermit<'static>,
 }
 
 /// A completely received body, with its memory permit if it is held in memory.
-type Written = (Arc<Spooled>, Option<SemaphorePermit<'static>>);
+type ReceivedBody = (Arc<Spooled>, Option<SemaphorePermit<'static>>);
 
 /// A body or state that has not arrived completely.
-enum Open {
-    Message { of: Of, octets: u64, left: u64, part: Part },
+enum PartialItem {
+    Message { of: BodyTarget, octets: u64, left: u64, part: BodyBuffer },
     State { octets: Vec<u8>, left: u64, is_whole: bool },
 }
 
 /// What a body belongs to: a new operation, or an existing message whose body is pending.
-enum Of {
+enum BodyTarget {
     Operation(Box<Record>),
     Awaited(EntryId),
 }
 
 /// Where the received part of a body is held.
-enum Part {
+enum BodyBuffer {
     Here(Box<Incoming>),
-    /// Held in [`replication::Begun`] while waiting for more, so that any stream can resume it.
+    /// Held in [`replication::PartialBodies`] while waiting for more, so that any stream can resume it.
     Lent(EntryId),
     /// Discarded, because the volume is full or the peer may not send bodies.
     Dropped,
 }
 
-impl TakingIn<'_> {
+impl InboundStream<'_> {
     /// Runs the stream as a pipeline of four concurrent stages: receive, write, sync and commit.
-    async fn run(&self, there: &[u8], parcels: &mut Parcels, receipts: &Receipts) -> Result<(), Receipt> {
-        let nothing = Ask::Join { from: self.from.slot, received: Vec::new(), shown: None };
-        let mut joined = self.ask(nothing).await?;
-        self.remind(there, &joined);
-        let begun = lock(&self.sites.begun).of(self.way());
+    async fn run(
+        &self,
+        there: &[u8],
+        parcels: &mut FrameReceiver,
+        receipts: &ReceiptSender,
+    ) -> Result<(), Receipt> {
+        let nothing = SyncRequest::Join { from: self.from.slot, received: Vec::new(), shown: None };
+        let mut joined = self.apply(nothing).await?;
+        self.compare_versions(there, &joined);
+        let begun = lock(&self.sites.begun).offsets(self.key());
         joined.begun = begun.into_iter().map(|(entry, octets)| (*entry.as_bytes(), octets)).collect();
         if !receipts.answer(Receipt::Joined(joined)).await {
             return Ok(());
@@ -285,14 +300,14 @@ impl TakingIn<'_> {
         };
         let sync = async move {
             while let Some((batch, files, place)) = unsynced.recv().await {
-                self.make_stable(files).await.map_err(Receipt::Unavailable)?;
+                self.sync_files(files).await.map_err(Receipt::Unavailable)?;
                 place.send(batch);
             }
             Ok(())
         };
         let count = async move {
             while let Some(batch) = stable.recv().await {
-                if !receipts.answer(Receipt::Joined(self.count(batch).await?)).await {
+                if !receipts.answer(Receipt::Joined(self.commit(batch).await?)).await {
                     break;
                 }
             }
@@ -303,34 +318,34 @@ impl TakingIn<'_> {
 
     /// Clears the removal guard if this site has all of the peer's operations, and starts sending if the peer
     /// is behind. A peer that was restored from a backup gets its own lost operations back this way.
-    fn remind(&self, there: &[u8], joined: &Joined) {
+    fn compare_versions(&self, there: &[u8], joined: &BatchAck) {
         let (Ok(there), Ok(here)) = (wire::decode_version(there), wire::decode_version(&joined.seen)) else {
             return;
         };
         if here.covers_all(&there) {
-            self.from.guards.pass(&self.account, &self.from.name);
+            self.from.guards.release(&self.account, &self.from.name);
         }
         if !there.covers_all(&here) {
-            self.sites.news(&self.account);
+            self.sites.notify_changed(&self.account);
         }
     }
 
-    fn takes_bodies(&self) -> bool {
+    fn accepts_bodies(&self) -> bool {
         self.from.policy.may(SiteRole::Bodies)
     }
 
     /// Truncates the batch at the first operation that the peer may not send. The rest is sent again once
     /// that operation has arrived from its origin.
-    async fn check(&self, batch: &mut Batch) -> Result<(), Receipt> {
+    async fn enforce_policy(&self, batch: &mut InboundBatch) -> Result<(), Receipt> {
         let policy = &self.from.policy;
-        if policy.is_open() {
+        if policy.allows_any_origin() {
             return Ok(());
         }
-        let (Told::Joined { version, .. }, _) = self.exchange(Ask::Seen).await? else {
-            return Err(Receipt::Unavailable(UNASKED.into()));
+        let (SyncReply::Joined { version, .. }, _) = self.exchange(SyncRequest::Seen).await? else {
+            return Err(Receipt::Unavailable(UNEXPECTED_REPLY.into()));
         };
         let refusal_of = |(record, _): &(Record, _)| {
-            if version.covers(record.dot) { None } else { policy.refusal(record.dot.rid().site()) }
+            if version.covers(record.dot) { None } else { policy.origin_refusal(record.dot.rid().site()) }
         };
         let refused = batch.received.iter().enumerate().find_map(|(at, one)| Some((at, refusal_of(one)?)));
         match refused {
@@ -344,37 +359,41 @@ impl TakingIn<'_> {
         // A state can also alter data that both sites have, so the peer must be allowed to originate changes.
         let theirs = batch.state.as_ref().map(|_| self.from.slot);
         let lacking = theirs.into_iter().chain((0..).map_while(SiteId::new).filter(lacks));
-        lacking.filter_map(|site| policy.refusal(site)).next().map_or(Ok(()), Err)
+        lacking.filter_map(|site| policy.origin_refusal(site)).next().map_or(Ok(()), Err)
     }
 
-    fn way(&self) -> Way {
+    fn key(&self) -> StreamKey {
         (self.from.slot, self.account.id)
     }
 
     /// Reads the next batch. Returns `None` once the peer has closed the stream.
-    async fn read(&self, parcels: &mut Parcels, receipts: &Receipts) -> Result<Option<Batch>, Receipt> {
-        let mut batch = Batch::default();
+    async fn read(
+        &self,
+        parcels: &mut FrameReceiver,
+        receipts: &ReceiptSender,
+    ) -> Result<Option<InboundBatch>, Receipt> {
+        let mut batch = InboundBatch::default();
         while let Some(parcel) = self.next(&mut batch, parcels).await? {
-            if let Parcel::BatchEnd { shown, waited, checks } = parcel {
+            if let ReplicationFrame::BatchEnd { shown, waited, checks } = parcel {
                 batch.checks = checks;
-                batch.shown = shown.map(shown_there).transpose().map_err(Receipt::Unavailable)?;
+                batch.shown = shown.map(decode_shown).transpose().map_err(Receipt::Unavailable)?;
                 batch.waited = waited.into_iter().map(EntryId::from_bytes).collect();
                 return Ok(Some(batch));
             }
-            if let Parcel::Question(question) = parcel {
+            if let ReplicationFrame::Question(question) = parcel {
                 let answer = self.answer(&mut batch, question).await.map_err(Receipt::Unavailable)?;
                 if !receipts.answer(Receipt::Answer(answer)).await {
                     break;
                 }
                 continue;
             }
-            if let Parcel::Wanted(wanted) = parcel {
-                if !self.show(wanted, receipts).await.map_err(Receipt::Unavailable)? {
+            if let ReplicationFrame::Wanted(wanted) = parcel {
+                if !self.send_ranges(wanted, receipts).await.map_err(Receipt::Unavailable)? {
                     break;
                 }
                 continue;
             }
-            self.take(&mut batch, parcel).await.map_err(Receipt::Unavailable)?;
+            self.add_parcel(&mut batch, parcel).await.map_err(Receipt::Unavailable)?;
         }
         batch.is_last = true;
         let is_empty = batch.received.is_empty() && batch.bodies.is_empty() && batch.state.is_none();
@@ -383,27 +402,31 @@ impl TakingIn<'_> {
 
     /// Waits for the next parcel. The stream may be dead, so a partial large body is made available to other
     /// streams during the wait.
-    async fn next(&self, batch: &mut Batch, parcels: &mut Parcels) -> Result<Option<Parcel>, Receipt> {
-        let Some(Open::Message { of, octets, left, part }) = &mut batch.open else {
+    async fn next(
+        &self,
+        batch: &mut InboundBatch,
+        parcels: &mut FrameReceiver,
+    ) -> Result<Option<ReplicationFrame>, Receipt> {
+        let Some(PartialItem::Message { of, octets, left, part }) = &mut batch.open else {
             return Ok(parcels.next().await);
         };
-        if let (Part::Here(incoming), Some(entry)) = (&*part, of.entry())
+        if let (BodyBuffer::Here(incoming), Some(entry)) = (&*part, of.entry())
             && incoming.is_on_volume()
-            && let Part::Here(incoming) = std::mem::replace(part, Part::Lent(entry))
+            && let BodyBuffer::Here(incoming) = std::mem::replace(part, BodyBuffer::Lent(entry))
         {
             let came = incoming.size();
-            lock(&self.sites.begun).lend(self.way(), entry, incoming, came);
+            lock(&self.sites.begun).insert(self.key(), entry, incoming, came);
         }
         let parcel = parcels.next().await;
-        if let (Part::Lent(entry), Some(_)) = (&*part, &parcel) {
-            let incoming = lock(&self.sites.begun).take(self.way(), *entry, *octets - *left);
-            *part = Part::Here(incoming.ok_or_else(|| Receipt::NotYet(ELSEWHERE.into()))?);
+        if let (BodyBuffer::Lent(entry), Some(_)) = (&*part, &parcel) {
+            let incoming = lock(&self.sites.begun).take(self.key(), *entry, *octets - *left);
+            *part = BodyBuffer::Here(incoming.ok_or_else(|| Receipt::NotYet(RESUMED_ELSEWHERE.into()))?);
         }
         Ok(parcel)
     }
 
     /// Answers a range query. All queries in a batch use the account's state at the first query.
-    async fn answer(&self, batch: &mut Batch, question: Bytes) -> Result<Bytes, String> {
+    async fn answer(&self, batch: &mut InboundBatch, question: Bytes) -> Result<Bytes, String> {
         let summary = match &batch.summary {
             Some(summary) => Arc::clone(summary),
             None => Arc::clone(batch.summary.insert(compare::summary(&self.account).await?)),
@@ -412,15 +435,18 @@ impl TakingIn<'_> {
     }
 
     /// Sends the requested ranges of the account's state. Returns `false` if the peer has disconnected.
-    async fn show(&self, wanted: Bytes, receipts: &Receipts) -> Result<bool, String> {
-        if !self.from.policy.gives(&self.account.user) {
-            return Err("this account is not replicated to the requesting site (replication.site.users, direction)".into());
+    async fn send_ranges(&self, wanted: Bytes, receipts: &ReceiptSender) -> Result<bool, String> {
+        if !self.from.policy.sends(&self.account.user) {
+            return Err(
+                "this account is not replicated to the requesting site (replication.site.users, direction)"
+                    .into(),
+            );
         }
-        let mut shown = compare::show(&self.account, wanted).await?;
+        let mut shown = compare::encode_ranges(&self.account, wanted).await?;
         while !shown.is_empty() {
             let piece = shown.split_to(shown.len().min(PIECE_BYTES_MAX));
-            self.from.flow.pass(Class::Compare, piece.len()).await;
-            self.from.numbers.sent(Class::Compare, piece.len() as u64);
+            self.from.flow.throttle(TrafficClass::Compare, piece.len()).await;
+            self.from.numbers.sent(TrafficClass::Compare, piece.len() as u64);
             if !receipts.answer(Receipt::Answer(piece)).await {
                 return Ok(false);
             }
@@ -428,102 +454,108 @@ impl TakingIn<'_> {
         Ok(receipts.answer(Receipt::Answer(Bytes::new())).await)
     }
 
-    async fn take(&self, batch: &mut Batch, parcel: Parcel) -> Result<(), String> {
+    async fn add_parcel(&self, batch: &mut InboundBatch, parcel: ReplicationFrame) -> Result<(), String> {
         match parcel {
-            Parcel::Operation { record, octets, offset } => {
+            ReplicationFrame::Operation { record, octets, offset } => {
                 let record = Box::new(wire::decode_record(&record).map_err(|error| error.to_string())?);
                 match octets {
-                    Some(octets) => batch.open = Some(self.begin(Of::Operation(record), octets, offset)?),
+                    Some(octets) => {
+                        batch.open = Some(self.begin(BodyTarget::Operation(record), octets, offset)?)
+                    }
                     None => batch.received.push((*record, None)),
                 }
             }
-            Parcel::Body { entry, octets, offset } => {
-                let of = Of::Awaited(EntryId::from_bytes(entry));
+            ReplicationFrame::Body { entry, octets, offset } => {
+                let of = BodyTarget::Awaited(EntryId::from_bytes(entry));
                 batch.open = Some(self.begin(of, octets, offset)?);
             }
-            Parcel::State { octets } | Parcel::Parts { octets } if octets > compare::STATE_BYTES_MAX => {
+            ReplicationFrame::State { octets } | ReplicationFrame::Parts { octets }
+                if octets > compare::STATE_BYTES_MAX =>
+            {
                 return Err(format!("an account state of {octets} bytes is too large to accept"));
             }
-            Parcel::State { octets: left } => {
-                batch.open = Some(Open::State { octets: Vec::new(), left, is_whole: true });
+            ReplicationFrame::State { octets: left } => {
+                batch.open = Some(PartialItem::State { octets: Vec::new(), left, is_whole: true });
             }
-            Parcel::Parts { octets: left } => {
-                batch.open = Some(Open::State { octets: Vec::new(), left, is_whole: false });
+            ReplicationFrame::Parts { octets: left } => {
+                batch.open = Some(PartialItem::State { octets: Vec::new(), left, is_whole: false });
             }
-            Parcel::Piece(octets) => self.go_on(batch, octets).await?,
-            Parcel::BatchEnd { .. } | Parcel::Question(_) | Parcel::Wanted(_) => {}
+            ReplicationFrame::Piece(octets) => self.add_chunk(batch, octets).await?,
+            ReplicationFrame::BatchEnd { .. }
+            | ReplicationFrame::Question(_)
+            | ReplicationFrame::Wanted(_) => {}
         }
         // An empty message has no pieces.
-        if batch.open.as_ref().is_some_and(Open::is_whole) {
+        if batch.open.as_ref().is_some_and(PartialItem::is_complete) {
             self.finish(batch).await?;
         }
         Ok(())
     }
 
     /// Starts receiving a body. The peer omits the first `offset` bytes, which this node reported having.
-    fn begin(&self, of: Of, octets: u64, offset: u64) -> Result<Open, String> {
+    fn begin(&self, of: BodyTarget, octets: u64, offset: u64) -> Result<PartialItem, String> {
         let left = octets.checked_sub(offset).ok_or("the resume offset is beyond the end of the message")?;
-        let begun = of.entry().and_then(|entry| lock(&self.sites.begun).take(self.way(), entry, offset));
+        let begun = of.entry().and_then(|entry| lock(&self.sites.begun).take(self.key(), entry, offset));
         let part = match begun {
-            _ if self.taking.services.registry.is_full() || !self.takes_bodies() => Part::Dropped,
-            Some(incoming) => Part::Here(incoming),
-            None if offset == 0 => Part::Here(Box::new(self.taking.services.spool.begin())),
+            _ if self.taking.services.registry.is_full() || !self.accepts_bodies() => BodyBuffer::Dropped,
+            Some(incoming) => BodyBuffer::Here(incoming),
+            None if offset == 0 => BodyBuffer::Here(Box::new(self.taking.services.spool.begin())),
             None => return Err("the partial message is no longer available; it will be resent".into()),
         };
-        Ok(Open::Message { of, octets, left, part })
+        Ok(PartialItem::Message { of, octets, left, part })
     }
 
-    async fn go_on(&self, batch: &mut Batch, piece: Bytes) -> Result<(), String> {
+    async fn add_chunk(&self, batch: &mut InboundBatch, piece: Bytes) -> Result<(), String> {
         let open = batch.open.take().ok_or("received data outside a message or state")?;
         let length = piece.len() as u64;
         let rest = |left: u64| left.checked_sub(length).ok_or("received more bytes than were announced");
         batch.open = Some(match open {
-            Open::Message { of, octets, left, part } => {
+            PartialItem::Message { of, octets, left, part } => {
                 let left_then = rest(left)?;
-                Open::Message {
+                PartialItem::Message {
                     of,
                     octets,
                     left: left_then,
                     part: self.write(part, octets - left, piece).await?,
                 }
             }
-            Open::State { mut octets, left, is_whole } => {
+            PartialItem::State { mut octets, left, is_whole } => {
                 octets.extend_from_slice(&piece);
-                Open::State { octets, left: rest(left)?, is_whole }
+                PartialItem::State { octets, left: rest(left)?, is_whole }
             }
         });
         Ok(())
     }
 
     /// Writes a chunk that starts at offset `after`. Skips bytes that an earlier stream already delivered.
-    async fn write(&self, part: Part, after: u64, mut piece: Bytes) -> Result<Part, String> {
-        let Part::Here(mut incoming) = part else { return Ok(part) };
+    async fn write(&self, part: BodyBuffer, after: u64, mut piece: Bytes) -> Result<BodyBuffer, String> {
+        let BodyBuffer::Here(mut incoming) = part else { return Ok(part) };
         let known = incoming.size().saturating_sub(after).min(piece.len() as u64);
         let piece = piece.split_off(usize::try_from(known).unwrap_or(usize::MAX));
         if !incoming.would_block(piece.len()) {
             incoming.write(&piece).map_err(|error| error.to_string())?;
-            return Ok(Part::Here(incoming));
+            return Ok(BodyBuffer::Here(incoming));
         }
         if self.taking.services.registry.is_full() {
-            return Ok(Part::Dropped);
+            return Ok(BodyBuffer::Dropped);
         }
-        self.on_volume(move || incoming.write(&piece).map(|()| Part::Here(incoming))).await
+        self.on_volume(move || incoming.write(&piece).map(|()| BodyBuffer::Here(incoming))).await
     }
 
-    async fn finish(&self, batch: &mut Batch) -> Result<(), String> {
+    async fn finish(&self, batch: &mut InboundBatch) -> Result<(), String> {
         match batch.open.take() {
-            Some(Open::Message { of, part, .. }) => {
+            Some(PartialItem::Message { of, part, .. }) => {
                 let written = match part {
-                    Part::Here(incoming) => Some(self.written(*incoming).await?),
-                    Part::Lent(_) | Part::Dropped => None,
+                    BodyBuffer::Here(incoming) => Some(self.complete_body(*incoming).await?),
+                    BodyBuffer::Lent(_) | BodyBuffer::Dropped => None,
                 };
                 match (of, written) {
-                    (Of::Operation(record), written) => batch.received.push((*record, written)),
-                    (Of::Awaited(entry), Some(written)) => batch.bodies.push((entry, written)),
-                    (Of::Awaited(_), None) => batch.is_refused = true,
+                    (BodyTarget::Operation(record), written) => batch.received.push((*record, written)),
+                    (BodyTarget::Awaited(entry), Some(written)) => batch.bodies.push((entry, written)),
+                    (BodyTarget::Awaited(_), None) => batch.is_refused = true,
                 }
             }
-            Some(Open::State { octets, is_whole, .. }) => {
+            Some(PartialItem::State { octets, is_whole, .. }) => {
                 batch.state = Some(compare::read(octets, is_whole).await?);
             }
             None => {}
@@ -532,8 +564,8 @@ impl TakingIn<'_> {
     }
 
     /// Completes a received body. If it cannot stay in memory, it is synced at once.
-    async fn written(&self, incoming: Incoming) -> Result<Written, String> {
-        let pieces = u32::try_from(incoming.size() / MEMORY_PIECE + 1).unwrap_or(u32::MAX);
+    async fn complete_body(&self, incoming: Incoming) -> Result<ReceivedBody, String> {
+        let pieces = u32::try_from(incoming.size() / MEMORY_UNIT_BYTES + 1).unwrap_or(u32::MAX);
         match MEMORY.try_acquire_many(pieces) {
             Ok(permit) if !incoming.is_on_volume() => {
                 Ok((Arc::new(incoming.complete().map_err(|error| error.to_string())?), Some(permit)))
@@ -544,8 +576,8 @@ impl TakingIn<'_> {
 
     /// Writes the batch's messages to files, if the store links files. Writing all of them before the first
     /// sync lets the disk combine the work.
-    async fn write_files(&self, batch: &mut Batch) -> Result<Option<Files>, String> {
-        if !self.account.links() {
+    async fn write_files(&self, batch: &mut InboundBatch) -> Result<Option<UnsyncedFiles>, String> {
+        if !self.account.links_files() {
             return Ok(None);
         }
         let new = batch.received.iter().filter_map(|(_, written)| written.as_ref());
@@ -554,26 +586,26 @@ impl TakingIn<'_> {
         let open = u32::try_from(files.len().min(FILES_MAX)).unwrap_or(u32::MAX);
         let open = FILES.acquire_many(open).await.map_err(|error| error.to_string())?;
         let write = |message: Arc<Spooled>| message.write().map(|()| message);
-        let written = self.each(files, write).await?;
+        let written = self.map_parallel(files, write).await?;
         // The bodies are no longer in memory, so release their permits.
         let new = batch.received.iter_mut().filter_map(|(_, written)| written.as_mut());
         new.chain(batch.bodies.iter_mut().map(|(_, written)| written)).for_each(|(_, room)| *room = None);
-        Ok(Some(Files { written, _open: open }))
+        Ok(Some(UnsyncedFiles { written, _open: open }))
     }
 
-    async fn make_stable(&self, files: Option<Files>) -> Result<(), String> {
-        let Some(Files { written, _open }) = files else { return Ok(()) };
-        self.each(written, |message| message.stable().map(drop)).await?;
+    async fn sync_files(&self, files: Option<UnsyncedFiles>) -> Result<(), String> {
+        let Some(UnsyncedFiles { written, _open }) = files else { return Ok(()) };
+        self.map_parallel(written, |message| message.durable_path().map(drop)).await?;
         Ok(())
     }
 
     /// Applies `act` to every item, spread over the I/O threads.
-    async fn each<T: Send + 'static, U: Send + 'static>(
+    async fn map_parallel<T: Send + 'static, U: Send + 'static>(
         &self,
         all: Vec<T>,
         act: impl Fn(T) -> nfs_compat::Result<U> + Copy + Send + 'static,
     ) -> Result<Vec<U>, String> {
-        let share = all.len().div_ceil(SHARES).max(1);
+        let share = all.len().div_ceil(IO_JOBS_MAX).max(1);
         let (mut all, mut shares) = (all.into_iter(), Vec::new());
         while all.len() > 0 {
             let some: Vec<T> = all.by_ref().take(share).collect();
@@ -592,27 +624,27 @@ impl TakingIn<'_> {
         done.map_err(|why| why.to_string())?.map_err(|error| error.to_string())
     }
 
-    async fn exchange(&self, ask: Ask) -> Result<(Told, Arc<Snapshot>), Receipt> {
-        let done = self.account.ask(Request::Exchange(ask)).await.map_err(|error| {
+    async fn exchange(&self, ask: SyncRequest) -> Result<(SyncReply, Arc<Snapshot>), Receipt> {
+        let done = self.account.request(Request::Exchange(ask)).await.map_err(|error| {
             let why = error.to_string();
-            if error.passes() { Receipt::NotYet(why) } else { Receipt::Unavailable(why) }
+            if error.is_retryable() { Receipt::NotYet(why) } else { Receipt::Unavailable(why) }
         })?;
         let Reply::Exchanged(told) = done.reply else {
-            return Err(Receipt::Unavailable(UNASKED.into()));
+            return Err(Receipt::Unavailable(UNEXPECTED_REPLY.into()));
         };
         Ok((told, done.snapshot))
     }
 
-    async fn ask(&self, ask: Ask) -> Result<Joined, Receipt> {
-        let (Told::Joined { version, awaited }, snapshot) = self.exchange(ask).await? else {
-            return Err(Receipt::Unavailable(UNASKED.into()));
+    async fn apply(&self, ask: SyncRequest) -> Result<BatchAck, Receipt> {
+        let (SyncReply::Joined { version, awaited }, snapshot) = self.exchange(ask).await? else {
+            return Err(Receipt::Unavailable(UNEXPECTED_REPLY.into()));
         };
         let shown = snapshot.shown.as_ref().filter(|shown| shown.seen == version);
         let told = shown.map(|shown| shown.modseq.0);
         let seen = wire::encode_version(&version).map_err(|error| Receipt::Unavailable(error.to_string()))?;
         let awaited = awaited.iter().map(|entry| *entry.as_bytes()).collect();
-        let (full, bodiless) = (self.taking.services.registry.is_full(), !self.takes_bodies());
-        Ok(Joined { seen: seen.into(), awaited, told, full, bodiless, ..Joined::default() })
+        let (full, bodiless) = (self.taking.services.registry.is_full(), !self.accepts_bodies());
+        Ok(BatchAck { seen: seen.into(), awaited, told, full, bodiless, ..BatchAck::default() })
     }
 
     /// The account's digest at version `seen`. Empty if the account has changed since.
@@ -623,23 +655,23 @@ impl TakingIn<'_> {
     }
 
     /// Returns those of the messages whose bodies are stored locally.
-    async fn whole(&self, waited: Vec<EntryId>) -> Result<Vec<[u8; 16]>, Receipt> {
+    async fn stored_bodies(&self, waited: Vec<EntryId>) -> Result<Vec<[u8; 16]>, Receipt> {
         if waited.is_empty() {
             return Ok(Vec::new());
         }
-        let (Told::Located(held), _) = self.exchange(Ask::Locate(waited)).await? else {
-            return Err(Receipt::Unavailable(UNASKED.into()));
+        let (SyncReply::Located(held), _) = self.exchange(SyncRequest::Locate(waited)).await? else {
+            return Err(Receipt::Unavailable(UNEXPECTED_REPLY.into()));
         };
         Ok(held.iter().map(|held| *held.entry.as_bytes()).collect())
     }
 
     /// Commits a batch and builds its receipt.
-    async fn count(&self, mut batch: Batch) -> Result<Joined, Receipt> {
+    async fn commit(&self, mut batch: InboundBatch) -> Result<BatchAck, Receipt> {
         if self.from.is_paused() {
             return Err(Receipt::Unavailable(PAUSED.into()));
         }
-        self.check(&mut batch).await?;
-        let Batch { received, bodies, state, shown, waited, checks, is_refused, .. } = batch;
+        self.enforce_policy(&mut batch).await?;
+        let InboundBatch { received, bodies, state, shown, waited, checks, is_refused, .. } = batch;
         let mut permits = Vec::new();
         let mut message = |(message, permit)| {
             permits.push(permit);
@@ -647,37 +679,37 @@ impl TakingIn<'_> {
         };
         let received: Vec<_> = received
             .into_iter()
-            .map(|(record, written)| Received { record, body: written.map(&mut message) })
+            .map(|(record, written)| ReceivedRecord { record, body: written.map(&mut message) })
             .collect();
         let bodies: Vec<_> = bodies.into_iter().map(|(entry, written)| (entry, message(written))).collect();
         let tells_of_bytes =
-            |one: &Received| matches!(&one.record.op, Op::Filled { entries } if !entries.is_empty());
+            |one: &ReceivedRecord| matches!(&one.record.op, Op::Filled { entries } if !entries.is_empty());
         let may_lack_bytes = received.iter().any(tells_of_bytes);
         let mut requests = Vec::new();
-        requests.extend(state.map(Ask::Merge));
+        requests.extend(state.map(SyncRequest::Merge));
         if !bodies.is_empty() {
-            requests.push(Ask::Fill(bodies));
+            requests.push(SyncRequest::Fill(bodies));
         }
         if !received.is_empty() || shown.is_some() || requests.is_empty() {
-            requests.push(Ask::Join { from: self.from.slot, received, shown });
+            requests.push(SyncRequest::Join { from: self.from.slot, received, shown });
         }
-        let mut joined = Joined::default();
+        let mut joined = BatchAck::default();
         for request in requests {
-            let is_state = matches!(request, Ask::Merge(_));
-            joined = self.ask(request).await?;
+            let is_state = matches!(request, SyncRequest::Merge(_));
+            joined = self.apply(request).await?;
             if is_state {
-                self.from.guards.pass(&self.account, &self.from.name);
+                self.from.guards.release(&self.account, &self.from.name);
                 // The peer may also lack data that only this site has, so schedule a digest comparison.
-                self.from.checks.want(self.account.id);
+                self.from.checks.request(self.account.id);
             }
         }
         if may_lack_bytes && let Some(sites) = self.taking.sites.upgrade() {
-            sites.may_lack_bytes(&self.from, &self.account);
+            sites.request_body_check(&self.from, &self.account);
         }
         if is_refused {
             return Err(Receipt::Unavailable(FULL.into()));
         }
-        joined.whole = self.whole(waited).await?;
+        joined.whole = self.stored_bodies(waited).await?;
         if checks {
             joined.digest = self.digest(&joined.seen).await.map_err(Receipt::Unavailable)?;
         }
@@ -685,20 +717,20 @@ impl TakingIn<'_> {
     }
 }
 
-fn shown_there(shown: rpc::replication::Shown) -> Result<Shown, String> {
+fn decode_shown(shown: rpc::replication::ClientVisible) -> Result<VisibleVersion, String> {
     let seen = wire::decode_version(&shown.seen).map_err(|error| error.to_string())?;
-    Ok(Shown { modseq: ModSeq(shown.told), seen })
+    Ok(VisibleVersion { modseq: ModSeq(shown.told), seen })
 }
 
-impl Open {
-    fn is_whole(&self) -> bool {
+impl PartialItem {
+    fn is_complete(&self) -> bool {
         match self {
             Self::Message { left, .. } | Self::State { left, .. } => *left == 0,
         }
     }
 }
 
-impl Of {
+impl BodyTarget {
     fn entry(&self) -> Option<EntryId> {
         match self {
             Self::Operation(record) => record.op.added().map(|append| append.entry),

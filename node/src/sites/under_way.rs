@@ -2,58 +2,58 @@
 
 use std::collections::{HashMap, HashSet, VecDeque};
 
-use account::feed::{Outgoing, Sent};
+use account::feed::{OutgoingRecord, SentPositions};
 use model::{EntryId, ModSeq, Stamp};
 
-use super::confirm::Has;
-use super::flow::Turn;
+use super::confirm::AckedState;
+use super::flow::SendPermit;
 
 /// Maximum number of pending bodies in one batch.
 const BODIES_MAX: usize = 500;
 
 /// For each partially transferred body, the number of bytes that the peer has.
-pub(super) type Begun = HashMap<EntryId, u64>;
+pub(super) type ResumeOffsets = HashMap<EntryId, u64>;
 
 /// A batch of operations or pending bodies.
-pub(super) struct Batch {
+pub(super) struct SentBatch {
     /// The operations sent up to and including this batch.
-    pub(super) sent: Sent,
+    pub(super) sent: SentPositions,
     /// The oldest change in this batch.
     oldest: Option<ModSeq>,
     /// Held until the batch is acknowledged. Other streams may be waiting for it.
-    _turn: Turn,
+    _turn: SendPermit,
 }
 
 /// The unacknowledged batches of one stream.
 #[derive(Default)]
-pub(super) struct UnderWay {
+pub(super) struct InFlightBatches {
     /// Oldest first.
-    pub(super) batches: VecDeque<Batch>,
+    pub(super) batches: VecDeque<SentBatch>,
     /// Messages whose bodies were sent or are unavailable. If one is still pending after all receipts, the
     /// peer did not store it.
     pub(super) bodies: HashSet<EntryId>,
     /// True if such bodies have been retried once. The next attempt waits for a change to the account.
     sent_twice: bool,
     /// Partial bodies that the peer kept from a broken stream.
-    pub(super) begun: Begun,
+    pub(super) begun: ResumeOffsets,
 }
 
-impl UnderWay {
+impl InFlightBatches {
     /// Starts with no batches in flight and the peer's partial bodies.
-    pub(super) fn after(begun: Begun) -> Self {
+    pub(super) fn new(begun: ResumeOffsets) -> Self {
         Self { begun, ..Self::default() }
     }
 
-    pub(super) fn add(&mut self, records: &[Outgoing], turn: Turn) {
+    pub(super) fn add(&mut self, records: &[OutgoingRecord], turn: SendPermit) {
         // An adopted record can have a legacy server's mod-sequence, which is not a timestamp.
         let mut all = records.iter().map(|outgoing| &outgoing.record);
         let first = all.clone().find(|record| record.stamp != Stamp::ZERO).or_else(|| all.next());
         let oldest = first.map(|record| record.modseq.max(record.stamp.into()));
-        self.batches.push_back(Batch { sent: self.sent().and(records), oldest, _turn: turn });
+        self.batches.push_back(SentBatch { sent: self.sent().including(records), oldest, _turn: turn });
     }
 
     /// The operations sent in all batches in flight.
-    pub(super) fn sent(&self) -> Sent {
+    pub(super) fn sent(&self) -> SentPositions {
         self.batches.back().map(|batch| batch.sent.clone()).unwrap_or_default()
     }
 
@@ -64,7 +64,7 @@ impl UnderWay {
 
     /// Called once all batches are acknowledged. Returns `true` if the peer still lacks bodies that should be
     /// retried once.
-    pub(super) fn ends(&mut self, there: &Has, waited: &[EntryId]) -> bool {
+    pub(super) fn finish_round(&mut self, there: &AckedState, waited: &[EntryId]) -> bool {
         let lacks = |entry: &&EntryId| there.may_lack(entry);
         let mut missing = there.awaited.iter().chain(waited.iter().filter(lacks));
         let untaken = missing.any(|entry| self.bodies.contains(entry));
@@ -75,7 +75,7 @@ impl UnderWay {
 
     /// The bodies to send next: those with a semi-sync waiter if there are any, otherwise those that the peer
     /// lacks.
-    pub(super) fn unsent(&self, there: &Has, waited: &[EntryId]) -> Vec<EntryId> {
+    pub(super) fn unsent(&self, there: &AckedState, waited: &[EntryId]) -> Vec<EntryId> {
         let unsent = |entry: &&EntryId| !self.bodies.contains(entry);
         let first = waited.iter().filter(|entry| there.may_lack(entry)).filter(unsent);
         let first: Vec<_> = first.take(BODIES_MAX).copied().collect();

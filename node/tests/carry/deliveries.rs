@@ -2,32 +2,32 @@
 
 use std::time::Duration;
 
-use roost::router::Owner;
+use roost::router::OwnerNode;
 
-use crate::world::{ADA, BOB, Client, EVE, OneNode, message, world};
+use crate::world::{ADA, BOB, Client, EVE, InProcessNode, message, world};
 
 /// Opens an LMTP connection and sends LHLO.
-fn mta(node: &OneNode) -> Client {
+fn mta(node: &InProcessNode) -> Client {
     let mut mta = node.client("lmtp");
-    mta.hear("220 ");
-    mta.ask("LHLO mta", "250 ");
+    mta.read_until("220 ");
+    mta.request("LHLO mta", "250 ");
     mta
 }
 
 /// Sends one message, and returns the reply for each recipient.
 fn send(mta: &mut Client, recipients: &[&str], text: &str) -> Vec<String> {
-    mta.ask("MAIL FROM:<x@example.org>", "250 2.1.0");
+    mta.request("MAIL FROM:<x@example.org>", "250 2.1.0");
     for recipient in recipients {
-        mta.ask(&format!("RCPT TO:<{recipient}>"), "250 2.1.5");
+        mta.request(&format!("RCPT TO:<{recipient}>"), "250 2.1.5");
     }
-    mta.ask("DATA", "354 ");
+    mta.request("DATA", "354 ");
     mta.send(text.as_bytes());
-    mta.say(".");
+    mta.send_line(".");
     recipients
         .iter()
         .map(|_| {
             loop {
-                let line = mta.hear("");
+                let line = mta.read_until("");
                 if !line.starts_with("354") {
                     break line;
                 }
@@ -36,8 +36,8 @@ fn send(mta: &mut Client, recipients: &[&str], text: &str) -> Vec<String> {
         .collect()
 }
 
-fn messages(node: &OneNode, user: &str) -> usize {
-    let told = node.imap(user).ask("a STATUS INBOX (MESSAGES)", "a OK ");
+fn inbox_count(node: &InProcessNode, user: &str) -> usize {
+    let told = node.imap(user).request("a STATUS INBOX (MESSAGES)", "a OK ");
     let count = told.split("MESSAGES ").nth(1).unwrap();
     count.split(')').next().unwrap().parse().unwrap()
 }
@@ -51,12 +51,12 @@ fn one_message_reaches_recipients_at_three_owners_and_each_is_answered() {
     for (reply, recipient) in replies.iter().zip([ADA, EVE, BOB, "ada+lists@example.org"]) {
         assert_eq!(reply.trim_end(), format!("250 2.0.0 <{recipient}> Saved"));
     }
-    assert_eq!(messages(&world.two, ADA), 2);
-    assert_eq!(messages(&world.three, BOB), 1);
-    assert_eq!(messages(&world.edge, EVE), 1);
+    assert_eq!(inbox_count(&world.two, ADA), 2);
+    assert_eq!(inbox_count(&world.three, BOB), 1);
+    assert_eq!(inbox_count(&world.edge, EVE), 1);
     let mut client = world.two.imap(ADA);
-    client.ask("a SELECT INBOX", "a OK ");
-    assert!(client.ask("b FETCH 1 BODY.PEEK[]", "b OK ").contains(&text));
+    client.request("a SELECT INBOX", "a OK ");
+    assert!(client.request("b FETCH 1 BODY.PEEK[]", "b OK ").contains(&text));
 }
 
 #[test]
@@ -67,7 +67,7 @@ fn a_message_tried_again_at_another_node_is_stored_once() {
     assert!(send(&mut mta(&world.edge), &[ADA], &text)[0].starts_with("250 "));
     assert!(send(&mut mta(&world.two), &[ADA], &text)[0].starts_with("250 "));
     assert!(send(&mut mta(&world.edge), &[ADA], &text)[0].starts_with("250 "));
-    assert_eq!(messages(&world.two, ADA), 1);
+    assert_eq!(inbox_count(&world.two, ADA), 1);
 }
 
 #[test]
@@ -77,11 +77,11 @@ fn a_retry_with_other_recipients_through_another_node_is_stored_once() {
     for (node, recipients) in [(&world.edge, &[ADA, BOB][..]), (&world.two, &[ADA]), (&world.edge, &[BOB])] {
         assert!(send(&mut mta(node), recipients, &text).iter().all(|reply| reply.starts_with("250 ")));
     }
-    assert_eq!((messages(&world.two, ADA), messages(&world.three, BOB)), (1, 1));
+    assert_eq!((inbox_count(&world.two, ADA), inbox_count(&world.three, BOB)), (1, 1));
 }
 
 #[test]
-fn what_one_owner_refuses_is_told_to_its_recipient_alone() {
+fn a_failure_at_one_owner_affects_only_its_recipient() {
     let world = world();
     let node = world.two.node.as_ref().unwrap();
     // A file in place of the home directory makes the account impossible to open.
@@ -100,10 +100,10 @@ fn a_delivery_waits_for_the_next_owner() {
     let told = std::sync::Arc::clone(&world.edge.told);
     let granted = std::thread::spawn(move || {
         std::thread::sleep(Duration::from_millis(800));
-        told.set(BOB, Owner::Node(2));
+        told.set(BOB, OwnerNode::Node(2));
     });
     let replies = send(&mut mta(&world.edge), &[BOB, ADA], &message("late", 100));
     granted.join().unwrap();
     assert!(replies.iter().all(|reply| reply.starts_with("250 ")), "{replies:?}");
-    assert_eq!(messages(&world.two, BOB), 1);
+    assert_eq!(inbox_count(&world.two, BOB), 1);
 }

@@ -4,57 +4,57 @@ use account::Request;
 use account::scripts::{EditScript, ScriptName};
 
 use crate::mta::Mta;
-use crate::world::{ADA, BOB, Client, EVE, OneNode, eventually, world};
+use crate::world::{ADA, BOB, Client, EVE, InProcessNode, eventually, world};
 
 const REQUIRE: &str = "require [\"fileinto\", \"mailbox\", \"imap4flags\", \"reject\", \"envelope\", \"copy\", \"vacation\", \
                        \"duplicate\", \"include\", \"variables\", \"editheader\"];\r\n";
 
 /// Stores and activates `script` for the user, with `REQUIRE` prepended.
-fn activate(node: &OneNode, user: &str, script: &str) {
+fn activate(node: &InProcessNode, user: &str, script: &str) {
     activate_text(node, user, &format!("{REQUIRE}{script}"));
 }
 
-fn activate_text(node: &OneNode, user: &str, text: &str) {
+fn activate_text(node: &InProcessNode, user: &str, text: &str) {
     let name = ScriptName::new("rules").unwrap();
     edit(node, user, EditScript::Put { name: name.clone(), text: text.as_bytes().into() });
     edit(node, user, EditScript::Activate { name: Some(name) });
 }
 
-fn edit(node: &OneNode, user: &str, edit: EditScript) {
+fn edit(node: &InProcessNode, user: &str, edit: EditScript) {
     let services = &node.running().services;
     node.block_on(async {
         let record = services.auth.lookup(user).await.unwrap().unwrap();
-        services.open(&record).await.unwrap().ask(Request::Script(edit)).await.unwrap();
+        services.open(&record).await.unwrap().request(Request::Script(edit)).await.unwrap();
     });
 }
 
 /// Delivers a message with this queue ID and header, and returns the LMTP reply.
-fn deliver(node: &OneNode, recipient: &str, id: &str, header: &str) -> String {
-    hand_over(node, recipient, id, header).hear("")
+fn deliver(node: &InProcessNode, recipient: &str, id: &str, header: &str) -> String {
+    begin_delivery(node, recipient, id, header).read_until("")
 }
 
 /// Sends the same message as `deliver`, and returns the connection with the reply still unread.
-fn hand_over(node: &OneNode, recipient: &str, id: &str, header: &str) -> Client {
+fn begin_delivery(node: &InProcessNode, recipient: &str, id: &str, header: &str) -> Client {
     let mut mta = node.client("lmtp");
-    mta.hear("220 ");
-    mta.ask("LHLO mta", "250 ");
-    mta.ask("MAIL FROM:<grace@example.net>", "250 2.1.0");
-    mta.ask(&format!("RCPT TO:<{recipient}>"), "250 2.1.5");
-    mta.ask("DATA", "354 ");
-    mta.say(&format!(
+    mta.read_until("220 ");
+    mta.request("LHLO mta", "250 ");
+    mta.request("MAIL FROM:<grace@example.net>", "250 2.1.0");
+    mta.request(&format!("RCPT TO:<{recipient}>"), "250 2.1.5");
+    mta.request("DATA", "354 ");
+    mta.send_line(&format!(
         "Received: from a by b id {id}; Mon, 1 Jan 2024 00:00:00 +0000\r\n{header}\r\n\r\n.. hello\r\n."
     ));
     mta
 }
 
 /// Returns `subject: flags` for each message in the mailbox.
-fn shows(node: &OneNode, user: &str, mailbox: &str) -> Vec<String> {
+fn contents(node: &InProcessNode, user: &str, mailbox: &str) -> Vec<String> {
     let mut client = node.imap(user);
-    client.say(&format!("a EXAMINE {mailbox}"));
-    if client.hear("a ").starts_with("a NO") {
+    client.send_line(&format!("a EXAMINE {mailbox}"));
+    if client.read_until("a ").starts_with("a NO") {
         return vec!["no mailbox".to_owned()];
     }
-    let fetched = client.ask("b FETCH 1:* (FLAGS BODY.PEEK[HEADER.FIELDS (SUBJECT)])", "b ");
+    let fetched = client.request("b FETCH 1:* (FLAGS BODY.PEEK[HEADER.FIELDS (SUBJECT)])", "b ");
     let messages = fetched.split("* ").skip(1);
     messages
         .map(|message| {
@@ -66,14 +66,14 @@ fn shows(node: &OneNode, user: &str, mailbox: &str) -> Vec<String> {
 }
 
 /// Starts a single node whose Sieve scripts submit outgoing mail to a mock MTA.
-fn with_mta() -> (OneNode, Mta) {
+fn with_mta() -> (InProcessNode, Mta) {
     let mta = Mta::start();
-    let node = OneNode::alone_with(|config| config.sieve.submission = Some(mta.address.to_string()));
+    let node = InProcessNode::alone_with(|config| config.sieve.submission = Some(mta.address.to_string()));
     (node, mta)
 }
 
 #[test]
-fn a_message_is_filed_where_its_recipients_script_says_and_once_however_often_it_comes() {
+fn a_retried_message_is_filed_once_by_the_recipients_script() {
     let world = world();
     activate(
         &world.two,
@@ -86,15 +86,15 @@ fn a_message_is_filed_where_its_recipients_script_says_and_once_however_often_it
         let said = deliver(node, "ada+lists@example.org", "Q1", "Subject: about rust");
         assert!(said.starts_with("250 "), "{said}");
     }
-    assert_eq!(shows(&world.two, ADA, "Lists/Rust"), ["about rust: \\Seen work"]);
-    assert_eq!(shows(&world.two, ADA, "INBOX"), ["about rust: "]);
+    assert_eq!(contents(&world.two, ADA, "Lists/Rust"), ["about rust: \\Seen work"]);
+    assert_eq!(contents(&world.two, ADA, "INBOX"), ["about rust: "]);
     // Mail for a user without a script goes to INBOX.
     assert!(deliver(&world.edge, BOB, "Q2", "Subject: about rust").starts_with("250 "));
-    assert_eq!(shows(&world.three, BOB, "INBOX"), ["about rust: "]);
+    assert_eq!(contents(&world.three, BOB, "INBOX"), ["about rust: "]);
 }
 
 #[test]
-fn a_rejected_message_is_refused_in_the_words_of_the_script_and_a_discarded_one_is_not_kept() {
+fn reject_replies_with_the_scripts_reason_and_discard_stores_nothing() {
     let world = world();
     let script =
         "if header \"subject\" \"spam\" { discard; } else { reject text:\r\nNo mail,\r\nplease.\r\n.\r\n; }";
@@ -104,13 +104,13 @@ fn a_rejected_message_is_refused_in_the_words_of_the_script_and_a_discarded_one_
         assert_eq!(said.trim_end(), format!("550 5.7.1 <{user}> No mail, please."));
         let said = deliver(&world.edge, user, "Q2", "Subject: spam");
         assert!(said.starts_with("250 "), "{said}");
-        assert!(shows(owner, user, "INBOX").is_empty());
+        assert!(contents(owner, user, "INBOX").is_empty());
     }
 }
 
 #[test]
-fn a_script_that_goes_wrong_leaves_the_message_in_the_inbox() {
-    let node = OneNode::alone_with(|_| {});
+fn a_failing_script_leaves_the_message_in_the_inbox() {
+    let node = InProcessNode::alone_with(|_| {});
     let scripts = [
         "this is no script",
         "require \"fileinto\"; fileinto \"Nowhere\";",
@@ -122,12 +122,12 @@ fn a_script_that_goes_wrong_leaves_the_message_in_the_inbox() {
         activate_text(&node, ADA, script);
         let said = deliver(&node, ADA, &format!("Q{number}"), &format!("Subject: {number}"));
         assert!(said.starts_with("250 "), "{script}: {said}");
-        assert_eq!(shows(&node, ADA, "INBOX").len(), number + 1, "{script}");
+        assert_eq!(contents(&node, ADA, "INBOX").len(), number + 1, "{script}");
     }
 }
 
 #[test]
-fn a_message_is_sent_on_with_its_sender_and_stays_only_if_the_script_or_the_mta_wants_it() {
+fn redirect_keeps_the_sender_and_stores_a_copy_only_on_a_loop_or_permanent_failure() {
     let (node, mta) = with_mta();
     activate(&node, ADA, "redirect \"x@example.net\";");
     assert!(deliver(&node, ADA, "Q1", "Subject: one").starts_with("250 "));
@@ -135,33 +135,33 @@ fn a_message_is_sent_on_with_its_sender_and_stays_only_if_the_script_or_the_mta_
     assert_eq!((from.as_str(), to.as_str()), ("<grace@example.net> BODY=8BITMIME", "<x@example.net>"));
     assert!(text.starts_with(&format!("X-Sieve-Redirected-From: {ADA}\nReceived: from a ")), "{text}");
     assert!(text.ends_with("\nSubject: one\n\n.. hello"), "{text}");
-    assert!(shows(&node, ADA, "INBOX").is_empty());
+    assert!(contents(&node, ADA, "INBOX").is_empty());
     // A message that loops back is not redirected again.
     let header = format!("X-Sieve-Redirected-From: {ADA}\r\nSubject: two");
     assert!(deliver(&node, ADA, "Q2", &header).starts_with("250 "));
-    assert_eq!((mta.sent().len(), shows(&node, ADA, "INBOX").len()), (1, 1));
+    assert_eq!((mta.sent().len(), contents(&node, ADA, "INBOX").len()), (1, 1));
     // A temporary failure of the MTA defers the delivery. After a permanent one, the message is kept in
     // INBOX.
     *mta.answer.lock().unwrap() = |_| "450 later";
     assert!(deliver(&node, ADA, "Q3", "Subject: three").starts_with("451 "));
     *mta.answer.lock().unwrap() = |_| "550 never";
     assert!(deliver(&node, ADA, "Q3", "Subject: three").starts_with("250 "));
-    assert_eq!((mta.sent().len(), shows(&node, ADA, "INBOX").len()), (1, 2));
+    assert_eq!((mta.sent().len(), contents(&node, ADA, "INBOX").len()), (1, 2));
 }
 
 #[test]
-fn a_message_that_one_address_refuses_for_good_is_kept_though_another_takes_it_later() {
+fn a_message_is_kept_if_one_redirect_fails_permanently_and_another_succeeds_later() {
     let (node, mta) = with_mta();
     activate(&node, ADA, "redirect \"a@example.net\"; redirect \"b@example.net\";");
     *mta.answer.lock().unwrap() = |to| if to == "<a@example.net>" { "550 never" } else { "450 later" };
     assert!(deliver(&node, ADA, "Q1", "Subject: one").starts_with("451 "));
     *mta.answer.lock().unwrap() = |to| if to == "<a@example.net>" { "550 never" } else { "250 OK" };
     assert!(deliver(&node, ADA, "Q1", "Subject: one").starts_with("250 "));
-    assert_eq!((mta.sent().len(), shows(&node, ADA, "INBOX").len()), (1, 1));
+    assert_eq!((mta.sent().len(), contents(&node, ADA, "INBOX").len()), (1, 1));
 }
 
 #[test]
-fn a_message_that_cannot_be_sent_on_yet_is_stored_once_however_long_its_sender_tries() {
+fn a_message_with_a_deferred_redirect_is_stored_once_across_retries() {
     let (node, mta) = with_mta();
     activate(&node, ADA, "redirect :copy \"x@example.net\"; fileinto :create \"Lists\";");
     *mta.answer.lock().unwrap() = |_| "450 later";
@@ -172,17 +172,17 @@ fn a_message_that_cannot_be_sent_on_yet_is_stored_once_however_long_its_sender_t
     }
     *mta.answer.lock().unwrap() = |_| "250 OK";
     assert!(deliver(&node, ADA, "", "Subject: one").starts_with("250 "));
-    assert_eq!((mta.sent().len(), shows(&node, ADA, "Lists").len()), (1, 1));
+    assert_eq!((mta.sent().len(), contents(&node, ADA, "Lists").len()), (1, 1));
     // After the delivery has succeeded, an identical message is treated as a new one.
     assert!(deliver(&node, ADA, "", "Subject: one").starts_with("250 "));
-    assert_eq!((mta.sent().len(), shows(&node, ADA, "Lists").len()), (2, 2));
+    assert_eq!((mta.sent().len(), contents(&node, ADA, "Lists").len()), (2, 2));
 }
 
 #[test]
-fn who_writes_is_answered_once_also_after_a_restart() {
+fn vacation_answers_a_sender_once_even_across_a_restart() {
     let mta = Mta::start();
     let to_mta = |config: &mut config::Config| config.sieve.submission = Some(mta.address.to_string());
-    let mut node = OneNode::alone_with(to_mta);
+    let mut node = InProcessNode::alone_with(to_mta);
     activate(&node, ADA, "vacation :subject \"Away\" \"Back on Monday\";");
     let header = format!("To: {ADA}\r\nMessage-ID: <1@example.net>\r\nSubject: hello");
     for id in ["Q1", "Q2"] {
@@ -193,14 +193,14 @@ fn who_writes_is_answered_once_also_after_a_restart() {
     assert!(text.contains("\nSubject: Away\nIn-Reply-To: <1@example.net>\n"), "{text}");
     assert!(text.ends_with("\n\nBack on Monday"), "{text}");
     node.stop();
-    let node = OneNode::alone_again(node.into_directory(), to_mta);
+    let node = InProcessNode::alone_again(node.into_directory(), to_mta);
     assert!(deliver(&node, ADA, "Q3", &header).starts_with("250 "));
-    assert_eq!(shows(&node, ADA, "INBOX").len(), 3);
+    assert_eq!(contents(&node, ADA, "INBOX").len(), 3);
     assert_eq!(mta.sent().len(), 1);
 }
 
 #[test]
-fn an_mta_that_does_not_answer_holds_up_no_other_mail() {
+fn an_unresponsive_mta_does_not_delay_other_deliveries() {
     let (node, mta) = with_mta();
     activate(
         &node,
@@ -208,34 +208,34 @@ fn an_mta_that_does_not_answer_holds_up_no_other_mail() {
         "if duplicate { discard; stop; } if header \"subject\" \"slow\" { redirect \"x@example.net\"; }",
     );
     let silence = mta.silence.lock().unwrap();
-    let mut slow = hand_over(&node, ADA, "Q1", "Message-ID: <1@example.net>\r\nSubject: slow");
-    mta.wait_until_asked();
+    let mut slow = begin_delivery(&node, ADA, "Q1", "Message-ID: <1@example.net>\r\nSubject: slow");
+    mta.wait_for_rcpt();
     let quick = deliver(&node, ADA, "Q2", "Message-ID: <2@example.net>\r\nSubject: quick");
     assert!(quick.starts_with("250 "), "{quick}");
     // A copy of the first message is recognized as a duplicate.
     let copy = deliver(&node, ADA, "Q3", "Message-ID: <1@example.net>\r\nSubject: slow");
     assert!(copy.starts_with("250 "), "{copy}");
     // The sending MTA times out and retries the first message.
-    let mut again = hand_over(&node, ADA, "Q1", "Message-ID: <1@example.net>\r\nSubject: slow");
+    let mut again = begin_delivery(&node, ADA, "Q1", "Message-ID: <1@example.net>\r\nSubject: slow");
     drop(silence);
-    slow.hear("250 ");
-    again.hear("250 ");
+    slow.read_until("250 ");
+    again.read_until("250 ");
     assert_eq!(mta.sent().len(), 1);
-    assert_eq!(shows(&node, ADA, "INBOX"), ["quick: "]);
+    assert_eq!(contents(&node, ADA, "INBOX"), ["quick: "]);
 }
 
 #[test]
-fn who_writes_again_while_he_is_being_answered_is_answered_once() {
+fn vacation_answers_concurrent_messages_from_one_sender_once() {
     let (node, mta) = with_mta();
     activate(&node, ADA, "vacation \"Back on Monday\";");
     let header = format!("To: {ADA}\r\nSubject: hello");
     let silence = mta.silence.lock().unwrap();
-    let mut first = hand_over(&node, ADA, "Q1", &header);
-    mta.wait_until_asked();
+    let mut first = begin_delivery(&node, ADA, "Q1", &header);
+    mta.wait_for_rcpt();
     assert!(deliver(&node, ADA, "Q2", &header).starts_with("250 "));
     drop(silence);
-    first.hear("250 ");
-    assert_eq!((mta.sent().len(), shows(&node, ADA, "INBOX").len()), (1, 2));
+    first.read_until("250 ");
+    assert_eq!((mta.sent().len(), contents(&node, ADA, "INBOX").len()), (1, 2));
     // If the reply could not be sent, the sender's next message is answered.
     activate(&node, ADA, "vacation \"Back on Tuesday\";");
     *mta.answer.lock().unwrap() = |_| "450 later";
@@ -246,7 +246,7 @@ fn who_writes_again_while_he_is_being_answered_is_answered_once() {
 }
 
 #[test]
-fn a_header_that_the_script_changes_is_changed_in_what_is_filed_and_sent_on_afterwards() {
+fn editheader_applies_to_later_fileinto_and_redirect_actions() {
     let (node, mta) = with_mta();
     activate(
         &node,
@@ -257,8 +257,8 @@ fn a_header_that_the_script_changes_is_changed_in_what_is_filed_and_sent_on_afte
     for _ in 0..2 {
         assert!(deliver(&node, ADA, "Q1", "Subject: old").starts_with("250 "));
     }
-    assert_eq!(shows(&node, ADA, "Before"), ["old: "]);
-    assert_eq!(shows(&node, ADA, "After"), ["new: "]);
+    assert_eq!(contents(&node, ADA, "Before"), ["old: "]);
+    assert_eq!(contents(&node, ADA, "After"), ["new: "]);
     for (_, _, text) in &mta.sent()[..2] {
         assert!(
             text.starts_with(&format!("X-Sieve-Redirected-From: {ADA}\nSubject: new\nReceived: from a ")),
@@ -269,53 +269,55 @@ fn a_header_that_the_script_changes_is_changed_in_what_is_filed_and_sent_on_afte
 }
 
 #[test]
-fn of_two_copies_that_come_at_once_the_second_is_a_duplicate() {
-    let node = OneNode::alone_with(|_| {});
+fn the_duplicate_test_keeps_one_of_several_concurrent_copies() {
+    let node = InProcessNode::alone_with(|_| {});
     activate(&node, ADA, "if duplicate { discard; }");
     let mut clients: Vec<Client> = (0..8).map(|_| node.client("lmtp")).collect();
     for (number, mta) in clients.iter_mut().enumerate() {
-        mta.hear("220 ");
-        mta.ask("LHLO mta", "250 ");
-        mta.ask("MAIL FROM:<>", "250 2.1.0");
-        mta.ask(&format!("RCPT TO:<{ADA}>"), "250 2.1.5");
-        mta.ask("DATA", "354 ");
-        mta.say(&format!("Received: by b id Q{number}; x\r\nMessage-ID: <1@example.net>\r\nSubject: x"));
+        mta.read_until("220 ");
+        mta.request("LHLO mta", "250 ");
+        mta.request("MAIL FROM:<>", "250 2.1.0");
+        mta.request(&format!("RCPT TO:<{ADA}>"), "250 2.1.5");
+        mta.request("DATA", "354 ");
+        mta.send_line(&format!(
+            "Received: by b id Q{number}; x\r\nMessage-ID: <1@example.net>\r\nSubject: x"
+        ));
     }
-    clients.iter_mut().for_each(|mta| mta.say("\r\nhello\r\n."));
-    clients.iter_mut().for_each(|mta| drop(mta.hear("250 ")));
-    eventually("one copy", || shows(&node, ADA, "INBOX").len() == 1);
+    clients.iter_mut().for_each(|mta| mta.send_line("\r\nhello\r\n."));
+    clients.iter_mut().for_each(|mta| drop(mta.read_until("250 ")));
+    eventually("one copy", || contents(&node, ADA, "INBOX").len() == 1);
 }
 
 #[test]
-fn the_operators_script_runs_for_everybody_and_before_the_users_own() {
+fn sieve_before_runs_for_every_user_ahead_of_the_users_script() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("spam.sieve");
     let script = "require [\"fileinto\", \"mailbox\"]; if exists \"X-Spam\" { fileinto :create \"Junk\"; }";
     std::fs::write(&path, script).unwrap();
-    let node = OneNode::alone_with(|config| config.sieve.before = vec![path]);
+    let node = InProcessNode::alone_with(|config| config.sieve.before = vec![path]);
     activate(&node, ADA, "fileinto :create \"Own\";");
     for user in [ADA, EVE] {
         assert!(deliver(&node, user, "Q1", "X-Spam: yes\r\nSubject: spam").starts_with("250 "));
         assert!(deliver(&node, user, "Q2", "Subject: ham").starts_with("250 "));
-        assert_eq!(shows(&node, user, "Junk"), ["spam: "]);
+        assert_eq!(contents(&node, user, "Junk"), ["spam: "]);
     }
-    assert_eq!(shows(&node, ADA, "Own"), ["ham: "]);
-    assert_eq!(shows(&node, EVE, "INBOX"), ["ham: "]);
+    assert_eq!(contents(&node, ADA, "Own"), ["ham: "]);
+    assert_eq!(contents(&node, EVE, "INBOX"), ["ham: "]);
     // The global script runs even if the user's script is invalid.
     activate_text(&node, ADA, "this is no script");
     assert!(deliver(&node, ADA, "Q3", "X-Spam: yes\r\nSubject: more").starts_with("250 "));
-    assert_eq!(shows(&node, ADA, "Junk"), ["spam: ", "more: "]);
+    assert_eq!(contents(&node, ADA, "Junk"), ["spam: ", "more: "]);
 }
 
 #[test]
-fn the_operators_last_scripts_run_if_the_users_own_keeps_the_message() {
+fn sieve_after_runs_if_the_users_script_keeps_the_message() {
     let directory = tempfile::tempdir().unwrap();
     let (after, lists) = (directory.path().join("after.sieve"), directory.path().join("global/lists.sieve"));
     std::fs::create_dir(directory.path().join("global")).unwrap();
     std::fs::write(&after, "require \"include\"; include :global \"lists\";").unwrap();
     let script = "require [\"fileinto\", \"mailbox\"]; if exists \"List-Id\" { fileinto :create \"Lists\"; }";
     std::fs::write(&lists, script).unwrap();
-    let node = OneNode::alone_with(|config| {
+    let node = InProcessNode::alone_with(|config| {
         config.sieve.after = vec![after];
         config.sieve.global = lists.parent().map(Into::into);
     });
@@ -324,12 +326,12 @@ fn the_operators_last_scripts_run_if_the_users_own_keeps_the_message() {
         let said = deliver(&node, user, subject, &format!("List-Id: <x>\r\nSubject: {subject}"));
         assert!(said.starts_with("250 "), "{said}");
     }
-    assert_eq!(shows(&node, ADA, "Own"), ["mine: "]);
-    assert_eq!(shows(&node, ADA, "Lists"), ["theirs: "]);
-    assert_eq!(shows(&node, EVE, "Lists"), ["hers: "]);
-    assert!(shows(&node, ADA, "INBOX").is_empty());
+    assert_eq!(contents(&node, ADA, "Own"), ["mine: "]);
+    assert_eq!(contents(&node, ADA, "Lists"), ["theirs: "]);
+    assert_eq!(contents(&node, EVE, "Lists"), ["hers: "]);
+    assert!(contents(&node, ADA, "INBOX").is_empty());
     // An edit to a global script applies to the next message.
     std::fs::write(&lists, script.replace("Lists", "Old lists")).unwrap();
     assert!(deliver(&node, EVE, "Q4", "List-Id: <x>\r\nSubject: more").starts_with("250 "));
-    assert_eq!(shows(&node, EVE, "\"Old lists\""), ["more: "]);
+    assert_eq!(contents(&node, EVE, "\"Old lists\""), ["more: "]);
 }

@@ -3,20 +3,20 @@
 
 use std::time::{Duration, Instant};
 
-use locking::Prospect;
+use locking::QuorumStatus;
 
 use crate::site::{Site, send, site_with};
 use crate::world::{ADA, BOB, Client, EVE, account, eventually, message};
 
-const MARK: &str = "* OK [ALERT] Read-only for now";
-const UNMARK: &str = "* OK Read-only no more";
+const READ_ONLY_ALERT: &str = "* OK [ALERT] Read-only for now";
+const WRITABLE_NOTICE: &str = "* OK Read-only no more";
 /// Deliveries and logins wait for an owner before they are refused.
 const REFUSED_WITHIN: Duration = Duration::from_secs(40);
 
-fn frozen_for(longest: Duration) -> Site {
+fn site_with_read_limit(longest: Duration) -> Site {
     let site = site_with(|config| config.cluster.frozen_read_max = longest);
     for user in [ADA, EVE] {
-        site.settle(user, 1);
+        site.assign(user, 1);
         for subject in ["one", "two"] {
             let reply = site.deliver(1, user, &message(subject, 100));
             assert!(reply.starts_with("250 "), "{reply}");
@@ -27,19 +27,19 @@ fn frozen_for(longest: Duration) -> Site {
 
 fn selected(site: &Site) -> Client {
     let mut client = site.node(1).imap(ADA);
-    client.ask("a SELECT INBOX", "a OK ");
+    client.request("a SELECT INBOX", "a OK ");
     client
 }
 
 fn idle(site: &Site) -> Client {
     let mut client = selected(site);
-    client.ask("b IDLE", "+ ");
+    client.request("b IDLE", "+ ");
     client
 }
 
 fn pop3(site: &Site) -> Client {
     let mut client = site.node(1).pop3(EVE);
-    client.hear("+OK Maildrop has 2 messages");
+    client.read_until("+OK Maildrop has 2 messages");
     client
 }
 
@@ -61,56 +61,56 @@ fn lose_the_majority(site: &mut Site) {
 }
 
 /// Checks that reads succeed and that every change is refused.
-fn reads_on(client: &mut Client) {
-    let message = client.ask("r1 FETCH 1 (FLAGS BODY[])", "r1 OK ");
+fn assert_read_only(client: &mut Client) {
+    let message = client.request("r1 FETCH 1 (FLAGS BODY[])", "r1 OK ");
     assert!(message.contains("Subject: one"), "{message}");
-    client.ask("r2 SELECT INBOX", "r2 OK ");
-    client.ask("r3 STATUS INBOX (MESSAGES UNSEEN)", "r3 OK ");
-    assert!(client.ask("r4 UID SEARCH SUBJECT two", "r4 OK ").contains("SEARCH 2"));
-    client.ask("r5 NOOP", "r5 OK ");
+    client.request("r2 SELECT INBOX", "r2 OK ");
+    client.request("r3 STATUS INBOX (MESSAGES UNSEEN)", "r3 OK ");
+    assert!(client.request("r4 UID SEARCH SUBJECT two", "r4 OK ").contains("SEARCH 2"));
+    client.request("r5 NOOP", "r5 OK ");
     for change in
         ["STORE 1 +FLAGS (\\Flagged)", "COPY 1 INBOX", "EXPUNGE", "CREATE Elsewhere", "SUBSCRIBE INBOX"]
     {
-        client.ask(&format!("r6 {change}"), "r6 NO [UNAVAILABLE] Read-only for now");
+        client.request(&format!("r6 {change}"), "r6 NO [UNAVAILABLE] Read-only for now");
     }
     client.send(b"r7 APPEND INBOX {5+}\r\nA: b\n {5+}\r\nC: d\n\r\n");
-    client.hear("r7 NO [UNAVAILABLE] Read-only for now");
-    assert!(!client.ask("r8 FETCH 1 (FLAGS)", "r8 OK ").contains("\\Seen"), "nothing was changed");
+    client.read_until("r7 NO [UNAVAILABLE] Read-only for now");
+    assert!(!client.request("r8 FETCH 1 (FLAGS)", "r8 OK ").contains("\\Seen"), "nothing was changed");
 }
 
 #[test]
-fn without_a_majority_sessions_read_on_and_are_told_until_the_time_is_up() {
-    let mut site = frozen_for(Duration::from_secs(10));
+fn without_a_majority_sessions_are_read_only_until_the_time_limit() {
+    let mut site = site_with_read_limit(Duration::from_secs(10));
     let (mut reader, mut idler, mut popper) = (selected(&site), idle(&site), pop3(&site));
-    popper.ask("DELE 2", "+OK");
+    popper.request("DELE 2", "+OK");
     site.kill(2);
     site.kill(3);
     let since = Instant::now();
-    let lost = idler.hear(MARK);
+    let lost = idler.read_until(READ_ONLY_ALERT);
     assert_eq!(lost.lines().count(), 1, "nothing comes before it: {lost}");
     let node = site.node(1);
-    assert!(node.running().ready().is_err() && node.metric("roost_frozen_read_only 1"));
+    assert!(node.running().ready().is_err() && node.has_metric("roost_frozen_read_only 1"));
     let (mut newcomer, mut mta) = (node.client("imap"), node.client("lmtp"));
     for client in [&mut newcomer, &mut mta] {
         client.stream.set_read_timeout(Some(REFUSED_WITHIN)).unwrap();
     }
-    let newcomer = std::thread::spawn(move || newcomer.ask(&format!("n LOGIN {ADA} secret"), "n "));
+    let newcomer = std::thread::spawn(move || newcomer.request(&format!("n LOGIN {ADA} secret"), "n "));
     let mta = std::thread::spawn(move || {
-        mta.hear("220 ");
-        mta.ask("LHLO mta", "250 ");
+        mta.read_until("220 ");
+        mta.request("LHLO mta", "250 ");
         send(&mut mta, BOB, &message("late", 100))
     });
-    reader.hear(MARK);
-    reads_on(&mut reader);
-    idler.ask("DONE", "b OK ");
-    assert!(popper.ask("RETR 1", "+OK ").contains("read-only for now"));
-    popper.hear("Subject: one");
-    popper.hear(".\r\n");
-    popper.ask("DELE 1", "-ERR [SYS/TEMP] Read-only for now");
-    popper.ask("QUIT", "-ERR [SYS/TEMP] Read-only for now, nothing was removed");
+    reader.read_until(READ_ONLY_ALERT);
+    assert_read_only(&mut reader);
+    idler.request("DONE", "b OK ");
+    assert!(popper.request("RETR 1", "+OK ").contains("read-only for now"));
+    popper.read_until("Subject: one");
+    popper.read_until(".\r\n");
+    popper.request("DELE 1", "-ERR [SYS/TEMP] Read-only for now");
+    popper.request("QUIT", "-ERR [SYS/TEMP] Read-only for now, nothing was removed");
     for client in [&mut reader, &mut idler] {
-        client.hear("* BYE [UNAVAILABLE] This node has lost touch with its site");
-        assert!(client.rest().is_empty());
+        client.read_until("* BYE [UNAVAILABLE] This node has lost touch with its site");
+        assert!(client.read_rest().is_empty());
     }
     assert!(since.elapsed() >= Duration::from_secs(10), "{:?}", since.elapsed());
     let told = newcomer.join().unwrap();
@@ -122,68 +122,68 @@ fn without_a_majority_sessions_read_on_and_are_told_until_the_time_is_up() {
 /// A change started without a majority has an unknown outcome, which forces a disconnect. The node therefore
 /// refuses to start it.
 #[test]
-fn a_change_that_comes_while_nobody_answers_is_refused_with_nothing_done_and_its_client_stays() {
-    let mut site = frozen_for(Duration::from_secs(60));
+fn a_change_without_a_reachable_majority_is_refused_and_the_session_survives() {
+    let mut site = site_with_read_limit(Duration::from_secs(60));
     let (mut client, bucket) = (selected(&site), account(ADA).bucket());
     site.kill(2);
     site.kill(3);
     let locking = &site.node(1).running().locking;
-    eventually("it is noticed", || locking.prospect(bucket) != Prospect::Good);
+    eventually("it is noticed", || locking.quorum_status(bucket) != QuorumStatus::Good);
     assert!(locking.may_read(), "long before the lease is over");
-    client.ask("s STORE 1 +FLAGS (\\Flagged)", "s NO [UNAVAILABLE] Read-only for now, nothing was done");
-    let flags = client.ask("f FETCH 1 (FLAGS)", "f OK ");
+    client.request("s STORE 1 +FLAGS (\\Flagged)", "s NO [UNAVAILABLE] Read-only for now, nothing was done");
+    let flags = client.request("f FETCH 1 (FLAGS)", "f OK ");
     assert!(!flags.contains("\\Flagged"), "{flags}");
 }
 
 #[test]
-fn when_the_majority_comes_back_sessions_are_told_and_go_on() {
-    let mut site = frozen_for(Duration::from_secs(60));
+fn sessions_become_writable_again_when_the_majority_returns() {
+    let mut site = site_with_read_limit(Duration::from_secs(60));
     let (mut reader, mut idler, mut popper) = (selected(&site), idle(&site), pop3(&site));
     lose_the_majority(&mut site);
-    idler.hear(MARK);
-    reader.hear(MARK);
-    reads_on(&mut reader);
-    popper.ask("NOOP", "+OK read-only for now");
+    idler.read_until(READ_ONLY_ALERT);
+    reader.read_until(READ_ONLY_ALERT);
+    assert_read_only(&mut reader);
+    popper.request("NOOP", "+OK read-only for now");
     site.start(3);
     for client in [&mut reader, &mut idler] {
-        client.hear(UNMARK);
+        client.read_until(WRITABLE_NOTICE);
     }
     eventually("a node that takes part again", || site.node(1).running().ready().is_ok());
-    assert!(site.node(1).metric("roost_frozen_read_only 0"));
-    reader.ask("w STORE 1 +FLAGS (\\Flagged)", "w OK ");
-    let heard = idler.hear("* 1 FETCH (");
+    assert!(site.node(1).has_metric("roost_frozen_read_only 0"));
+    reader.request("w STORE 1 +FLAGS (\\Flagged)", "w OK ");
+    let heard = idler.read_until("* 1 FETCH (");
     assert!(heard.contains("\\Flagged"), "{heard}");
     let reply = site.deliver(3, ADA, &message("after", 100));
     assert!(reply.starts_with("250 "), "{reply}");
-    idler.hear("* 3 EXISTS");
-    idler.ask("DONE", "b OK ");
-    popper.ask("DELE 1", "+OK");
-    popper.ask("QUIT", "+OK");
+    idler.read_until("* 3 EXISTS");
+    idler.request("DONE", "b OK ");
+    popper.request("DELE 1", "+OK");
+    popper.request("QUIT", "+OK");
     let mut after = site.node(3).pop3(EVE);
-    after.hear("+OK Maildrop has 1 message");
+    after.read_until("+OK Maildrop has 1 message");
 }
 
 #[test]
-fn a_session_in_the_middle_of_a_command_when_the_majority_comes_back_is_ended_and_not_shown_what_is_old() {
-    let mut site = frozen_for(Duration::from_secs(60));
+fn a_session_in_mid_command_when_the_majority_returns_is_closed_without_stale_data() {
+    let mut site = site_with_read_limit(Duration::from_secs(60));
     let mut half = selected(&site);
     lose_the_majority(&mut site);
-    half.hear(MARK);
+    half.read_until(READ_ONLY_ALERT);
     // The APPEND is not refused until its whole literal has arrived.
-    half.say("h APPEND INBOX {100}");
-    half.hear("+ ");
+    half.send_line("h APPEND INBOX {100}");
+    half.read_until("+ ");
     half.send(b"From: x\r\n");
     site.start(3);
-    let rest = String::from_utf8(half.rest()).unwrap();
+    let rest = String::from_utf8(half.read_rest()).unwrap();
     assert!(rest.starts_with("* BYE [UNAVAILABLE]") && rest.lines().count() == 1, "{rest}");
 }
 
 #[test]
-fn nothing_is_shown_after_the_lease_where_that_is_not_wanted() {
-    let mut site = frozen_for(Duration::ZERO);
+fn sessions_end_with_the_lease_if_frozen_reads_are_disabled() {
+    let mut site = site_with_read_limit(Duration::ZERO);
     let mut idler = idle(&site);
     site.kill(2);
     site.kill(3);
-    idler.hear("* BYE [UNAVAILABLE] This node has lost touch with its site");
-    assert!(idler.rest().is_empty());
+    idler.read_until("* BYE [UNAVAILABLE] This node has lost touch with its site");
+    assert!(idler.read_rest().is_empty());
 }

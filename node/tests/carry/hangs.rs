@@ -3,32 +3,32 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use locking::{NodeId, Owner};
+use locking::{BucketOwner, NodeId};
 use roost::volume_threads::{COMMAND_THREADS, SESSION_THREADS};
 
 use crate::site::{send, site_on_mounts};
-use crate::still::Volume;
-use crate::world::{ADA, BOB, Client, EVE, OneNode, eventually, message};
+use crate::still::FaultyVolume;
+use crate::world::{ADA, BOB, Client, EVE, InProcessNode, eventually, message};
 
 /// Time limit for a response while the volume is suspended. No client should wait for the disk.
 const AT_ONCE: Duration = Duration::from_secs(2);
 
-fn node() -> (OneNode, Volume) {
+fn node() -> (InProcessNode, FaultyVolume) {
     let mut volume = None;
-    let node = OneNode::alone_on(|root| Arc::new(volume.insert(Volume::new(root)).clone()));
+    let node = InProcessNode::alone_on(|root| Arc::new(volume.insert(FaultyVolume::new(root)).clone()));
     (node, volume.unwrap())
 }
 
-fn mta(node: &OneNode) -> Client {
+fn mta(node: &InProcessNode) -> Client {
     let mut mta = node.client("lmtp");
-    mta.hear("220 ");
-    mta.ask("LHLO mta", "250 ");
+    mta.read_until("220 ");
+    mta.request("LHLO mta", "250 ");
     mta
 }
 
-fn selected(node: &OneNode, user: &str) -> Client {
+fn selected(node: &InProcessNode, user: &str) -> Client {
     let mut client = node.imap(user);
-    client.ask("a SELECT INBOX", "a OK ");
+    client.request("a SELECT INBOX", "a OK ");
     client
 }
 
@@ -50,61 +50,64 @@ fn a_node_whose_volume_hangs_answers_what_needs_no_disk_and_refuses_the_rest_at_
     }
     let (mut reader, mut changer) = (selected(&node, ADA), selected(&node, ADA));
     let mut popper = node.pop3(EVE);
-    popper.hear("+OK ");
+    popper.read_until("+OK ");
     // More sessions than there are I/O threads for sessions.
     let mut crowd: Vec<Client> = (0..SESSION_THREADS + 6).map(|_| selected(&node, ADA)).collect();
     let mut half = node.imap(ADA);
     half.send(b"h APPEND INBOX {900000}\r\n");
-    half.hear("+ ");
+    half.read_until("+ ");
     half.send(message("half", 500_000).as_bytes());
 
-    volume.stand_still();
+    volume.hang();
     // The outcome of this STORE is unknown during the hang, so it gets no response until the volume recovers.
-    changer.say("c STORE 1 +FLAGS (\\Flagged)");
-    crowd.iter_mut().for_each(|client| client.say("d FETCH 1 BODY.PEEK[]"));
+    changer.send_line("c STORE 1 +FLAGS (\\Flagged)");
+    crowd.iter_mut().for_each(|client| client.send_line("d FETCH 1 BODY.PEEK[]"));
     let since = Instant::now();
-    eventually("a suspended volume", || node.metric("roost_volume_suspended 1"));
+    eventually("a suspended volume", || node.has_metric("roost_volume_suspended 1"));
     assert!(since.elapsed() > Duration::from_secs(4), "a short stall is waited for: {:?}", since.elapsed());
     for client in &mut crowd {
-        at_once(|| client.hear("d NO [UNAVAILABLE]"));
+        at_once(|| client.read_until("d NO [UNAVAILABLE]"));
     }
     // Disconnecting in the middle of an APPEND leaves a file that the node has to close.
     drop(half);
     assert!(volume.waiting() <= SESSION_THREADS + COMMAND_THREADS + 20, "{} threads wait", volume.waiting());
     at_once(|| {
         assert!(node.running().ready().is_err_and(|why| why.contains("has not answered")));
-        reader.ask("e1 NOOP", "e1 OK ");
-        reader.ask("e2 IDLE", "+ ");
-        reader.ask("DONE", "e2 OK ");
-        assert!(reader.ask("e3 SELECT INBOX", "e3 OK ").contains("* 2 EXISTS"));
-        reader.ask("e4 FETCH 1:* (UID FLAGS)", "e4 OK ");
-        reader.ask("e5 FETCH 2 BODY[]", "e5 NO [UNAVAILABLE]");
-        reader.ask("e6 STORE 2 +FLAGS (\\Flagged)", "e6 NO [UNAVAILABLE]");
-        reader.ask("e7 SEARCH TEXT work", "e7 NO [UNAVAILABLE]");
-        popper.ask("RETR 1", "-ERR [SYS/TEMP]");
-        popper.ask("DELE 1", "+OK");
-        popper.ask("QUIT", "-ERR [SYS/TEMP]");
+        reader.request("e1 NOOP", "e1 OK ");
+        reader.request("e2 IDLE", "+ ");
+        reader.request("DONE", "e2 OK ");
+        assert!(reader.request("e3 SELECT INBOX", "e3 OK ").contains("* 2 EXISTS"));
+        reader.request("e4 FETCH 1:* (UID FLAGS)", "e4 OK ");
+        reader.request("e5 FETCH 2 BODY[]", "e5 NO [UNAVAILABLE]");
+        reader.request("e6 STORE 2 +FLAGS (\\Flagged)", "e6 NO [UNAVAILABLE]");
+        reader.request("e7 SEARCH TEXT work", "e7 NO [UNAVAILABLE]");
+        popper.request("RETR 1", "-ERR [SYS/TEMP]");
+        popper.request("DELE 1", "+OK");
+        popper.request("QUIT", "-ERR [SYS/TEMP]");
     });
     at_once(|| {
         // A login that needs no disk access still succeeds.
         let mut known = node.imap(ADA);
-        known.ask("f LOGOUT", "f OK ");
+        known.request("f LOGOUT", "f OK ");
         let mut stranger = node.client("imap");
-        stranger.hear("* OK ");
-        stranger.ask(&format!("g LOGIN {BOB} secret"), "g NO [UNAVAILABLE]");
+        stranger.read_until("* OK ");
+        stranger.request(&format!("g LOGIN {BOB} secret"), "g NO [UNAVAILABLE]");
         let reply = send(&mut mta, ADA, &message("late", 100));
         assert!(reply.starts_with("451 "), "{reply}");
     });
 
-    volume.go_on();
-    changer.hear("c OK ");
+    volume.resume();
+    changer.read_until("c OK ");
     eventually("a volume that answers", || node.running().ready().is_ok());
-    assert!(node.metric("roost_volume_suspended 0"));
+    assert!(node.has_metric("roost_volume_suspended 0"));
     let reply = send(&mut mta, ADA, &message("three", 100));
     assert!(reply.starts_with("250 "), "{reply}");
-    assert!(reader.ask("i SELECT INBOX", "i OK ").contains("* 3 EXISTS"), "what was refused is not there");
-    assert!(reader.ask("j FETCH 1:2 FLAGS", "j OK ").contains("\\Flagged"), "what was begun is");
-    reader.ask("k FETCH 3 BODY[]", "k OK ");
+    assert!(
+        reader.request("i SELECT INBOX", "i OK ").contains("* 3 EXISTS"),
+        "what was refused is not there"
+    );
+    assert!(reader.request("j FETCH 1:2 FLAGS", "j OK ").contains("\\Flagged"), "what was begun is");
+    reader.request("k FETCH 3 BODY[]", "k OK ");
 }
 
 #[test]
@@ -112,90 +115,91 @@ fn a_node_whose_volume_hangs_can_be_stopped() {
     let (mut node, volume) = node();
     let mut mta = mta(&node);
     assert!(send(&mut mta, ADA, &message("one", 100)).starts_with("250 "));
-    volume.stand_still();
+    volume.hang();
     let start = Instant::now();
     node.stop();
     testkit::time_limit("stopping a node whose volume hangs", start.elapsed(), Duration::from_secs(20));
-    volume.go_on();
+    volume.resume();
 }
 
 #[test]
-fn a_node_whose_volume_hangs_while_others_answer_leaves_its_accounts_to_those_and_clients_stay() {
+fn a_node_with_a_hung_mount_hands_its_accounts_over_and_idle_clients_stay_connected() {
     let (site, mounts) = site_on_mounts();
-    site.settle(ADA, 2);
+    site.assign(ADA, 2);
     let mut mta = mta(site.node(1));
     assert!(send(&mut mta, ADA, &message("one", 100)).starts_with("250 "));
     let mut here = selected(site.node(2), ADA);
     let mut carried = selected(site.node(1), ADA);
     for client in [&mut here, &mut carried] {
-        client.ask("b IDLE", "+ ");
+        client.request("b IDLE", "+ ");
     }
     let mut changer = selected(site.node(2), ADA);
 
-    mounts[1].stand_still();
-    changer.say("c STORE 1 +FLAGS (\\Flagged)");
+    mounts[1].hang();
+    changer.send_line("c STORE 1 +FLAGS (\\Flagged)");
     eventually("another owner", || {
-        !matches!(site.owner(1, ADA), Owner::Nobody) && site.owner(1, ADA) != Owner::Node(NodeId(2))
+        !matches!(site.owner(1, ADA), BucketOwner::Nobody)
+            && site.owner(1, ADA) != BucketOwner::Node(NodeId(2))
     });
     // The outcome of the STORE is still unknown, so the connection closes without a response.
-    assert_eq!(changer.rest(), b"");
+    assert_eq!(changer.read_rest(), b"");
     let mut reply = String::new();
     eventually("a delivery", || {
         reply = send(&mut mta, ADA, &message("two", 100));
         reply.starts_with("250 ")
     });
     for client in [&mut here, &mut carried] {
-        client.hear("* 2 EXISTS");
-        client.ask("DONE", "b OK ");
-        client.ask("d FETCH 2 BODY[]", "d OK ");
+        client.read_until("* 2 EXISTS");
+        client.request("DONE", "b OK ");
+        client.request("d FETCH 2 BODY[]", "d OK ");
     }
 
-    mounts[1].go_on();
+    mounts[1].resume();
     eventually("a node that takes its share", || {
         let nodes = site.node(1).running().locking.nodes();
         nodes.iter().any(|node| node.id.0 == 2 && node.weight > 0 && node.buckets > 0)
     });
     assert!(site.node(2).running().ready().is_ok());
     let mut client = selected(site.node(2), ADA);
-    assert_eq!(client.ask("e SEARCH ALL", "e OK ").matches("* SEARCH 1 2\r\n").count(), 1);
+    assert_eq!(client.request("e SEARCH ALL", "e OK ").matches("* SEARCH 1 2\r\n").count(), 1);
 }
 
 #[test]
-fn when_the_file_server_hangs_for_all_nobody_gives_anything_up() {
+fn no_account_moves_when_the_volume_hangs_on_every_node() {
     let (site, mounts) = site_on_mounts();
-    site.settle(ADA, 2);
+    site.assign(ADA, 2);
     let mut client = selected(site.node(2), ADA);
-    mounts.iter().for_each(Volume::stand_still);
+    mounts.iter().for_each(FaultyVolume::hang);
     eventually("nodes that say that they can't serve", || {
         site.node(1).running().locking.nodes().iter().all(|node| node.weight == 0)
     });
     let since = Instant::now();
     while since.elapsed() < Duration::from_secs(8) {
-        assert!(matches!(site.owner(2, ADA), Owner::Here(_)), "it left after {:?}", since.elapsed());
+        assert!(matches!(site.owner(2, ADA), BucketOwner::Here(_)), "it left after {:?}", since.elapsed());
         std::thread::sleep(Duration::from_millis(50));
     }
-    client.ask("b NOOP", "b OK ");
-    mounts.iter().for_each(Volume::go_on);
+    client.request("b NOOP", "b OK ");
+    mounts.iter().for_each(FaultyVolume::resume);
     eventually("a volume that answers", || site.node(2).running().ready().is_ok());
-    client.ask("c STORE 1:* +FLAGS (\\Seen)", "c OK ");
+    client.request("c STORE 1:* +FLAGS (\\Seen)", "c OK ");
 }
 
 #[test]
-fn a_node_that_starts_on_a_read_only_volume_shows_the_mail_and_takes_more_when_it_can() {
+fn a_node_on_a_read_only_volume_serves_reads_and_accepts_mail_once_it_is_writable() {
     let (mut first, _) = node();
     assert!(send(&mut mta(&first), ADA, &message("one", 100)).starts_with("250 "));
     first.stop();
     let mut volume = None;
-    let node = OneNode::alone_in(first.into_directory(), |root| {
-        let mount = volume.insert(Volume::new(root));
+    let node = InProcessNode::alone_in(first.into_directory(), |root| {
+        let mount = volume.insert(FaultyVolume::new(root));
         mount.set_read_only(true);
         Arc::new(mount.clone())
     });
     let mut client = selected(&node, ADA);
-    assert!(client.ask("b FETCH 1 BODY[]", "b OK ").contains("Subject: one"));
-    client.ask("c STORE 1 +FLAGS (\\Flagged)", "c NO [UNAVAILABLE]");
+    assert!(client.request("b FETCH 1 BODY[]", "b OK ").contains("Subject: one"));
+    client.request("c STORE 1 +FLAGS (\\Flagged)", "c NO [UNAVAILABLE]");
     assert!(
-        client.ask("d FETCH 1 (FLAGS BODY[])", "d OK ").contains("Subject: one"),
+        client.request("d FETCH 1 (FLAGS BODY[])", "d OK ").contains("Subject: one"),
         "one change failed, and no more"
     );
     let mut mta = mta(&node);
@@ -203,6 +207,6 @@ fn a_node_that_starts_on_a_read_only_volume_shows_the_mail_and_takes_more_when_i
     eventually("the reason", || node.running().ready().is_err_and(|why| why.contains("takes no writes")));
     volume.unwrap().set_read_only(false);
     assert!(send(&mut mta, ADA, &message("two", 100)).starts_with("250 "));
-    client.ask("e STORE 1 +FLAGS (\\Flagged)", "e OK ");
+    client.request("e STORE 1 +FLAGS (\\Flagged)", "e OK ");
     eventually("a node that is ready", || node.running().ready().is_ok());
 }

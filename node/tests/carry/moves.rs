@@ -8,80 +8,80 @@ use crate::site::{Site, send, site};
 use crate::world::{ADA, Client, message};
 
 fn idle(mut client: Client) -> Client {
-    client.ask("a SELECT INBOX", "a OK ");
-    client.ask("b IDLE", "+ ");
+    client.request("a SELECT INBOX", "a OK ");
+    client.request("b IDLE", "+ ");
     client
 }
 
-fn hears_of_a_delivery(site: &Site, client: &mut Client, at: u8, count: usize) {
+fn deliver_and_expect_exists(site: &Site, client: &mut Client, at: u8, count: usize) {
     let reply = site.deliver(at, ADA, &message(&format!("number {count}"), 100));
     assert!(reply.starts_with("250 "), "{reply}");
-    let told = client.hear(&format!("* {count} EXISTS"));
+    let told = client.read_until(&format!("* {count} EXISTS"));
     assert_eq!(told.matches("EXISTS").count(), 1, "told once, and of nothing else: {told}");
 }
 
 #[test]
-fn idle_clients_at_an_edge_at_the_old_owner_and_at_the_new_one_go_on() {
+fn idle_clients_survive_a_move_whichever_node_they_are_connected_to() {
     let site = site();
-    site.settle(ADA, 2);
+    site.assign(ADA, 2);
     let mut at_edge = idle(site.node(1).imap(ADA));
     let mut at_old = idle(site.node(2).imap(ADA));
     let mut at_new = idle(site.node(3).imap(ADA));
     site.relocate(ADA, 3);
-    site.served_at(ADA, 3, 3);
+    site.wait_for_sessions(ADA, 3, 3);
     for client in [&mut at_edge, &mut at_old, &mut at_new] {
         client.stream.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
     }
     let reply = site.deliver(1, ADA, &message("after", 100));
     assert!(reply.starts_with("250 "), "{reply}");
     for client in [&mut at_edge, &mut at_old, &mut at_new] {
-        client.hear("* 1 EXISTS");
-        client.ask("DONE", "b OK ");
-        assert!(client.ask("c FETCH 1 (BODY.PEEK[])", "c OK ").contains("Subject: after"));
-        client.ask("d STORE 1 +FLAGS (\\Flagged)", "d OK ");
-        client.ask("e LOGOUT", "e OK ");
+        client.read_until("* 1 EXISTS");
+        client.request("DONE", "b OK ");
+        assert!(client.request("c FETCH 1 (BODY.PEEK[])", "c OK ").contains("Subject: after"));
+        client.request("d STORE 1 +FLAGS (\\Flagged)", "d OK ");
+        client.request("e LOGOUT", "e OK ");
     }
 }
 
 #[test]
-fn a_session_goes_on_wherever_its_account_goes_and_when_it_comes_back() {
+fn a_session_follows_its_account_through_repeated_moves() {
     let site = site();
-    site.settle(ADA, 1);
+    site.assign(ADA, 1);
     let mut client = idle(site.node(2).imap(ADA));
     let mut count = 0;
     for to in [2, 3, 1, 2, 1, 3] {
         site.relocate(ADA, to);
-        site.served_at(ADA, to, 1);
+        site.wait_for_sessions(ADA, to, 1);
         for at in [1, 3] {
             count += 1;
-            hears_of_a_delivery(&site, &mut client, at, count);
+            deliver_and_expect_exists(&site, &mut client, at, count);
         }
     }
-    client.ask("DONE", "b OK ");
-    client.ask("c LOGOUT", "c OK ");
-    assert!(client.rest().is_empty());
+    client.request("DONE", "b OK ");
+    client.request("c LOGOUT", "c OK ");
+    assert!(client.read_rest().is_empty());
 }
 
 #[test]
-fn scripts_are_put_wherever_the_account_goes() {
+fn a_managesieve_session_follows_its_account() {
     let site = site();
-    site.settle(ADA, 1);
+    site.assign(ADA, 1);
     let mut client = site.node(2).client("managesieve");
-    client.hear("OK ");
-    client.ask("AUTHENTICATE \"PLAIN\" \"AGFkYUBleGFtcGxlLm9yZwBzZWNyZXQ=\"", "OK \"Logged in\"");
+    client.read_until("OK ");
+    client.request("AUTHENTICATE \"PLAIN\" \"AGFkYUBleGFtcGxlLm9yZwBzZWNyZXQ=\"", "OK \"Logged in\"");
     for to in [3, 2, 1] {
-        client.ask(&format!("PUTSCRIPT \"to-{to}\" {{5+}}\r\nkeep;"), "OK \"Script stored\"");
+        client.request(&format!("PUTSCRIPT \"to-{to}\" {{5+}}\r\nkeep;"), "OK \"Script stored\"");
         site.relocate(ADA, to);
-        site.served_at(ADA, to, 1);
+        site.wait_for_sessions(ADA, to, 1);
     }
-    let listed = client.ask("LISTSCRIPTS", "OK ");
+    let listed = client.request("LISTSCRIPTS", "OK ");
     assert!(listed.starts_with("\"to-1\"\r\n\"to-2\"\r\n\"to-3\"\r\nOK "), "{listed}");
 }
 
 #[test]
 fn commands_that_are_sent_during_moves_are_answered_once_and_in_order() {
     let site = Arc::new(site());
-    site.settle(ADA, 1);
+    site.assign(ADA, 1);
     for _ in 0..3 {
         site.deliver(1, ADA, &message("x", 100));
     }
@@ -89,7 +89,7 @@ fn commands_that_are_sent_during_moves_are_answered_once_and_in_order() {
     let clients = [1, 2].map(|at| {
         let (stop, mut client) = (Arc::clone(&stop), site.node(at).imap(ADA));
         std::thread::spawn(move || {
-            client.ask("a SELECT INBOX", "a OK ");
+            client.request("a SELECT INBOX", "a OK ");
             let mut number = 0;
             while !stop.load(Ordering::Relaxed) {
                 let first = number;
@@ -102,11 +102,11 @@ fn commands_that_are_sent_during_moves_are_answered_once_and_in_order() {
                 }
                 client.send(text.as_bytes());
                 for tag in first..number {
-                    let told = client.hear(&format!("t{tag} OK "));
+                    let told = client.read_until(&format!("t{tag} OK "));
                     assert_eq!(told.lines().filter(|line| line.starts_with('t')).count(), 1, "{told}");
                 }
             }
-            client.ask("z LOGOUT", "z OK ");
+            client.request("z LOGOUT", "z OK ");
             number
         })
     });
@@ -123,13 +123,13 @@ fn commands_that_are_sent_during_moves_are_answered_once_and_in_order() {
 #[test]
 fn deliveries_during_moves_are_all_stored_and_none_twice() {
     let site = Arc::new(site());
-    site.settle(ADA, 1);
+    site.assign(ADA, 1);
     let stop = Arc::new(AtomicBool::new(false));
     let mtas = [1u8, 2, 3].map(|at| {
         let (stop, mut mta) = (Arc::clone(&stop), site.node(at).client("lmtp"));
         std::thread::spawn(move || {
-            mta.hear("220 ");
-            mta.ask("LHLO mta", "250 ");
+            mta.read_until("220 ");
+            mta.request("LHLO mta", "250 ");
             let mut sent = Vec::new();
             while !stop.load(Ordering::Relaxed) || sent.len() < 3 {
                 let token = format!("token-{at}-{}", sent.len());
@@ -147,8 +147,8 @@ fn deliveries_during_moves_are_all_stored_and_none_twice() {
     stop.store(true, Ordering::Relaxed);
     let sent: Vec<String> = mtas.into_iter().flat_map(|mta| mta.join().unwrap()).collect();
     let mut client = site.node(2).imap(ADA);
-    client.ask("a SELECT INBOX", "a OK ");
-    let found = client.ask("b FETCH 1:* BODY.PEEK[HEADER.FIELDS (SUBJECT)]", "b OK ");
+    client.request("a SELECT INBOX", "a OK ");
+    let found = client.request("b FETCH 1:* BODY.PEEK[HEADER.FIELDS (SUBJECT)]", "b OK ");
     for token in &sent {
         assert_eq!(found.matches(&format!("Subject: {token}\r\n")).count(), 1, "{token}");
     }
@@ -157,76 +157,76 @@ fn deliveries_during_moves_are_all_stored_and_none_twice() {
 }
 
 #[test]
-fn what_a_pop3_client_marked_stays_marked_and_nobody_else_gets_its_maildrop() {
+fn a_pop3_session_keeps_its_deletion_marks_and_lock_across_a_move() {
     let site = site();
-    site.settle(ADA, 1);
+    site.assign(ADA, 1);
     for subject in ["one", "two"] {
         site.deliver(1, ADA, &message(subject, 100));
     }
     let mut client = site.node(2).pop3(ADA);
-    client.hear("+OK Maildrop has 2 messages");
-    client.ask("DELE 1", "+OK");
+    client.read_until("+OK Maildrop has 2 messages");
+    client.request("DELE 1", "+OK");
     site.relocate(ADA, 3);
-    site.served_at(ADA, 3, 1);
-    site.node(1).pop3(ADA).hear("-ERR [IN-USE]");
-    client.ask("STAT", "+OK 1 ");
-    client.ask("RETR 1", "-ERR");
-    client.ask("QUIT", "+OK");
+    site.wait_for_sessions(ADA, 3, 1);
+    site.node(1).pop3(ADA).read_until("-ERR [IN-USE]");
+    client.request("STAT", "+OK 1 ");
+    client.request("RETR 1", "-ERR");
+    client.request("QUIT", "+OK");
     let mut after = site.node(1).imap(ADA);
-    after.ask("a SELECT INBOX", "a OK ");
-    let found = after.ask("b FETCH 1:* BODY.PEEK[HEADER.FIELDS (SUBJECT)]", "b OK ");
+    after.request("a SELECT INBOX", "a OK ");
+    let found = after.request("b FETCH 1:* BODY.PEEK[HEADER.FIELDS (SUBJECT)]", "b OK ");
     assert!(found.contains("two") && !found.contains("one"), "{found}");
 }
 
 #[test]
-fn who_is_in_the_middle_of_a_message_is_left_behind_and_nothing_of_it_is_stored() {
+fn a_move_disconnects_a_client_in_mid_append_and_stores_none_of_its_messages() {
     let site = site();
-    site.settle(ADA, 1);
+    site.assign(ADA, 1);
     let mut half = site.node(2).imap(ADA);
     // A MULTIAPPEND of two messages, of which only the first is complete.
     half.send(b"a APPEND INBOX {9+}\r\nFrom: w\r\n {100}\r\n");
-    half.hear("+ ");
+    half.read_until("+ ");
     half.send(b"From: x\r\n");
     let mut whole = idle(site.node(2).imap(ADA));
     site.relocate(ADA, 3);
-    let rest = String::from_utf8(half.rest()).unwrap();
+    let rest = String::from_utf8(half.read_rest()).unwrap();
     assert!(rest.starts_with("* BYE [UNAVAILABLE]") && !rest.contains("a OK"), "{rest}");
-    hears_of_a_delivery(&site, &mut whole, 1, 1);
+    deliver_and_expect_exists(&site, &mut whole, 1, 1);
 }
 
 #[test]
 #[ignore = "soak: moves megabytes while it waits for a timeout"]
-fn an_account_whose_client_takes_its_time_stays_and_everybody_goes_on() {
+fn a_slow_client_cancels_a_move_and_all_sessions_continue() {
     // The owner keeps an account that it cannot release within 2 s.
     let site = site();
-    site.settle(ADA, 1);
+    site.assign(ADA, 1);
     let mut quick = idle(site.node(2).imap(ADA));
     let mut slow = site.node(1).imap(ADA);
     let text = message("long", 5_000_000);
     slow.send(format!("a APPEND INBOX {{{}+}}\r\n{text}\r\n", text.len()).as_bytes());
-    slow.hear("a OK ");
-    slow.ask("b SELECT INBOX", "b OK ");
-    quick.hear("* 1 EXISTS");
+    slow.read_until("a OK ");
+    slow.request("b SELECT INBOX", "b OK ");
+    quick.read_until("* 1 EXISTS");
     for number in 0..8 {
-        slow.say(&format!("f{number} FETCH 1 BODY.PEEK[]"));
+        slow.send_line(&format!("f{number} FETCH 1 BODY.PEEK[]"));
     }
     site.drain(ADA, 3);
-    site.stays(ADA, 1);
+    site.wait_for_cancelled_move(ADA, 1);
     for number in 0..8 {
-        assert!(slow.hear(&format!("f{number} OK ")).len() > text.len());
+        assert!(slow.read_until(&format!("f{number} OK ")).len() > text.len());
     }
-    hears_of_a_delivery(&site, &mut quick, 3, 2);
+    deliver_and_expect_exists(&site, &mut quick, 3, 2);
     // The next attempt to move the account succeeds.
     site.relocate(ADA, 3);
-    hears_of_a_delivery(&site, &mut quick, 2, 3);
-    assert!(slow.ask("g NOOP", "g OK ").contains("* 3 EXISTS"));
+    deliver_and_expect_exists(&site, &mut quick, 2, 3);
+    assert!(slow.request("g NOOP", "g OK ").contains("* 3 EXISTS"));
 }
 
 #[test]
-fn a_planned_move_takes_less_than_the_two_and_a_half_seconds_that_it_may() {
+fn the_median_planned_move_takes_less_than_2500_ms() {
     // The time limit is rule J7.
     let site = site();
-    site.settle(ADA, 1);
+    site.assign(ADA, 1);
     let mut client = idle(site.node(2).imap(ADA));
     let mut took: Vec<Duration> = Vec::new();
     for round in 0..20u8 {
@@ -235,5 +235,5 @@ fn a_planned_move_takes_less_than_the_two_and_a_half_seconds_that_it_may() {
     took.sort();
     println!("moves: median {:?}, slowest {:?}", took[took.len() / 2], took[took.len() - 1]);
     testkit::time_limit("planned move, median", took[took.len() / 2], Duration::from_millis(2500));
-    hears_of_a_delivery(&site, &mut client, 3, 1);
+    deliver_and_expect_exists(&site, &mut client, 3, 1);
 }

@@ -3,35 +3,35 @@
 
 use std::time::Duration;
 
-use roost::live::Via;
-use roost::router::Owner;
+use roost::live::ProxyLink;
+use roost::router::OwnerNode;
 
 use crate::world::{ADA, BOB, EVE, eventually, message, world};
 
 #[test]
-fn imap_is_served_by_the_owner_whatever_the_size() {
+fn proxied_imap_handles_large_messages_and_idle() {
     let world = world();
     let mut client = world.edge.imap(ADA);
     let text = message("long", 5_000_000);
-    client.say(&format!("a APPEND INBOX {{{}}}", text.len()));
-    client.hear("+ ");
+    client.send_line(&format!("a APPEND INBOX {{{}}}", text.len()));
+    client.read_until("+ ");
     client.send(text.as_bytes());
-    client.say("");
-    client.hear("a OK [APPENDUID ");
-    client.ask("b SELECT INBOX", "b OK ");
-    let fetched = client.ask("c FETCH 1 BODY.PEEK[]", "c OK ");
+    client.send_line("");
+    client.read_until("a OK [APPENDUID ");
+    client.request("b SELECT INBOX", "b OK ");
+    let fetched = client.request("c FETCH 1 BODY.PEEK[]", "c OK ");
     assert!(fetched.contains(&text), "{} octets came", fetched.len());
     // The message is stored in the owner's mail tree.
-    assert!(world.two.imap(ADA).ask("b STATUS INBOX (MESSAGES)", "b OK ").contains("MESSAGES 1"));
-    client.ask("d IDLE", "+ ");
+    assert!(world.two.imap(ADA).request("b STATUS INBOX (MESSAGES)", "b OK ").contains("MESSAGES 1"));
+    client.request("d IDLE", "+ ");
     let mut other = world.edge.imap(ADA);
     let short = message("short", 100);
     other.send(format!("a APPEND INBOX {{{}+}}\r\n{short}\r\n", short.len()).as_bytes());
-    other.hear("a OK ");
-    client.hear("* 2 EXISTS");
-    client.ask("DONE", "d OK ");
-    client.ask("e LOGOUT", "e OK ");
-    assert!(client.rest().is_empty());
+    other.read_until("a OK ");
+    client.read_until("* 2 EXISTS");
+    client.request("DONE", "d OK ");
+    client.request("e LOGOUT", "e OK ");
+    assert!(client.read_rest().is_empty());
 }
 
 #[test]
@@ -39,33 +39,33 @@ fn a_pipeline_behind_a_login_reaches_the_owner() {
     let world = world();
     let mut client = world.edge.client("imap");
     client.send(format!("a LOGIN {ADA} secret\r\nb SELECT INBOX\r\nc NOOP\r\nd LOGOUT\r\n").as_bytes());
-    client.hear("a OK [CAPABILITY");
-    client.hear("b OK [READ-WRITE]");
-    client.hear("c OK");
-    client.hear("* BYE");
-    client.hear("d OK");
+    client.read_until("a OK [CAPABILITY");
+    client.read_until("b OK [READ-WRITE]");
+    client.read_until("c OK");
+    client.read_until("* BYE");
+    client.read_until("d OK");
     let mut client = world.edge.client("imap");
-    client.say("a AUTHENTICATE PLAIN AGFkYUBleGFtcGxlLm9yZwBzZWNyZXQ=");
-    client.hear("a OK [CAPABILITY");
+    client.send_line("a AUTHENTICATE PLAIN AGFkYUBleGFtcGxlLm9yZwBzZWNyZXQ=");
+    client.read_until("a OK [CAPABILITY");
     let mut client = world.edge.client("pop3");
     client.send(format!("USER {ADA}\r\nPASS secret\r\nSTAT\r\nQUIT\r\n").as_bytes());
-    assert!(String::from_utf8(client.rest()).unwrap().contains("+OK 0 0\r\n+OK Bye\r\n"));
+    assert!(String::from_utf8(client.read_rest()).unwrap().contains("+OK 0 0\r\n+OK Bye\r\n"));
 }
 
 #[test]
-fn pop3_is_locked_at_the_owner_wherever_clients_come() {
+fn the_pop3_lock_applies_to_clients_on_every_node() {
     let world = world();
     let mut first = world.edge.pop3(ADA);
-    first.hear("+OK Maildrop has 0 messages");
-    world.two.pop3(ADA).hear("-ERR [IN-USE]");
+    first.read_until("+OK Maildrop has 0 messages");
+    world.two.pop3(ADA).read_until("-ERR [IN-USE]");
     let mut second = world.edge.pop3(ADA);
-    second.hear("-ERR [IN-USE]");
-    assert!(second.rest().is_empty());
-    first.ask("QUIT", "+OK");
+    second.read_until("-ERR [IN-USE]");
+    assert!(second.read_rest().is_empty());
+    first.request("QUIT", "+OK");
     eventually("the lock's end", || {
         let mut again = world.edge.pop3(ADA);
-        again.say("QUIT");
-        String::from_utf8(again.rest()).unwrap().contains("+OK Maildrop")
+        again.send_line("QUIT");
+        String::from_utf8(again.read_rest()).unwrap().contains("+OK Maildrop")
     });
 }
 
@@ -74,106 +74,106 @@ fn a_pop3_client_that_hangs_up_can_log_in_again_at_once() {
     let world = world();
     for _ in 0..20 {
         let mut first = world.edge.pop3(ADA);
-        first.hear("+OK Maildrop");
+        first.read_until("+OK Maildrop");
         // The new login reaches the owner before the end of the proxied connection does.
         let mut second = world.two.pop3(ADA);
         drop(first);
-        second.hear("+OK Maildrop");
+        second.read_until("+OK Maildrop");
     }
 }
 
 #[test]
-fn who_shows_a_carried_session_once_at_each_end_and_either_can_kick() {
+fn both_nodes_list_a_proxied_session_once_and_either_can_kick_it() {
     let world = world();
     let mut client = world.edge.imap(ADA);
-    client.ask("a SELECT INBOX", "a OK ");
+    client.request("a SELECT INBOX", "a OK ");
     let at_edge = world.edge.live();
     let [edge] = &at_edge[..] else { panic!("{at_edge:?}") };
-    assert_eq!((edge.user.as_deref(), &edge.via), (Some(ADA), &Some(Via::To { node: 2 })));
+    assert_eq!((edge.user.as_deref(), &edge.via), (Some(ADA), &Some(ProxyLink::To { node: 2 })));
     let at_owner = world.two.live();
     let [owner] = &at_owner[..] else { panic!("{at_owner:?}") };
     assert_eq!(owner.mailbox.as_deref(), Some("INBOX"));
-    assert_eq!(owner.via, Some(Via::From { node: 1, session: edge.session.clone() }));
-    assert!(world.edge.metric("roost_forwarded_sessions{protocol=\"imap\",direction=\"to\"} 1"));
-    assert!(world.two.metric("roost_forwarded_sessions{protocol=\"imap\",direction=\"from\"} 1"));
+    assert_eq!(owner.via, Some(ProxyLink::From { node: 1, session: edge.session.clone() }));
+    assert!(world.edge.has_metric("roost_forwarded_sessions{protocol=\"imap\",direction=\"to\"} 1"));
+    assert!(world.two.has_metric("roost_forwarded_sessions{protocol=\"imap\",direction=\"from\"} 1"));
     world.edge.node.as_ref().unwrap().running.services.live.kick(ADA, "ended by a test");
-    client.hear("* BYE [UNAVAILABLE]");
-    assert!(client.rest().is_empty());
+    client.read_until("* BYE [UNAVAILABLE]");
+    assert!(client.read_rest().is_empty());
     eventually("an empty house", || world.edge.live().is_empty() && world.two.live().is_empty());
     let mut client = world.edge.imap(ADA);
     world.two.node.as_ref().unwrap().running.services.live.kick(ADA, "ended by a test");
-    client.hear("* BYE [UNAVAILABLE] ended by a test");
-    assert!(client.rest().is_empty());
+    client.read_until("* BYE [UNAVAILABLE] ended by a test");
+    assert!(client.read_rest().is_empty());
     eventually("nothing carried", || {
-        world.edge.metric("roost_forwarded_sessions{protocol=\"imap\",direction=\"to\"} 0")
+        world.edge.has_metric("roost_forwarded_sessions{protocol=\"imap\",direction=\"to\"} 0")
     });
 }
 
 #[test]
-fn an_account_of_this_node_takes_no_other_way() {
+fn a_locally_owned_account_is_not_proxied() {
     let world = world();
     let mut client = world.edge.imap(EVE);
-    client.ask("a SELECT INBOX", "a OK ");
+    client.request("a SELECT INBOX", "a OK ");
     assert_eq!(world.edge.live()[0].via, None);
-    assert!(!world.edge.metric("roost_forwarded_sessions{"));
+    assert!(!world.edge.has_metric("roost_forwarded_sessions{"));
 }
 
 #[test]
 fn a_wrong_password_never_leaves_the_edge() {
     let world = world();
     let mut client = world.edge.client("imap");
-    client.say(&format!("a LOGIN {ADA} wrong"));
-    client.hear("a NO [AUTHENTICATIONFAILED]");
-    client.say(&format!("b LOGIN {ADA} secret"));
-    client.hear("b OK ");
+    client.send_line(&format!("a LOGIN {ADA} wrong"));
+    client.read_until("a NO [AUTHENTICATIONFAILED]");
+    client.send_line(&format!("b LOGIN {ADA} secret"));
+    client.read_until("b OK ");
 }
 
 #[test]
 #[ignore = "soak: proxies 40 MB"]
-fn a_client_that_does_not_read_holds_up_nobody_and_misses_nothing() {
+fn a_stalled_reader_blocks_no_other_client_and_loses_no_data() {
     let world = world();
     let mut slow = world.edge.imap(ADA);
     let text = message("long", 5_000_000);
     slow.send(format!("a APPEND INBOX {{{}+}}\r\n{text}\r\n", text.len()).as_bytes());
-    slow.hear("a OK ");
-    slow.ask("b SELECT INBOX", "b OK ");
+    slow.read_until("a OK ");
+    slow.request("b SELECT INBOX", "b OK ");
     for number in 0..8 {
-        slow.say(&format!("f{number} FETCH 1 BODY.PEEK[]"));
+        slow.send_line(&format!("f{number} FETCH 1 BODY.PEEK[]"));
     }
     std::thread::sleep(Duration::from_millis(500));
     for _ in 0..20 {
-        world.edge.imap(ADA).ask("a LOGOUT", "a OK ");
-        world.edge.imap(BOB).ask("a LOGOUT", "a OK ");
+        world.edge.imap(ADA).request("a LOGOUT", "a OK ");
+        world.edge.imap(BOB).request("a LOGOUT", "a OK ");
     }
     let mut octets = 0;
     for number in 0..8 {
-        octets += slow.hear(&format!("f{number} OK ")).len();
+        octets += slow.read_until(&format!("f{number} OK ")).len();
     }
     assert!(octets > 8 * text.len());
 }
 
 #[test]
-fn an_owner_that_is_none_any_more_is_asked_and_left() {
+fn the_edge_retries_elsewhere_after_a_not_owner_reply() {
     let world = world();
     // Node 2 has the newer ownership version. Node 1 learns it only after contacting node 2.
-    world.two.told.set_at(ADA, Owner::Node(3), 100);
+    world.two.told.set_at(ADA, OwnerNode::Node(3), 100);
     let told = std::sync::Arc::clone(&world.edge.told);
-    world.two.told.when_asked(ADA, move || told.set_at(ADA, Owner::Node(3), 100));
+    world.two.told.on_next_lookup(ADA, move || told.set_at(ADA, OwnerNode::Node(3), 100));
     let mut client = world.edge.imap(ADA);
-    client.ask("a SELECT INBOX", "a OK ");
+    client.request("a SELECT INBOX", "a OK ");
     assert_eq!(world.three.live().len(), 1);
-    assert!(world.edge.metric("roost_router_retries_total{kind=\"not_owner\"} 1"));
+    assert!(world.edge.has_metric("roost_router_retries_total{kind=\"not_owner\"} 1"));
 }
 
 #[test]
-fn nodes_that_never_agree_are_given_up() {
+fn a_login_fails_temporarily_if_nodes_keep_disagreeing_on_the_owner() {
     let world = world();
-    world.two.told.set_at(ADA, Owner::Node(3), 1);
+    world.two.told.set_at(ADA, OwnerNode::Node(3), 1);
     let mut client = world.edge.client("imap");
-    client.say(&format!("a LOGIN {ADA} secret"));
-    client.hear("a NO [UNAVAILABLE] ");
-    client.say(&format!("b LOGIN {EVE} secret"));
-    client.hear("b OK ");
+    client.send_line(&format!("a LOGIN {ADA} secret"));
+    client.read_until("a NO [UNAVAILABLE] ");
+    client.send_line(&format!("b LOGIN {EVE} secret"));
+    client.read_until("b OK ");
     let mut client = world.edge.pop3(ADA);
-    client.hear("-ERR [SYS/TEMP]");
+    client.read_until("-ERR [SYS/TEMP]");
 }

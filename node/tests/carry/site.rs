@@ -7,18 +7,18 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use config::{Config, Endpoint, Member};
-use locking::{NodeId, Owner, Placed};
+use locking::{BucketOwner, BucketPlacement, NodeId};
 use nfs_compat::{DiskFs, Fs};
 use roost::bind::{Sockets, prepare_directories};
 use roost::serve::Ownership;
 use rpc::pki;
 use tempfile::TempDir;
 
-use crate::still::Volume;
-use crate::world::{Client, OneNode, Told, account, configuration, eventually};
+use crate::still::FaultyVolume;
+use crate::world::{Client, InProcessNode, ScriptedOwners, account, configuration, eventually};
 
 pub(crate) struct Site {
-    nodes: Vec<Option<OneNode>>,
+    nodes: Vec<Option<InProcessNode>>,
     /// Each node's configuration, with the addresses that it actually bound.
     configs: Vec<Config>,
     _tree: TempDir,
@@ -35,12 +35,12 @@ pub(crate) fn site_with(configure: impl Fn(&mut Config)) -> Site {
 
 /// Starts a site in which each node has its own mount of the mail tree, so that mounts can hang
 /// independently.
-pub(crate) fn site_on_mounts() -> (Site, Vec<Volume>) {
+pub(crate) fn site_on_mounts() -> (Site, Vec<FaultyVolume>) {
     let mounts = RefCell::new(Vec::new());
     let site = site_on(
         |_| {},
         |root| {
-            let mount = Volume::new(root);
+            let mount = FaultyVolume::new(root);
             mounts.borrow_mut().push(mount.clone());
             Arc::new(mount)
         },
@@ -77,7 +77,7 @@ fn site_on(configure: impl Fn(&mut Config), mount: impl Fn(&Path) -> Arc<dyn Fs>
         configs.push(config.clone());
         let fs = mount(&config.mail.root);
         std::thread::spawn(move || {
-            OneNode::run_on(fs, config, sockets, Ownership::OfMembers, Told::new(), directory)
+            InProcessNode::run_on(fs, config, sockets, Ownership::OfMembers, ScriptedOwners::new(), directory)
         })
     });
     let starting: Vec<_> = starting.collect();
@@ -92,7 +92,7 @@ fn site_on(configure: impl Fn(&mut Config), mount: impl Fn(&Path) -> Arc<dyn Fs>
 
 impl Site {
     /// Returns node 1, 2 or 3.
-    pub(crate) fn node(&self, id: u8) -> &OneNode {
+    pub(crate) fn node(&self, id: u8) -> &InProcessNode {
         self.nodes[usize::from(id) - 1].as_ref().unwrap()
     }
 
@@ -115,20 +115,21 @@ impl Site {
         let directory = place.take().unwrap().into_directory();
         let config = self.configs[usize::from(id) - 1].clone();
         let sockets = Sockets::bind(&config, None).unwrap();
-        *place = Some(OneNode::run(config, sockets, Ownership::OfMembers, Told::new(), directory));
+        *place =
+            Some(InProcessNode::run(config, sockets, Ownership::OfMembers, ScriptedOwners::new(), directory));
     }
 
-    pub(crate) fn owner(&self, at: u8, user: &str) -> Owner {
+    pub(crate) fn owner(&self, at: u8, user: &str) -> BucketOwner {
         self.node(at).running().locking.owner(account(user).bucket())
     }
 
     fn is_owned_by(&self, user: &str, id: u8) -> bool {
-        matches!(self.owner(id, user), Owner::Here(_))
+        matches!(self.owner(id, user), BucketOwner::Here(_))
     }
 
     /// Makes node `id` the owner of the user's account, normally by logging in there first.
-    pub(crate) fn settle(&self, user: &str, id: u8) {
-        self.node(id).imap(user).ask("a LOGOUT", "a OK ");
+    pub(crate) fn assign(&self, user: &str, id: u8) {
+        self.node(id).imap(user).request("a LOGOUT", "a OK ");
         if !self.is_owned_by(user, id) {
             // The leader had already assigned the bucket to another node.
             self.relocate(user, id);
@@ -161,20 +162,20 @@ impl Site {
     }
 
     /// Waits until a requested move has been cancelled, and checks that node `at` still owns the account.
-    pub(crate) fn stays(&self, user: &str, at: u8) {
+    pub(crate) fn wait_for_cancelled_move(&self, user: &str, at: u8) {
         let bucket = account(user).bucket();
         eventually("the end of the wish", || {
-            self.node(at).running().locking.placed(bucket) == Placed::Owned(NodeId(at))
+            self.node(at).running().locking.placement(bucket) == BucketPlacement::Owned(NodeId(at))
         });
         assert!(self.is_owned_by(user, at));
     }
 
     /// Waits until node `id` itself serves `count` sessions of the user.
-    pub(crate) fn served_at(&self, user: &str, id: u8, count: usize) {
+    pub(crate) fn wait_for_sessions(&self, user: &str, id: u8, count: usize) {
         eventually("the sessions at their new owner", || {
             let live = self.node(id).live();
-            let served = |who: &&roost::live::Who| {
-                let away = matches!(who.via, Some(roost::live::Via::To { .. }));
+            let served = |who: &&roost::live::LiveSessionInfo| {
+                let away = matches!(who.via, Some(roost::live::ProxyLink::To { .. }));
                 who.user.as_deref() == Some(user) && !away
             };
             live.iter().filter(served).count() == count
@@ -183,18 +184,18 @@ impl Site {
 
     pub(crate) fn deliver(&self, at: u8, user: &str, text: &str) -> String {
         let mut mta = self.node(at).client("lmtp");
-        mta.hear("220 ");
-        mta.ask("LHLO mta", "250 ");
+        mta.read_until("220 ");
+        mta.request("LHLO mta", "250 ");
         send(&mut mta, user, text)
     }
 }
 
 /// Delivers one message and returns the LMTP reply.
 pub(crate) fn send(mta: &mut Client, user: &str, text: &str) -> String {
-    mta.ask("MAIL FROM:<x@example.org>", "250 2.1.0");
-    mta.ask(&format!("RCPT TO:<{user}>"), "250 2.1.5");
-    mta.ask("DATA", "354 ");
+    mta.request("MAIL FROM:<x@example.org>", "250 2.1.0");
+    mta.request(&format!("RCPT TO:<{user}>"), "250 2.1.5");
+    mta.request("DATA", "354 ");
     mta.send(text.as_bytes());
-    mta.say(".");
-    mta.hear("")
+    mta.send_line(".");
+    mta.read_until("")
 }

@@ -12,7 +12,7 @@ use nfs_compat::{DirEntry, DiskFs, Error, File, Fs, Metadata, Result, Space};
 const EROFS: i32 = 30;
 
 #[derive(Clone)]
-pub(crate) struct Volume {
+pub(crate) struct FaultyVolume {
     root: PathBuf,
     disk: Arc<DiskFs>,
     state: Arc<(Mutex<State>, Condvar)>,
@@ -26,16 +26,16 @@ struct State {
     waiting: usize,
 }
 
-impl Volume {
+impl FaultyVolume {
     pub(crate) fn new(root: &Path) -> Self {
         Self { root: root.to_owned(), disk: Arc::new(DiskFs::new()), state: Arc::default() }
     }
 
-    pub(crate) fn stand_still(&self) {
+    pub(crate) fn hang(&self) {
         self.state.0.lock().unwrap().is_still = true;
     }
 
-    pub(crate) fn go_on(&self) {
+    pub(crate) fn resume(&self) {
         self.state.0.lock().unwrap().is_still = false;
         self.state.1.notify_all();
     }
@@ -48,7 +48,7 @@ impl Volume {
         self.state.0.lock().unwrap().waiting
     }
 
-    fn touch(&self, path: &Path) {
+    fn block_if_hung(&self, path: &Path) {
         if !path.starts_with(&self.root) {
             return;
         }
@@ -59,8 +59,8 @@ impl Volume {
     }
 
     /// Called before each write. Blocks during a hang, then fails with EROFS if the volume is read-only.
-    fn change(&self, path: &Path) -> Result<()> {
-        self.touch(path);
+    fn check_write(&self, path: &Path) -> Result<()> {
+        self.block_if_hung(path);
         if path.starts_with(&self.root) && self.state.0.lock().unwrap().is_read_only {
             return Err(Error::new("change", path, std::io::Error::from_raw_os_error(EROFS)));
         }
@@ -68,131 +68,131 @@ impl Volume {
     }
 
     fn file(&self, file: Box<dyn File>) -> Box<dyn File> {
-        Box::new(OnVolume { file, volume: self.clone() })
+        Box::new(FaultyVolumeFile { file, volume: self.clone() })
     }
 }
 
-impl Fs for Volume {
+impl Fs for FaultyVolume {
     fn open(&self, path: &Path) -> Result<Box<dyn File>> {
-        self.touch(path);
+        self.block_if_hung(path);
         self.disk.open(path).map(|file| self.file(file))
     }
 
     fn open_write(&self, path: &Path) -> Result<Box<dyn File>> {
-        self.touch(path);
+        self.block_if_hung(path);
         self.disk.open_write(path).map(|file| self.file(file))
     }
 
     fn create(&self, path: &Path) -> Result<Box<dyn File>> {
-        self.change(path)?;
+        self.check_write(path)?;
         self.disk.create(path).map(|file| self.file(file))
     }
 
     fn link(&self, from: &Path, to: &Path) -> Result<()> {
-        self.change(to)?;
+        self.check_write(to)?;
         self.disk.link(from, to)
     }
 
     fn rename(&self, from: &Path, to: &Path) -> Result<()> {
-        self.change(to)?;
+        self.check_write(to)?;
         self.disk.rename(from, to)
     }
 
     fn unlink(&self, path: &Path) -> Result<()> {
-        self.change(path)?;
+        self.check_write(path)?;
         self.disk.unlink(path)
     }
 
     fn create_dir(&self, path: &Path) -> Result<()> {
-        self.change(path)?;
+        self.check_write(path)?;
         self.disk.create_dir(path)
     }
 
     fn remove_dir(&self, path: &Path) -> Result<()> {
-        self.change(path)?;
+        self.check_write(path)?;
         self.disk.remove_dir(path)
     }
 
     fn read_dir(&self, path: &Path) -> Result<Vec<DirEntry>> {
-        self.touch(path);
+        self.block_if_hung(path);
         self.disk.read_dir(path)
     }
 
     fn sync_dir(&self, path: &Path) -> Result<()> {
-        self.touch(path);
+        self.block_if_hung(path);
         self.disk.sync_dir(path)
     }
 
     fn metadata(&self, path: &Path) -> Result<Metadata> {
-        self.touch(path);
+        self.block_if_hung(path);
         self.disk.metadata(path)
     }
 
-    fn directory(&self, path: &Path) -> Result<Metadata> {
-        self.touch(path);
-        self.disk.directory(path)
+    fn fresh_dir_metadata(&self, path: &Path) -> Result<Metadata> {
+        self.block_if_hung(path);
+        self.disk.fresh_dir_metadata(path)
     }
 
     fn space(&self, path: &Path) -> Result<Space> {
-        self.touch(path);
+        self.block_if_hung(path);
         self.disk.space(path)
     }
 
     fn set_modified(&self, path: &Path, to: SystemTime) -> Result<()> {
-        self.change(path)?;
+        self.check_write(path)?;
         self.disk.set_modified(path, to)
     }
 
     fn revalidate(&self, path: &Path) -> Result<()> {
-        self.touch(path);
+        self.block_if_hung(path);
         self.disk.revalidate(path)
     }
 }
 
-struct OnVolume {
+struct FaultyVolumeFile {
     file: Box<dyn File>,
-    volume: Volume,
+    volume: FaultyVolume,
 }
 
-impl OnVolume {
-    fn touched(&self) -> &dyn File {
-        self.volume.touch(self.file.path());
+impl FaultyVolumeFile {
+    fn unblocked(&self) -> &dyn File {
+        self.volume.block_if_hung(self.file.path());
         &*self.file
     }
 }
 
 /// Closing a file flushes pending writes on NFS, so it blocks too.
-impl Drop for OnVolume {
+impl Drop for FaultyVolumeFile {
     fn drop(&mut self) {
-        self.volume.touch(self.file.path());
+        self.volume.block_if_hung(self.file.path());
     }
 }
 
-impl File for OnVolume {
+impl File for FaultyVolumeFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> Result<usize> {
-        self.touched().read_at(buffer, offset)
+        self.unblocked().read_at(buffer, offset)
     }
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> Result<()> {
-        self.volume.change(self.path())?;
+        self.volume.check_write(self.path())?;
         self.file.write_at(bytes, offset)
     }
 
     fn sync(&self) -> Result<()> {
-        self.touched().sync()
+        self.unblocked().sync()
     }
 
     fn allocate(&self, length: u64) -> Result<()> {
-        self.volume.change(self.path())?;
+        self.volume.check_write(self.path())?;
         self.file.allocate(length)
     }
 
     fn set_modified(&self, to: SystemTime) -> Result<()> {
-        self.touched().set_modified(to)
+        self.unblocked().set_modified(to)
     }
 
     fn metadata(&self) -> Result<Metadata> {
-        self.touched().metadata()
+        self.unblocked().metadata()
     }
 
     fn path(&self) -> &Path {

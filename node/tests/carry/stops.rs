@@ -11,26 +11,26 @@ use crate::site::site;
 use crate::world::{ADA, BOB, EVE, eventually, message};
 
 #[test]
-fn a_node_that_stops_gives_its_accounts_away_and_clients_at_other_nodes_go_on() {
+fn a_stopping_node_hands_its_accounts_over_and_clients_on_other_nodes_continue() {
     let mut site = site();
-    site.settle(ADA, 2);
+    site.assign(ADA, 2);
     let mut at_one = site.node(1).imap(ADA);
-    at_one.ask("a SELECT INBOX", "a OK ");
-    at_one.ask("b IDLE", "+ ");
+    at_one.request("a SELECT INBOX", "a OK ");
+    at_one.request("b IDLE", "+ ");
     let mut at_two = site.node(2).imap(ADA);
     let took = site.stop(2);
     testkit::time_limit("stopping a node that owns accounts", took, Duration::from_secs(14));
-    at_two.hear("* BYE [UNAVAILABLE] Server is going down");
+    at_two.read_until("* BYE [UNAVAILABLE] Server is going down");
     let reply = site.deliver(3, ADA, &message("after", 100));
     assert!(reply.starts_with("250 "), "{reply}");
-    at_one.hear("* 1 EXISTS");
-    at_one.ask("DONE", "b OK ");
+    at_one.read_until("* 1 EXISTS");
+    at_one.request("DONE", "b OK ");
 }
 
 #[test]
-fn the_last_node_stops_soon_and_loses_nothing() {
+fn the_last_node_stops_promptly_without_a_majority() {
     let mut site = site();
-    site.settle(ADA, 1);
+    site.assign(ADA, 1);
     let reply = site.deliver(1, ADA, &message("before", 100));
     assert!(reply.starts_with("250 "), "{reply}");
     site.kill(2);
@@ -40,14 +40,14 @@ fn the_last_node_stops_soon_and_loses_nothing() {
 }
 
 /// The outcome of one delivery attempt.
-enum Sent {
+enum LmtpAttempt {
     Stored,
     /// The node replied 421 or the connection failed. An MTA would retry.
     NotNow,
     Refused(String),
 }
 
-fn line(stream: &mut TcpStream) -> Option<String> {
+fn read_line(stream: &mut TcpStream) -> Option<String> {
     let (mut line, mut byte) = (Vec::new(), [0]);
     while !line.ends_with(b"\r\n") {
         if stream.read(&mut byte).ok()? == 0 {
@@ -58,8 +58,8 @@ fn line(stream: &mut TcpStream) -> Option<String> {
     Some(String::from_utf8_lossy(&line).into_owned())
 }
 
-fn send(address: SocketAddr, user: &str, text: &str) -> Sent {
-    let Ok(mut stream) = TcpStream::connect(address) else { return Sent::NotNow };
+fn send(address: SocketAddr, user: &str, text: &str) -> LmtpAttempt {
+    let Ok(mut stream) = TcpStream::connect(address) else { return LmtpAttempt::NotNow };
     stream.set_read_timeout(Some(Duration::from_secs(40))).unwrap();
     let said = [
         String::new(),
@@ -71,27 +71,27 @@ fn send(address: SocketAddr, user: &str, text: &str) -> Sent {
     ];
     for (step, words) in said.iter().enumerate() {
         if stream.write_all(words.as_bytes()).is_err() {
-            return Sent::NotNow;
+            return LmtpAttempt::NotNow;
         }
         loop {
-            let Some(reply) = line(&mut stream) else { return Sent::NotNow };
+            let Some(reply) = read_line(&mut stream) else { return LmtpAttempt::NotNow };
             match &reply[..1] {
-                _ if reply.starts_with("421") => return Sent::NotNow,
-                "4" | "5" => return Sent::Refused(format!("step {step}: {reply}")),
+                _ if reply.starts_with("421") => return LmtpAttempt::NotNow,
+                "4" | "5" => return LmtpAttempt::Refused(format!("step {step}: {reply}")),
                 _ if reply[3..].starts_with('-') => {}
                 _ => break,
             }
         }
     }
-    Sent::Stored
+    LmtpAttempt::Stored
 }
 
 #[test]
-fn a_rolling_restart_under_load_fails_no_delivery_and_doubles_none() {
+fn a_rolling_restart_under_load_neither_fails_nor_duplicates_a_delivery() {
     let mut site = site();
     let users = [ADA, BOB, EVE];
     for (user, id) in users.into_iter().zip(1..) {
-        site.settle(user, id);
+        site.assign(user, id);
     }
     let addresses = [1u8, 2, 3].map(|id| site.node(id).address("lmtp"));
     let up = Arc::new(Mutex::new(BTreeSet::from([0usize, 1, 2])));
@@ -110,9 +110,9 @@ fn a_rolling_restart_under_load_fails_no_delivery_and_doubles_none() {
                     turn += 1;
                     let nodes: Vec<usize> = up.lock().unwrap().iter().copied().collect();
                     match send(addresses[nodes[turn % nodes.len()]], user, &text) {
-                        Sent::Stored => break,
-                        Sent::NotNow => std::thread::sleep(Duration::from_millis(20)),
-                        Sent::Refused(why) => panic!("{token}: {why}"),
+                        LmtpAttempt::Stored => break,
+                        LmtpAttempt::NotNow => std::thread::sleep(Duration::from_millis(20)),
+                        LmtpAttempt::Refused(why) => panic!("{token}: {why}"),
                     }
                 }
                 sent.push(token);
@@ -121,13 +121,13 @@ fn a_rolling_restart_under_load_fails_no_delivery_and_doubles_none() {
         })
     });
     let mut idle = site.node(1).imap(BOB);
-    idle.ask("a SELECT INBOX", "a OK ");
-    idle.ask("b IDLE", "+ ");
+    idle.request("a SELECT INBOX", "a OK ");
+    idle.request("b IDLE", "+ ");
     for id in [2u8, 3, 1] {
         if id == 1 {
             // The clients of a node that stops are its own; those of others stay.
-            idle.ask("DONE", "b OK ");
-            idle.ask("c LOGOUT", "c OK ");
+            idle.request("DONE", "b OK ");
+            idle.request("c LOGOUT", "c OK ");
         }
         up.lock().unwrap().remove(&usize::from(id - 1));
         let took = site.stop(id);
@@ -140,8 +140,8 @@ fn a_rolling_restart_under_load_fails_no_delivery_and_doubles_none() {
     for (user, mta) in users.into_iter().zip(mtas) {
         let sent: Vec<String> = mta.join().unwrap();
         let mut client = site.node(2).imap(user);
-        client.ask("a SELECT INBOX", "a OK ");
-        let found = client.ask("b FETCH 1:* BODY.PEEK[HEADER.FIELDS (SUBJECT)]", "b OK ");
+        client.request("a SELECT INBOX", "a OK ");
+        let found = client.request("b FETCH 1:* BODY.PEEK[HEADER.FIELDS (SUBJECT)]", "b OK ");
         for token in &sent {
             assert_eq!(found.matches(&format!("Subject: {token}\r\n")).count(), 1, "{token}");
         }

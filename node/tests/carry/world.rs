@@ -12,32 +12,32 @@ use config::{Config, Member};
 use model::AccountId;
 use nfs_compat::{DiskFs, Fs};
 use roost::bind::{Sockets, prepare_directories};
-use roost::router::{Owner, Owners};
-use roost::serve::{Node, Ownership, Running};
+use roost::router::{OwnerNode, OwnershipMap};
+use roost::serve::{Node, NodeContext, Ownership};
 use roost::users::account_id;
 use rpc::PeerIdentity;
-use rpc::pki::{self, Pair};
+use rpc::pki::{self, CertificateAndKey};
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
 use tokio::sync::watch;
 
 /// A generous deadline, not a performance target. A takeover after a volume hang alone takes 13 s.
-pub(crate) const WITHIN: Duration = Duration::from_secs(40);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(40);
 /// In a `World`, nodes 1, 2 and 3 own the accounts of Eve, Ada and Bob respectively.
 pub(crate) const EVE: &str = "eve@example.org";
 pub(crate) const ADA: &str = "ada@example.org";
 pub(crate) const BOB: &str = "bob@example.org";
 
 /// An ownership table that the test controls. Accounts without an entry are owned locally.
-pub(crate) struct Told {
-    owners: Mutex<BTreeMap<AccountId, Owner>>,
+pub(crate) struct ScriptedOwners {
+    owners: Mutex<BTreeMap<AccountId, OwnerNode>>,
     version: watch::Sender<u64>,
-    when_asked: Mutex<Option<(AccountId, Happening)>>,
+    when_asked: Mutex<Option<(AccountId, LookupHook)>>,
 }
 
-type Happening = Box<dyn FnOnce() + Send>;
+type LookupHook = Box<dyn FnOnce() + Send>;
 
-impl Told {
+impl ScriptedOwners {
     pub(crate) fn new() -> Arc<Self> {
         Arc::new(Self {
             owners: Mutex::default(),
@@ -46,37 +46,37 @@ impl Told {
         })
     }
 
-    pub(crate) fn set(&self, user: &str, owner: Owner) {
+    pub(crate) fn set(&self, user: &str, owner: OwnerNode) {
         let next = *self.version.borrow() + 1;
         self.set_at(user, owner, next);
     }
 
     /// Runs the callback once, during this node's next lookup of the account's owner.
-    pub(crate) fn when_asked(&self, user: &str, happening: impl FnOnce() + Send + 'static) {
+    pub(crate) fn on_next_lookup(&self, user: &str, happening: impl FnOnce() + Send + 'static) {
         *self.when_asked.lock().unwrap() = Some((account(user), Box::new(happening)));
     }
 
     /// Sets the account's owner and the table's version.
-    pub(crate) fn set_at(&self, user: &str, owner: Owner, version: u64) {
+    pub(crate) fn set_at(&self, user: &str, owner: OwnerNode, version: u64) {
         self.owners.lock().unwrap().insert(account(user), owner);
         self.version.send_replace(version);
     }
 }
 
-impl Owners for Told {
-    fn owner(&self, account: AccountId) -> Owner {
+impl OwnershipMap for ScriptedOwners {
+    fn owner(&self, account: AccountId) -> OwnerNode {
         let happening = self.when_asked.lock().unwrap().take_if(|(wanted, _)| *wanted == account);
         if let Some((_, happening)) = happening {
             happening();
         }
-        self.owners.lock().unwrap().get(&account).copied().unwrap_or(Owner::Here)
+        self.owners.lock().unwrap().get(&account).copied().unwrap_or(OwnerNode::Here)
     }
 
     fn version(&self) -> watch::Receiver<u64> {
         self.version.subscribe()
     }
 
-    fn wanted(&self, _account: AccountId) {}
+    fn request_ownership(&self, _account: AccountId) {}
 }
 
 pub(crate) fn account(user: &str) -> AccountId {
@@ -84,14 +84,14 @@ pub(crate) fn account(user: &str) -> AccountId {
 }
 
 /// An in-process node. Dropping it simulates a crash: its connections close without a goodbye.
-pub(crate) struct OneNode {
+pub(crate) struct InProcessNode {
     runtime: Option<Runtime>,
     pub(crate) node: Option<Node>,
-    pub(crate) told: Arc<Told>,
+    pub(crate) told: Arc<ScriptedOwners>,
     directory: Option<TempDir>,
 }
 
-impl Drop for OneNode {
+impl Drop for InProcessNode {
     fn drop(&mut self) {
         if let Some(runtime) = self.runtime.take() {
             runtime.shutdown_background();
@@ -101,8 +101,8 @@ impl Drop for OneNode {
     }
 }
 
-impl OneNode {
-    fn start(site: &Site, id: u8, peers: &[(u8, SocketAddr)]) -> Self {
+impl InProcessNode {
+    fn start(site: &SharedFixtures, id: u8, peers: &[(u8, SocketAddr)]) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let at = directory.path();
         let mut config = configuration(&site.ca, id, at);
@@ -115,8 +115,8 @@ impl OneNode {
         }
         prepare_directories(&config, None).unwrap();
         let sockets = Sockets::bind(&config, None).unwrap();
-        let told = Told::new();
-        let owners: Arc<dyn Owners> = told.clone();
+        let told = ScriptedOwners::new();
+        let owners: Arc<dyn OwnershipMap> = told.clone();
         Self::run(config, sockets, Ownership::Told(owners), told, directory)
     }
 
@@ -136,7 +136,7 @@ impl OneNode {
         configure(&mut config);
         prepare_directories(&config, None).unwrap();
         let sockets = Sockets::bind(&config, None).unwrap();
-        Self::run(config, sockets, Ownership::OfMembers, Told::new(), directory)
+        Self::run(config, sockets, Ownership::OfMembers, ScriptedOwners::new(), directory)
     }
 
     /// Like `alone_on`, but reuses the directory of an earlier node.
@@ -145,14 +145,14 @@ impl OneNode {
         let fs = fs(&config.mail.root);
         prepare_directories(&config, None).unwrap();
         let sockets = Sockets::bind(&config, None).unwrap();
-        Self::run_on(fs, config, sockets, Ownership::OfMembers, Told::new(), directory)
+        Self::run_on(fs, config, sockets, Ownership::OfMembers, ScriptedOwners::new(), directory)
     }
 
     pub(crate) fn run(
         config: Config,
         sockets: Sockets,
         ownership: Ownership,
-        told: Arc<Told>,
+        told: Arc<ScriptedOwners>,
         directory: TempDir,
     ) -> Self {
         Self::run_on(Arc::new(DiskFs::new()), config, sockets, ownership, told, directory)
@@ -163,7 +163,7 @@ impl OneNode {
         config: Config,
         sockets: Sockets,
         ownership: Ownership,
-        told: Arc<Told>,
+        told: Arc<ScriptedOwners>,
         directory: TempDir,
     ) -> Self {
         let runtime = Runtime::new().unwrap();
@@ -177,7 +177,7 @@ impl OneNode {
         self.directory.take().unwrap()
     }
 
-    pub(crate) fn running(&self) -> &Running {
+    pub(crate) fn running(&self) -> &NodeContext {
         &self.node.as_ref().unwrap().running
     }
 
@@ -198,26 +198,26 @@ impl OneNode {
     /// Returns an IMAP client that is logged in as `user`.
     pub(crate) fn imap(&self, user: &str) -> Client {
         let mut client = self.client("imap");
-        client.hear("* OK ");
-        client.say(&format!("in LOGIN {user} secret"));
-        client.hear("in OK [CAPABILITY IMAP4rev1 ");
+        client.read_until("* OK ");
+        client.send_line(&format!("in LOGIN {user} secret"));
+        client.read_until("in OK [CAPABILITY IMAP4rev1 ");
         client
     }
 
     pub(crate) fn pop3(&self, user: &str) -> Client {
         let mut client = self.client("pop3");
-        client.hear("+OK ");
-        client.say(&format!("USER {user}"));
-        client.hear("+OK ");
-        client.say("PASS secret");
+        client.read_until("+OK ");
+        client.send_line(&format!("USER {user}"));
+        client.read_until("+OK ");
+        client.send_line("PASS secret");
         client
     }
 
-    pub(crate) fn live(&self) -> Vec<roost::live::Who> {
+    pub(crate) fn live(&self) -> Vec<roost::live::LiveSessionInfo> {
         self.node.as_ref().unwrap().running.services.live.list()
     }
 
-    pub(crate) fn metric(&self, line: &str) -> bool {
+    pub(crate) fn has_metric(&self, line: &str) -> bool {
         self.node.as_ref().unwrap().running.metrics_text().contains(line)
     }
 
@@ -228,7 +228,7 @@ impl OneNode {
     }
 }
 
-pub(crate) fn configuration(ca: &Pair, id: u8, at: &Path) -> Config {
+pub(crate) fn configuration(ca: &CertificateAndKey, id: u8, at: &Path) -> Config {
     let issued = pki::issue(ca, &PeerIdentity { site: "a".into(), node: id }, &[]).unwrap();
     for (name, text) in
         [("ca.pem", &ca.certificate), ("node.pem", &issued.certificate), ("node.key", &issued.key)]
@@ -249,25 +249,25 @@ pub(crate) fn configuration(ca: &Pair, id: u8, at: &Path) -> Config {
 
 /// Three nodes with scripted ownership. Node 1 is the edge node, which proxies to the other two.
 pub(crate) struct World {
-    _site: Site,
-    pub(crate) edge: OneNode,
-    pub(crate) two: OneNode,
-    pub(crate) three: OneNode,
+    _site: SharedFixtures,
+    pub(crate) edge: InProcessNode,
+    pub(crate) two: InProcessNode,
+    pub(crate) three: InProcessNode,
 }
 
 /// The CA and spool that the nodes share. Each node has its own mail tree, so that a test can see which one
 /// stored a message.
-struct Site {
-    ca: Pair,
+struct SharedFixtures {
+    ca: CertificateAndKey,
     spool: TempDir,
 }
 
 pub(crate) fn world() -> World {
-    let site = Site { ca: pki::make_ca().unwrap(), spool: tempfile::tempdir().unwrap() };
-    let (two, three) = (OneNode::start(&site, 2, &[]), OneNode::start(&site, 3, &[]));
-    let edge = OneNode::start(&site, 1, &[(2, two.address("peer")), (3, three.address("peer"))]);
-    edge.told.set(ADA, Owner::Node(2));
-    edge.told.set(BOB, Owner::Node(3));
+    let site = SharedFixtures { ca: pki::make_ca().unwrap(), spool: tempfile::tempdir().unwrap() };
+    let (two, three) = (InProcessNode::start(&site, 2, &[]), InProcessNode::start(&site, 3, &[]));
+    let edge = InProcessNode::start(&site, 1, &[(2, two.address("peer")), (3, three.address("peer"))]);
+    edge.told.set(ADA, OwnerNode::Node(2));
+    edge.told.set(BOB, OwnerNode::Node(3));
     World { _site: site, edge, two, three }
 }
 
@@ -280,11 +280,11 @@ pub(crate) struct Client {
 impl Client {
     pub(crate) fn connect(address: SocketAddr) -> Self {
         let stream = TcpStream::connect(address).unwrap();
-        stream.set_read_timeout(Some(WITHIN)).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         Self { stream, heard: Vec::new() }
     }
 
-    pub(crate) fn say(&mut self, line: &str) {
+    pub(crate) fn send_line(&mut self, line: &str) {
         self.send(format!("{line}\r\n").as_bytes());
     }
 
@@ -294,7 +294,7 @@ impl Client {
 
     /// Reads until a line starts with `wanted`, and returns everything up to the end of that line.
     #[track_caller]
-    pub(crate) fn hear(&mut self, wanted: &str) -> String {
+    pub(crate) fn read_until(&mut self, wanted: &str) -> String {
         loop {
             let mut from = 0;
             while let Some(end) = self.heard[from..].iter().position(|byte| *byte == b'\n') {
@@ -316,14 +316,14 @@ impl Client {
 
     /// Sends a line, and returns the response up to and including the line that starts with `wanted`.
     #[track_caller]
-    pub(crate) fn ask(&mut self, line: &str, wanted: &str) -> String {
-        self.say(line);
-        self.hear(wanted)
+    pub(crate) fn request(&mut self, line: &str, wanted: &str) -> String {
+        self.send_line(line);
+        self.read_until(wanted)
     }
 
     /// Returns all remaining input, up to the end of the connection.
     #[track_caller]
-    pub(crate) fn rest(&mut self) -> Vec<u8> {
+    pub(crate) fn read_rest(&mut self) -> Vec<u8> {
         let mut rest = std::mem::take(&mut self.heard);
         let mut buffer = [0; 65536];
         loop {
@@ -341,7 +341,7 @@ impl Client {
 pub(crate) fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
     let start = Instant::now();
     while !holds() {
-        assert!(start.elapsed() < WITHIN, "{what} did not come");
+        assert!(start.elapsed() < TIMEOUT, "{what} did not come");
         std::thread::sleep(Duration::from_millis(10));
     }
 }

@@ -23,10 +23,10 @@ fn rights_are_set_added_removed_and_shown_to_clients() {
     let anyone = json!({ "id": "anyone", "rights": ["lookup"], "taken_away": ["write", "post"] });
     assert_eq!([&shown[1], &shown[3]], [&anyone, &bob]);
 
-    let mut client = node.talk("imap");
-    client.hear("* OK ");
-    client.ask(&format!("a LOGIN {ADA} secret"), "a OK ");
-    let told = client.ask("b GETACL INBOX", "b OK ");
+    let mut client = node.connect("imap");
+    client.read_until("* OK ");
+    client.request(&format!("a LOGIN {ADA} secret"), "a OK ");
+    let told = client.request("b GETACL INBOX", "b OK ");
     let expected = "* ACL \"INBOX\" ada@example.org lrswipkxteacd $staff lrswipkxteacd -anyone wp anyone l bob@example.org lw\r\n";
     assert!(told.contains(expected), "{told}");
 
@@ -44,7 +44,7 @@ fn rights_are_set_added_removed_and_shown_to_clients() {
 }
 
 #[test]
-fn rights_that_cannot_be_are_refused_with_the_reason() {
+fn invalid_acl_commands_are_refused_with_a_reason() {
     let node = Node::start();
     let acl = |words: &[&str]| node.roost(&[&["acl", words[0], ADA], &words[1..]].concat());
     for words in [

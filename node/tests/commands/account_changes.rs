@@ -12,12 +12,12 @@ fn deliver(node: &Node, user: &str, subject: &str) {
     assert!(said.starts_with("250 "), "{said}");
 }
 
-fn both_with_a_message() -> Pair {
+fn pair_with_a_message() -> Pair {
     let sites = pair([("", ""), ("", "")]);
-    sites.a.wait_for_other(true);
-    sites.b.wait_for_other(true);
+    sites.a.wait_for_peers(true);
+    sites.b.wait_for_peers(true);
     deliver(&sites.a, ADA, "old");
-    eventually("b has it", || (sites.b.count_of(ADA) == 1).then_some(()));
+    eventually("b has it", || (sites.b.inbox_count(ADA) == 1).then_some(()));
     sites
 }
 
@@ -26,14 +26,14 @@ fn a_deleted_account_is_gone_and_its_name_can_be_used_again() {
     let mut node = Node::start();
     deliver(&node, ADA, "old");
     deliver(&node, GRACE, "other");
-    let mut client = node.talk("imap");
-    client.ask(&format!("a LOGIN {ADA} secret"), "a OK");
+    let mut client = node.connect("imap");
+    client.request(&format!("a LOGIN {ADA} secret"), "a OK");
     let uid_validity = |selected: String| -> u32 {
         selected.split("UIDVALIDITY ").nth(1).unwrap().split(']').next().unwrap().parse().unwrap()
     };
-    let before = uid_validity(client.ask("b SELECT INBOX", "b OK"));
+    let before = uid_validity(client.request("b SELECT INBOX", "b OK"));
     node.roost(&["account", "delete", ADA, "--yes"]).ok();
-    client.hear("* BYE");
+    client.read_until("* BYE");
     assert!(!node.path(HOME).exists());
     let listed = node.roost(&["account", "list", "--json"]).json();
     assert_eq!([&listed[0]["used"], &listed[1]["used"]], [false, true], "{listed}");
@@ -41,9 +41,9 @@ fn a_deleted_account_is_gone_and_its_name_can_be_used_again() {
     node.kill();
     node.start_again();
     assert_eq!([node.inbox_subjects(ADA), node.inbox_subjects(GRACE)], [["new"], ["other"]]);
-    let mut client = node.talk("imap");
-    client.ask(&format!("a LOGIN {ADA} secret"), "a OK");
-    assert!(uid_validity(client.ask("b SELECT INBOX", "b OK")) > before);
+    let mut client = node.connect("imap");
+    client.request(&format!("a LOGIN {ADA} secret"), "a OK");
+    assert!(uid_validity(client.request("b SELECT INBOX", "b OK")) > before);
 }
 
 #[test]
@@ -71,7 +71,7 @@ fn an_account_whose_home_or_user_is_gone_can_be_deleted() {
 
 #[test]
 fn a_deletion_reaches_the_other_site() {
-    let Pair { a, b, _pki } = both_with_a_message();
+    let Pair { a, b, _pki } = pair_with_a_message();
     let said = b.roost(&["account", "delete", ADA, "--yes", "--json"]).json();
     assert_eq!(said["pending_sites"], serde_json::json!([]));
     assert!(!a.path(HOME).exists() && !b.path(HOME).exists());
@@ -82,12 +82,12 @@ fn a_deletion_reaches_the_other_site() {
 
 #[test]
 fn a_site_that_was_cut_off_deletes_the_account_and_never_sends_old_mail_back() {
-    let Pair { mut a, mut b, _pki } = both_with_a_message();
+    let Pair { mut a, mut b, _pki } = pair_with_a_message();
     deliver(&b, GRACE, "old");
     b.roost(&["replication", "pause", "a"]).ok();
     deliver(&b, ADA, "old, and only at b");
     b.stop();
-    a.wait_for_other(false);
+    a.wait_for_peers(false);
     assert_eq!(a.roost(&["account", "delete", ADA, "--yes", "--json"]).json()["pending_sites"][0], "b");
     a.roost(&["account", "delete", GRACE, "--yes"]).ok();
     // Ada's name is reused for a new user, and Grace's is removed.
@@ -105,7 +105,7 @@ fn a_site_that_was_cut_off_deletes_the_account_and_never_sends_old_mail_back() {
 
 #[test]
 fn mail_that_reached_a_site_after_the_deletion_is_not_destroyed() {
-    let Pair { a, b, _pki } = both_with_a_message();
+    let Pair { a, b, _pki } = pair_with_a_message();
     a.roost(&["replication", "pause", "b"]).ok();
     a.roost(&["account", "delete", ADA, "--yes"]).ok();
     let second = || std::time::SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs();
@@ -117,12 +117,12 @@ fn mail_that_reached_a_site_after_the_deletion_is_not_destroyed() {
     let kept =
         std::process::Command::new("grep").args(["-rq", "for the successor"]).arg(b.path(HOME)).status();
     assert!(kept.unwrap().success());
-    assert_eq!(a.count_of(ADA), 0);
+    assert_eq!(a.inbox_count(ADA), 0);
 }
 
 #[test]
 fn a_renamed_account_keeps_its_uids_at_both_sites_and_frees_the_old_name() {
-    let Pair { a, mut b, _pki } = both_with_a_message();
+    let Pair { a, mut b, _pki } = pair_with_a_message();
     let status = |node: &Node, user: &str| node.roost(&["fetch", "--json", user, "uid guid", "all"]).json();
     let before = status(&a, ADA);
     deliver(&a, GRACE, "hers");
@@ -137,9 +137,9 @@ fn a_renamed_account_keeps_its_uids_at_both_sites_and_frees_the_old_name() {
     assert_eq!([status(&a, LOVELACE), status(&b, LOVELACE)], [before.clone(), before]);
     deliver(&b, LOVELACE, "more");
     deliver(&b, ADA, "for the new colleague");
-    eventually("a has both", || ((a.count_of(LOVELACE), a.count_of(ADA)) == (2, 1)).then_some(()));
+    eventually("a has both", || ((a.inbox_count(LOVELACE), a.inbox_count(ADA)) == (2, 1)).then_some(()));
     b.stop();
-    a.wait_for_other(false);
+    a.wait_for_peers(false);
     assert!(
         a.roost(&["account", "rename", LOVELACE, "byron@example.org"]).fails(75).contains("needs all sites")
     );
@@ -154,7 +154,7 @@ fn a_rename_moves_a_home_that_the_user_database_names() {
     deliver(&node, ADA, "old");
     node.roost(&["account", "rename", ADA, LOVELACE]).ok();
     assert_eq!(node.inbox_subjects(LOVELACE), ["old"]);
-    assert_eq!(node.count_of(ADA), 0);
+    assert_eq!(node.inbox_count(ADA), 0);
 }
 
 #[test]

@@ -5,7 +5,7 @@ use super::node::{ADA, GRACE, Node, run};
 const MESSAGE: &str = "Subject: one\r\n\r\nbody\r\n";
 
 #[test]
-fn without_a_node_a_command_asks_to_try_again() {
+fn a_command_fails_temporarily_if_no_node_is_running() {
     let said = run(&["who", "--socket", "/nowhere/admin.sock"], b"").fails(75);
     assert!(said.contains("no server is running"), "{said}");
     let said = run(&["who", "--config", "/nowhere/roost.toml"], b"").fails(78);
@@ -43,7 +43,7 @@ fn mailboxes_are_created_listed_renamed_subscribed_and_deleted() {
 }
 
 #[test]
-fn a_user_who_is_not_there_is_67() {
+fn an_unknown_user_gives_exit_code_67() {
     let node = Node::start();
     for words in [
         &["mailbox", "list", "ghost@example.org"][..],
@@ -69,7 +69,7 @@ fn a_user_who_is_not_there_is_67() {
 }
 
 #[test]
-fn status_counts_what_is_there() {
+fn mailbox_status_reports_counts_and_sizes() {
     let node = Node::start();
     node.save(ADA, "INBOX", MESSAGE);
     node.save(ADA, "INBOX", MESSAGE);
@@ -108,7 +108,7 @@ fn a_dump_has_the_shape_of_the_samples() {
 }
 
 #[test]
-fn verify_finds_a_message_that_was_changed_behind_our_back() {
+fn verify_detects_an_externally_modified_message() {
     let node = Node::start();
     node.save(ADA, "INBOX", MESSAGE);
     let sound = node.roost(&["verify", ADA]).ok();
@@ -142,7 +142,7 @@ fn find(directory: &std::path::Path, base: &str) -> Option<std::path::PathBuf> {
 }
 
 #[test]
-fn the_journal_is_shown_from_where_one_wants() {
+fn journal_show_starts_at_a_given_position() {
     let node = Node::start();
     node.save(ADA, "INBOX", MESSAGE);
     node.roost(&["flags", "add", ADA, "\\Seen", "all"]).ok();
@@ -167,7 +167,7 @@ fn the_journal_is_shown_from_where_one_wants() {
 }
 
 #[test]
-fn all_users_or_those_of_a_pattern_can_be_meant() {
+fn commands_accept_all_users_or_a_user_pattern() {
     let node = Node::start();
     node.save(ADA, "INBOX", MESSAGE);
     node.save(GRACE, "INBOX", MESSAGE);

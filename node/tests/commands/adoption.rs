@@ -7,19 +7,19 @@ use std::process::Command;
 use rpc::admin::{AdminClient, Event};
 use serde_json::Value;
 
-use super::former::{compare, leave, with};
-use super::node::{ADA, GRACE, Node, ROOST, Ran, eventually};
+use super::former::{assert_matches_sample, unpack_sample, with_sample};
+use super::node::{ADA, CliOutput, GRACE, Node, ROOST, eventually};
 use super::pair::{Pair, pair};
-use super::release::Dovecot;
+use super::release::OfflineDoveadm;
 
 const HOME: &str = "mail/example.org/ada";
 const MESSAGE: &str = "Subject: new\r\n\r\nnew\r\n";
 
-fn cut(file: &Path, length: u64) {
+fn truncate(file: &Path, length: u64) {
     std::fs::OpenOptions::new().write(true).open(file).unwrap().set_len(length).unwrap();
 }
 
-fn remove(directory: &Path, beginning: &str) {
+fn remove_by_prefix(directory: &Path, beginning: &str) {
     for file in std::fs::read_dir(directory).unwrap().map(Result::unwrap) {
         if file.file_name().to_str().unwrap().starts_with(beginning) {
             std::fs::remove_file(file.path()).unwrap();
@@ -32,7 +32,7 @@ fn mailbox<'a>(store: &'a Value, name: &str) -> &'a Value {
 }
 
 /// Returns the UID and body hash of each message in the mailbox.
-fn texts(store: &Value, name: &str) -> Vec<(u64, String)> {
+fn digests(store: &Value, name: &str) -> Vec<(u64, String)> {
     let text = |message: &Value| (message["uid"].as_u64().unwrap(), message["body_sha256"].to_string());
     mailbox(store, name)["msgs"].as_array().unwrap().iter().map(text).collect()
 }
@@ -42,39 +42,39 @@ fn dump(node: &Node) -> Value {
 }
 
 #[test]
-fn an_sdbox_whose_log_is_cut_keeps_every_file_and_gives_no_uid_again() {
+fn an_sdbox_with_a_truncated_log_keeps_every_file_and_reuses_no_uid() {
     for has_list in [true, false] {
-        let (node, expected) = with("sdbox");
+        let (node, expected) = with_sample("sdbox");
         let root = node.path(HOME).join("sdbox");
         let sent = root.join("mailboxes/Sent/dbox-Mails");
-        cut(&sent.join("dovecot.index.log"), 1002);
+        truncate(&sent.join("dovecot.index.log"), 1002);
         std::fs::remove_file(sent.join("u.12")).unwrap();
         if !has_list {
-            remove(&root, "dovecot.list.index");
+            remove_by_prefix(&root, "dovecot.list.index");
         }
         let dumped = dump(&node);
         assert_eq!(mailbox(&dumped, "Sent")["uidvalidity"], mailbox(&expected, "Sent")["uidvalidity"]);
-        assert_eq!(texts(&dumped, "Sent"), texts(&expected, "Sent")[..11]);
+        assert_eq!(digests(&dumped, "Sent"), digests(&expected, "Sent")[..11]);
         assert_eq!(node.save(ADA, "Sent", MESSAGE), if has_list { 13 } else { 12 + (1 << 20) });
         assert!(node.log().contains(&format!("File: {}.", sent.display())), "the log names it from the root");
     }
 }
 
 #[test]
-fn an_mdbox_whose_log_is_cut_gives_no_uid_to_another_message() {
+fn an_mdbox_with_a_truncated_log_reuses_no_uid() {
     for has_list in [true, false] {
-        let (node, expected) = with("mdbox");
+        let (node, expected) = with_sample("mdbox");
         let root = node.path(HOME).join("mdbox");
         let sent = root.join("mailboxes/Sent/dbox-Mails");
         // Remove the index snapshots, so that the log is the only source.
         for snapshot in ["dovecot.index", "dovecot.index.backup"] {
             std::fs::remove_file(sent.join(snapshot)).unwrap();
         }
-        cut(&sent.join("dovecot.index.log"), 1002);
+        truncate(&sent.join("dovecot.index.log"), 1002);
         if !has_list {
-            remove(&root, "dovecot.list.index");
+            remove_by_prefix(&root, "dovecot.list.index");
         }
-        let (ours, theirs) = (texts(&dump(&node), "Sent"), texts(&expected, "Sent"));
+        let (ours, theirs) = (digests(&dump(&node), "Sent"), digests(&expected, "Sent"));
         let uid_next = mailbox(&expected, "Sent")["uidnext"].as_u64().unwrap();
         assert!(ours.iter().all(|message| message.0 >= uid_next || theirs.contains(message)), "{ours:?}");
         assert!(theirs.iter().all(|(_, text)| ours.iter().any(|(_, ours)| ours == text)), "{ours:?}");
@@ -83,19 +83,19 @@ fn an_mdbox_whose_log_is_cut_gives_no_uid_to_another_message() {
 }
 
 #[test]
-fn two_sites_that_both_find_an_inbox_without_its_index_keep_its_uids_and_go_on_far_above() {
+fn two_sites_adopting_an_inbox_without_an_index_keep_its_uids_and_leave_a_gap() {
     let Pair { a, b, _pki } = pair([("", ""), ("", "")]);
     b.roost(&["replication", "pause", "a"]).ok();
-    a.wait_for_other(false);
-    let old = texts(&leave("sdbox-no-index", &a, "ada")["before_damage"], "INBOX");
-    leave("sdbox-no-index", &b, "ada");
+    a.wait_for_peers(false);
+    let old = digests(&unpack_sample("sdbox-no-index", &a, "ada")["before_damage"], "INBOX");
+    unpack_sample("sdbox-no-index", &b, "ada");
     for site in [&a, &b] {
-        assert_eq!(texts(&dump(site), "INBOX"), old);
+        assert_eq!(digests(&dump(site), "INBOX"), old);
     }
     b.roost(&["replication", "resume", "a"]).ok();
     assert!(b.deliver_to(ADA, "new").starts_with("250 "));
     let all = eventually("both have the new message", || {
-        let [here, there] = [&a, &b].map(|site| texts(&dump(site), "INBOX"));
+        let [here, there] = [&a, &b].map(|site| digests(&dump(site), "INBOX"));
         (here == there && here.len() == old.len() + 1).then_some(here)
     });
     assert!(all.starts_with(&old) && all[old.len()].0 > 1 << 20, "{all:?}");
@@ -109,21 +109,21 @@ fn restart(node: &mut Node, location: Option<&str>) {
 }
 
 #[test]
-fn stores_are_served_where_mail_location_says_and_stay_there_without_it() {
+fn stores_are_found_through_mail_location_and_still_served_after_it_is_unset() {
     for (sample, from, to, location) in [
         ("maildir", "Maildir", "example.org/ada/post", "maildir:~/post"),
         ("maildir-fs-layout", "mail", "example.org/ada/Maildir", "maildir:~/Maildir:LAYOUT=fs"),
         ("mdbox", "mdbox", "example.org/ada/old/box", "mdbox:%h/old/box:ALT=~/alt"),
         ("sdbox", "sdbox", "boxes/ada", "sdbox:ROOT/boxes/%n:ALT=ROOT/%d/%n/alt"),
     ] {
-        let (mut node, expected) = with(sample);
+        let (mut node, expected) = with_sample(sample);
         let (root, to) = (node.path("mail"), node.path("mail").join(to));
         std::fs::create_dir_all(to.parent().unwrap()).unwrap();
         std::fs::rename(node.path(HOME).join(from), &to).unwrap();
-        remove(&to, "dbox-alt-root");
+        remove_by_prefix(&to, "dbox-alt-root");
         restart(&mut node, Some(&location.replace("ROOT", root.to_str().unwrap())));
         node.roost(&["adopt", to.to_str().unwrap(), "--user", ADA]).ok();
-        compare(sample, &node, &expected);
+        assert_matches_sample(sample, &node, &expected);
         node.save(ADA, "Sent", MESSAGE);
         // A user without a store at that location gets a new one in the default place.
         assert_eq!(node.save(GRACE, "INBOX", MESSAGE), 1);
@@ -132,23 +132,23 @@ fn stores_are_served_where_mail_location_says_and_stay_there_without_it() {
             sample != "maildir" || !node.path(HOME).join("Maildir").exists(),
             "a Maildir++ is served itself"
         );
-        let before = texts(&dump(&node), "Sent");
+        let before = digests(&dump(&node), "Sent");
         restart(&mut node, None);
-        assert_eq!(texts(&dump(&node), "Sent"), before, "{sample}");
+        assert_eq!(digests(&dump(&node), "Sent"), before, "{sample}");
         node.roost(&["verify", ADA]).ok();
     }
 }
 
 #[test]
-fn an_account_whose_store_is_not_mounted_any_more_is_unavailable_and_whole_when_it_is_again() {
+fn an_account_is_unavailable_while_its_store_is_unmounted_and_intact_afterwards() {
     for (sample, from, more) in [("maildir", "Maildir", ""), ("mdbox", "mdbox", ":ALT=~/alt")] {
-        let (mut node, expected) = with(sample);
+        let (mut node, expected) = with_sample(sample);
         let (point, away) = (node.path("mail/ada"), node.path("mail/away"));
         std::fs::rename(node.path(HOME).join(from), &point).unwrap();
-        remove(&point, "dbox-alt-root");
+        remove_by_prefix(&point, "dbox-alt-root");
         let location = format!("{sample}:{}/%n{more}", node.path("mail").display());
         restart(&mut node, Some(&location));
-        compare(sample, &node, &expected);
+        assert_matches_sample(sample, &node, &expected);
         node.stop();
         std::fs::rename(&point, &away).unwrap();
         node.start_again();
@@ -165,39 +165,39 @@ fn an_account_whose_store_is_not_mounted_any_more_is_unavailable_and_whole_when_
         std::fs::remove_dir(&point).expect("nothing was written there");
         std::fs::rename(&away, &point).unwrap();
         restart(&mut node, None);
-        compare(sample, &node, &expected);
+        assert_matches_sample(sample, &node, &expected);
     }
 }
 
 #[test]
-fn an_account_that_has_begun_stays_with_its_store_when_mail_location_names_another() {
+fn an_existing_account_keeps_its_store_when_mail_location_names_another() {
     let mut node = Node::start();
     node.save(ADA, "INBOX", MESSAGE);
-    let before = texts(&dump(&node), "INBOX");
+    let before = digests(&dump(&node), "INBOX");
     node.stop();
-    leave("maildir", &node, "old");
+    unpack_sample("maildir", &node, "old");
     std::fs::rename(node.path("mail/example.org/old/Maildir"), node.path(HOME).join("post")).unwrap();
     restart(&mut node, Some("maildir:~/post"));
-    assert_eq!(texts(&dump(&node), "INBOX"), before);
+    assert_eq!(digests(&dump(&node), "INBOX"), before);
 }
 
 #[test]
-fn of_two_old_stores_mail_location_chooses() {
-    let (mut node, expected) = with("mdbox");
-    leave("maildir-fs-layout", &node, "ada");
+fn mail_location_chooses_between_two_legacy_stores() {
+    let (mut node, expected) = with_sample("mdbox");
+    unpack_sample("maildir-fs-layout", &node, "ada");
     assert!(node.roost(&["dump", ADA]).fails(75).contains("there is mail in"));
     restart(&mut node, Some("mdbox:~/mdbox"));
-    compare("mdbox", &node, &expected);
+    assert_matches_sample("mdbox", &node, &expected);
 }
 
 #[test]
-fn adopt_and_release_take_relative_paths_at_a_node_that_was_started_with_those() {
-    let (mut node, expected) = with("sdbox");
+fn adopt_and_release_accept_relative_paths_on_a_node_started_with_relative_paths() {
+    let (mut node, expected) = with_sample("sdbox");
     node.stop();
     node.start_again_from_within();
     let roost = |words: &[&str]| {
         let mut command = Command::new(ROOST);
-        Ran::from(
+        CliOutput::from(
             command.current_dir(node.path("run")).args(["--socket", "admin"]).args(words).output().unwrap(),
         )
     };
@@ -211,7 +211,7 @@ fn adopt_and_release_take_relative_paths_at_a_node_that_was_started_with_those()
     }
     assert!(!node.path(HOME).join(".roost").exists(), "nothing was done");
     assert!(roost(&["adopt", &store, "--user", ADA]).ok().contains("Clients find this as it was"));
-    compare("sdbox", &node, &expected);
+    assert_matches_sample("sdbox", &node, &expected);
     roost(&["release", ADA, "--to", "sdbox", "sdbox"]).ok();
     assert!(node.path("run/sdbox/mailboxes/Sent").exists());
     assert!(
@@ -220,8 +220,8 @@ fn adopt_and_release_take_relative_paths_at_a_node_that_was_started_with_those()
 }
 
 #[test]
-fn adopt_says_how_far_it_has_come() {
-    let (node, expected) = with("mdbox");
+fn adopt_reports_its_progress() {
+    let (node, expected) = with_sample("mdbox");
     let total = expected["mailboxes"]
         .as_array()
         .unwrap()
@@ -252,7 +252,7 @@ fn mbox(file: &Path, uid_validity: u32) {
 }
 
 #[test]
-fn adopt_copies_an_mbox_under_its_numbers_unless_they_would_lower_those_of_inbox() {
+fn adopting_an_mbox_keeps_its_uids_unless_the_inbox_uidvalidity_would_decrease() {
     let node = Node::start();
     let (file, folders) = (node.path("spool"), node.path("folders"));
     mbox(&file, 1_700_000_000);
@@ -264,7 +264,7 @@ fn adopt_copies_an_mbox_under_its_numbers_unless_they_would_lower_those_of_inbox
     assert!(!node.path(HOME).exists(), "nothing was done");
     let numbers = |user: &str, name: &str| {
         let dumped = node.roost(&["dump", user]).json();
-        let (mailbox, messages) = (mailbox(&dumped, name), texts(&dumped, name));
+        let (mailbox, messages) = (mailbox(&dumped, name), digests(&dumped, name));
         assert_eq!((messages.len(), &mailbox["msgs"][0]["flags"][0]), (1, &"\\Seen".into()));
         (mailbox["uidvalidity"].as_u64().unwrap(), messages[0].0)
     };
@@ -279,14 +279,14 @@ fn adopt_copies_an_mbox_under_its_numbers_unless_they_would_lower_those_of_inbox
 }
 
 #[test]
-fn verify_names_what_a_store_had_lost_before_it_was_taken_over_until_that_is_accepted() {
+fn verify_reports_damage_from_before_adoption_until_the_loss_is_accepted() {
     let (inbox, storage) = ("sdbox/mailboxes/INBOX/dbox-Mails/u.9", "mdbox/storage/m.11");
     for (sample, file, named, what) in [
         ("mdbox-torn-log", storage, "INBOX, UID 7", "it is missing"),
         ("sdbox-truncated-u-file", inbox, "INBOX, UID 9", "its end was cut off"),
         ("mdbox-truncated-m-file", storage, "Projects/2025/Q1, UID 11", "its end was cut off"),
     ] {
-        let (mut node, _) = with(sample);
+        let (mut node, _) = with_sample(sample);
         let file = node.path(HOME).join(file);
         if !sample.contains("truncated") {
             std::fs::remove_file(&file).unwrap();
@@ -301,7 +301,7 @@ fn verify_names_what_a_store_had_lost_before_it_was_taken_over_until_that_is_acc
         node.roost(&["account", "accept-loss", ADA, "--yes"]).ok();
         node.roost(&["verify", ADA]).ok();
         let name = named.split_once(',').unwrap().0;
-        assert_eq!(texts(&dump(&node), name), texts(&before, name), "no message goes for it");
+        assert_eq!(digests(&dump(&node), name), digests(&before, name), "no message goes for it");
     }
 }
 
@@ -312,9 +312,9 @@ const FILES: [(&str, &str, &str, u64); 2] = [
 ];
 
 #[test]
-fn a_message_that_was_gone_before_its_store_was_taken_over_stays_listed_until_that_is_accepted() {
+fn a_message_missing_at_adoption_stays_listed_until_the_loss_is_accepted() {
     for (sample, file, name, uid) in FILES {
-        let (mut node, expected) = with(sample);
+        let (mut node, expected) = with_sample(sample);
         let (path, aside) = (node.path(HOME).join(file), node.path("aside"));
         std::fs::rename(&path, &aside).unwrap();
         let listed = |store: &Value| -> Vec<_> {
@@ -326,29 +326,29 @@ fn a_message_that_was_gone_before_its_store_was_taken_over_stays_listed_until_th
         // Restoring the file does not help, because nothing can confirm that it holds the original message.
         std::fs::rename(&aside, &path).unwrap();
         restart(&mut node, None);
-        let mut client = node.talk("imap");
-        client.ask(&format!("a LOGIN {ADA} secret\r\nb EXAMINE {name}"), "b OK ");
-        client.ask(&format!("c UID FETCH {uid} (BODY[])"), "c NO ");
-        client.ask("d UID FETCH 1:* (FLAGS)", "d OK ");
+        let mut client = node.connect("imap");
+        client.request(&format!("a LOGIN {ADA} secret\r\nb EXAMINE {name}"), "b OK ");
+        client.request(&format!("c UID FETCH {uid} (BODY[])"), "c NO ");
+        client.request("d UID FETCH 1:* (FLAGS)", "d OK ");
         let verified = node.roost(&["verify", ADA, "--repair"]);
         let is_named =
             |line: &str| line.contains(&format!("{name}, UID {uid}: ")) && line.contains(&file[6..]);
         assert!(verified.code == 65 && verified.stdout.lines().any(is_named), "{verified:?}");
-        let mut whole = texts(&dump(&node), name);
+        let mut whole = digests(&dump(&node), name);
         whole.retain(|(_, text)| text != "null");
         node.roost(&["account", "accept-loss", ADA, "--yes"]).ok();
         node.roost(&["purge", ADA]).ok();
         node.roost(&["verify", ADA]).ok();
-        assert_eq!(texts(&dump(&node), name), whole);
+        assert_eq!(digests(&dump(&node), name), whole);
     }
 }
 
 #[test]
-fn a_message_that_was_gone_has_the_size_and_the_date_that_dovecots_cache_has() {
-    let (node, _) = with("sdbox");
+fn a_missing_message_gets_its_size_and_date_from_dovecots_cache() {
+    let (node, _) = with_sample("sdbox");
     let (before, store) = (dump(&node), node.path("mail/example.org/grace/sdbox"));
     node.roost(&["release", ADA, "--to", "sdbox", store.to_str().unwrap()]).ok();
-    let Some(dovecot) = Dovecot::over("sdbox", &store) else { return };
+    let Some(dovecot) = OfflineDoveadm::over("sdbox", &store) else { return };
     let cached = "mail_always_cache_fields=size.virtual date.received";
     dovecot.run(&["-o", cached, "fetch", "size.virtual date.received", "mailbox", "INBOX"]);
     std::fs::remove_file(store.join("mailboxes/INBOX/dbox-Mails/u.9")).unwrap();
@@ -360,41 +360,42 @@ fn a_message_that_was_gone_has_the_size_and_the_date_that_dovecots_cache_has() {
 }
 
 #[test]
-fn a_gone_message_that_another_site_could_not_know_for_its_own_is_not_shown_beside_that() {
+fn a_missing_message_that_the_peer_cannot_match_is_not_listed_twice() {
     let Pair { a, b, _pki } = pair([("", ""), ("", "")]);
     b.roost(&["replication", "pause", "a"]).ok();
-    a.wait_for_other(false);
-    let expected = leave("mdbox-migrated", &a, "ada");
-    leave("mdbox-migrated", &b, "ada");
+    a.wait_for_peers(false);
+    let expected = unpack_sample("mdbox-migrated", &a, "ada");
+    unpack_sample("mdbox-migrated", &b, "ada");
     std::fs::remove_file(a.path(HOME).join("mdbox/storage/m.1")).unwrap();
     assert_eq!([&a, &b].map(|site| site.roost(&["verify", ADA]).code), [65, 0]);
     b.roost(&["replication", "resume", "a"]).ok();
-    let hashes = |store: &Value| texts(store, "INBOX").into_iter().map(|(_, text)| text).collect::<Vec<_>>();
+    let hashes =
+        |store: &Value| digests(store, "INBOX").into_iter().map(|(_, text)| text).collect::<Vec<_>>();
     eventually("both have each once", || {
         [&a, &b].iter().all(|site| hashes(&dump(site)) == hashes(&expected)).then_some(())
     });
 }
 
 #[test]
-fn what_one_sites_mdbox_had_lost_comes_from_the_other_though_that_is_taken_over_later() {
+fn a_damaged_mdbox_is_repaired_from_a_peer_that_adopts_its_copy_later() {
     let [_, (sample, file, name, _)] = FILES;
     for is_gone in [true, false] {
         let Pair { a, b, _pki } = pair([("", ""), ("", "")]);
         b.roost(&["replication", "pause", "a"]).ok();
-        a.wait_for_other(false);
-        let (expected, file) = (leave(sample, &a, "ada"), a.path(HOME).join(file));
-        leave(sample, &b, "ada");
+        a.wait_for_peers(false);
+        let (expected, file) = (unpack_sample(sample, &a, "ada"), a.path(HOME).join(file));
+        unpack_sample(sample, &b, "ada");
         if is_gone {
             std::fs::remove_file(&file).unwrap()
         } else {
-            cut(&file, file.metadata().unwrap().len() * 2 / 3)
+            truncate(&file, file.metadata().unwrap().len() * 2 / 3)
         }
         assert_eq!([&a, &b].map(|site| site.roost(&["verify", ADA]).code), [65, 0], "{sample}");
         b.roost(&["replication", "resume", "a"]).ok();
         eventually("site a is whole", || (a.roost(&["verify", ADA, "--repair"]).code == 0).then_some(()));
         b.roost(&["verify", ADA]).ok();
         for site in [&a, &b] {
-            assert_eq!(texts(&dump(site), name), texts(&expected, name), "{sample}, {is_gone}");
+            assert_eq!(digests(&dump(site), name), digests(&expected, name), "{sample}, {is_gone}");
         }
     }
 }

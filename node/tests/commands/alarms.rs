@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use super::behind::send_hollow;
-use super::clock::Clock;
+use super::behind::replicate_without_body;
+use super::clock::FakeWallClock;
 use super::node::{ADA, Node, eventually};
 use super::pair::{Pair, pair};
 
@@ -31,10 +31,10 @@ impl Node {
 }
 
 #[test]
-fn a_site_whose_clock_is_more_than_five_seconds_ahead_is_told_of_at_the_other() {
+fn a_peer_clock_more_than_five_seconds_ahead_raises_an_alarm() {
     const AHEAD: &str = "another site's clock is ahead of this node's";
     let Pair { a, mut b, _pki } = pair([("", ""), ("", "")]);
-    let Some(clock) = Clock::of(&mut b) else { return };
+    let Some(clock) = FakeWallClock::attach(&mut b) else { return };
     // Heartbeat latency can make the measured skew too small, but never too large.
     let is_measured = |seconds: u32| {
         clock.set_ahead(Duration::from_secs(seconds.into()));
@@ -54,11 +54,11 @@ fn a_site_whose_clock_is_more_than_five_seconds_ahead_is_told_of_at_the_other() 
 }
 
 #[test]
-fn a_site_that_has_lacked_a_change_for_a_day_is_told_of_each_day() {
+fn a_peer_that_lags_for_days_raises_an_alarm_each_day() {
     const DAYS: &str = "a peer site is a day or more behind";
     let Pair { mut a, mut b, _pki } = pair([("", ""), ("", "")]);
     b.kill();
-    let Some(clock) = Clock::of(&mut a) else { return };
+    let Some(clock) = FakeWallClock::attach(&mut a) else { return };
     assert!(a.deliver_to(ADA, "one").starts_with("250 "));
     let lag_s = || a.metric("roost_replication_lag_seconds", "site=b");
     eventually("site b is behind", || (lag_s() > 0.0).then_some(()));
@@ -75,15 +75,15 @@ fn a_site_that_has_lacked_a_change_for_a_day_is_told_of_each_day() {
 
 /// The node checks every ten seconds, and this test needs two checks.
 #[test]
-fn a_message_whose_bytes_have_not_come_for_ten_minutes_is_told_of() {
-    const HOLLOW: &str = "message bodies from a peer site have been pending for more than ten minutes";
+fn a_body_pending_for_ten_minutes_raises_an_alarm() {
+    const PENDING: &str = "message bodies from a peer site have been pending for more than ten minutes";
     let Pair { mut a, b, _pki } = pair([("", ""), ("", "")]);
-    let Some(clock) = Clock::of(&mut a) else { return };
-    send_hollow(&a, &b);
-    assert_eq!(a.alarms(HOLLOW), [""; 0]);
+    let Some(clock) = FakeWallClock::attach(&mut a) else { return };
+    replicate_without_body(&a, &b);
+    assert_eq!(a.alarms(PENDING), [""; 0]);
     clock.set_ahead(Duration::from_secs(601));
     assert!(a.metric("roost_replication_hollow_seconds", "") > 600.0);
-    assert!(a.wait_for_alarm(HOLLOW, 1).contains(ADA));
+    assert!(a.wait_for_alarm(PENDING, 1).contains(ADA));
     b.roost(&["expunge", ADA, "mailbox", "INBOX", "all"]).ok();
     let is_over = || a.log().contains("no message bodies are overdue any longer");
     eventually("it is said to be over", || is_over().then_some(()));

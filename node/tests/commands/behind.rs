@@ -8,7 +8,7 @@ const CAUGHT_UP: &str = "another site has caught up";
 const MESSAGES: usize = 40;
 
 impl Node {
-    fn of_site_b(&self, number: &str) -> f64 {
+    fn site_b_metric(&self, number: &str) -> f64 {
         self.metric(&format!("roost_replication_{number}"), "site=b")
     }
 }
@@ -16,51 +16,51 @@ impl Node {
 /// Takes over a minute, because that is the alarm's threshold.
 #[test]
 #[ignore = "soak: waits for an alarm that takes a minute"]
-fn a_site_is_late_after_a_minute_and_has_caught_up_when_it_has_everything() {
+fn the_lag_alarm_fires_after_a_minute_and_clears_when_the_peer_catches_up() {
     let Pair { a, b, _pki } = pair([("", ""), ("", "")]);
-    a.wait_for_other(true);
+    a.wait_for_peers(true);
     assert!(a.deliver_to(ADA, "before").starts_with("250 "));
-    eventually("both have it", || (b.count_of(ADA) == 1).then_some(()));
+    eventually("both have it", || (b.inbox_count(ADA) == 1).then_some(()));
     b.roost(&["replication", "pause", "a"]).ok();
-    a.wait_for_other(false);
+    a.wait_for_peers(false);
     for number in 0..MESSAGES {
         assert!(a.deliver_to(ADA, &format!("m{number}")).starts_with("250 "));
     }
     let half = eventually("half of the time is over", || {
-        let status = a.other_site();
+        let status = a.peer_status();
         (status["lag_seconds"].as_f64()? > 30.0).then_some(status)
     });
     assert_eq!(half["behind"][0]["user"], ADA);
     assert!(half["behind"][0]["changes"].as_u64().unwrap() >= MESSAGES as u64, "{half}");
     assert!(!a.log().contains(LATE));
     eventually("it is late", || a.log().contains(LATE).then_some(()));
-    assert!(a.of_site_b("lag_seconds") > 60.0);
-    assert_eq!(a.of_site_b("accounts_behind"), 1.0);
+    assert!(a.site_b_metric("lag_seconds") > 60.0);
+    assert_eq!(a.site_b_metric("accounts_behind"), 1.0);
     let waiting = ["accounts_behind", "lag_seconds"]
         .map(|number| a.metric(&format!("roost_replication_level_{number}"), "site=b level=waiting"));
     assert!(waiting[0] == 1.0 && waiting[1] > 60.0, "{waiting:?}");
-    assert_eq!(a.other_site()["levels"][0]["level"], "waiting");
-    assert!(a.of_site_b("changes_behind") >= MESSAGES as f64);
+    assert_eq!(a.peer_status()["levels"][0]["level"], "waiting");
+    assert!(a.site_b_metric("changes_behind") >= MESSAGES as f64);
 
     b.roost(&["replication", "resume", "a"]).ok();
     eventually("it has caught up", || a.log().contains(CAUGHT_UP).then_some(()));
-    assert_eq!(b.count_of(ADA), MESSAGES + 1, "nothing is missing any more");
+    assert_eq!(b.inbox_count(ADA), MESSAGES + 1, "nothing is missing any more");
     eventually("the numbers say so", || {
-        (a.of_site_b("accounts_behind") == 0.0 && a.of_site_b("changes_behind") == 0.0).then_some(())
+        (a.site_b_metric("accounts_behind") == 0.0 && a.site_b_metric("changes_behind") == 0.0).then_some(())
     });
     assert_eq!([LATE, CAUGHT_UP].map(|line| a.log().matches(line).count()), [1, 1], "each is said once");
-    assert!(a.of_site_b("sent_operations_total") > MESSAGES as f64);
+    assert!(a.site_b_metric("sent_operations_total") > MESSAGES as f64);
     let sent = |class| a.metric("roost_replication_sent_bytes_total", &format!("site=b class={class}"));
     assert!(sent("fresh") + sent("bulk") > (MESSAGES * "Subject: m0\r\n\r\nhello\r\n".len()) as f64);
-    assert!(a.of_site_b("round_trip_seconds") > 0.0);
+    assert!(a.site_b_metric("round_trip_seconds") > 0.0);
 }
 
 #[test]
-fn after_a_restart_nobody_is_said_to_be_behind_or_not_before_all_accounts_were_looked_at() {
+fn after_a_restart_lag_is_reported_as_unknown_until_all_accounts_are_scanned() {
     let Pair { mut a, mut b, _pki } = pair([("", ""), ("", "")]);
-    a.wait_for_other(true);
+    a.wait_for_peers(true);
     b.kill();
-    a.wait_for_other(false);
+    a.wait_for_peers(false);
     assert!(a.deliver_to(ADA, "left behind").starts_with("250 "));
     a.stop();
     // Make one account impossible to scan.
@@ -78,17 +78,17 @@ fn after_a_restart_nobody_is_said_to_be_behind_or_not_before_all_accounts_were_l
         said.contains(ADA) && said.ends_with("whether other accounts are behind is not known yet\n"),
         "{said}"
     );
-    assert_eq!(a.other_site()["looked"]["all"], false);
+    assert_eq!(a.peer_status()["looked"]["all"], false);
 
     std::fs::remove_file(home).unwrap();
     b.start_again();
     eventually("all are known not to be", || status(&a).ends_with("\nno account is behind\n").then_some(()));
-    assert_eq!(b.count_of(ADA), 1);
+    assert_eq!(b.inbox_count(ADA), 1);
 }
 
 /// The second attempt comes 10 s after the first. The third would come 20 s after the second.
 #[test]
-fn an_account_that_could_not_be_looked_at_is_as_soon_as_somebody_has_opened_it() {
+fn a_failed_scan_is_retried_as_soon_as_the_account_is_opened() {
     let Pair { mut a, b: _b, _pki } = pair([("", ""), ("", "")]);
     assert!(a.deliver_to(ADA, "one").starts_with("250 "));
     a.stop();
@@ -106,13 +106,13 @@ fn an_account_that_could_not_be_looked_at_is_as_soon_as_somebody_has_opened_it()
     std::fs::remove_file(home).unwrap();
     let mended = std::time::Instant::now();
     assert!(a.deliver_to(GRACE, "two").starts_with("250 "));
-    eventually("all were looked at", || (a.other_site()["looked"]["all"] == true).then_some(()));
+    eventually("all were looked at", || (a.peer_status()["looked"]["all"] == true).then_some(()));
     assert!(mended.elapsed().as_secs() < 18, "{:?}", mended.elapsed());
 }
 
 /// Leaves site a with a pending body: site b replicates a message whose file has been deleted.
-pub(crate) fn send_hollow(a: &Node, b: &Node) {
-    a.wait_for_other(true);
+pub(crate) fn replicate_without_body(a: &Node, b: &Node) {
+    a.wait_for_peers(true);
     b.roost(&["replication", "pause", "a"]).ok();
     assert!(b.deliver_to(ADA, "lost").starts_with("250 "));
     for file in std::fs::read_dir(b.path("mail/example.org/ada/mdbox/storage")).unwrap() {
@@ -126,8 +126,8 @@ pub(crate) fn send_hollow(a: &Node, b: &Node) {
 }
 
 #[test]
-fn a_message_that_is_known_and_has_not_come_is_counted_with_how_long_it_is_waited_for() {
+fn pending_bodies_are_counted_with_their_age_and_hidden_from_clients() {
     let Pair { a, b, _pki } = pair([("", ""), ("", "")]);
-    send_hollow(&a, &b);
-    assert_eq!(a.count_of(ADA), 0, "nobody is shown what is not there");
+    replicate_without_body(&a, &b);
+    assert_eq!(a.inbox_count(ADA), 0, "nobody is shown what is not there");
 }

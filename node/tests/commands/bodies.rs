@@ -7,7 +7,7 @@ use std::path::Path;
 use std::thread;
 
 use super::node::{ADA, GRACE, Node, eventually};
-use super::pair::{addresses, more, other_site, pki};
+use super::pair::{addresses, peer_config, pki, site_config};
 
 const MIB: usize = 1 << 20;
 
@@ -18,10 +18,10 @@ fn letter(subject: &str, octets: usize) -> String {
 
 /// Runs `add` in `semi-require` mode while site b is only beginning to receive the account's existing mail.
 /// Then kills both sites, and checks that site b alone can serve the acknowledged message.
-fn is_whole_once_acknowledged(add: impl FnOnce(&Node) + Send, [subject, text]: [&str; 2]) {
+fn assert_acked_body_is_on_peer(add: impl FnOnce(&Node) + Send, [subject, text]: [&str; 2]) {
     let (pki, addresses) = (pki(&["a", "b"]), addresses::<2>());
     let start = |own: usize, known: &[SocketAddr]| {
-        Node::start_with(Path::new("mail"), &more(pki.path(), own, known, ("", "")))
+        Node::start_with(Path::new("mail"), &site_config(pki.path(), own, known, ("", "")))
     };
     let mut a = start(0, &addresses[..1]);
     for number in 0..12 {
@@ -41,12 +41,12 @@ fn is_whole_once_acknowledged(add: impl FnOnce(&Node) + Send, [subject, text]: [
     std::fs::write(&home, "no directory: the account cannot come yet").unwrap();
     let file = a.path("roost.toml");
     let alone = std::fs::read_to_string(&file).unwrap();
-    std::fs::write(file, alone + &other_site(1, addresses[1], "mode = \"semi-require\"\n")).unwrap();
+    std::fs::write(file, alone + &peer_config(1, addresses[1], "mode = \"semi-require\"\n")).unwrap();
     a.start_again();
-    a.wait_for_other(true);
+    a.wait_for_peers(true);
     thread::scope(|scope| {
         let added = scope.spawn(|| add(&a));
-        eventually("site a has it", || (a.count_of(ADA) == 15).then_some(()));
+        eventually("site a has it", || (a.inbox_count(ADA) == 15).then_some(()));
         std::fs::remove_file(&home).unwrap();
         a.roost(&["replication", "retry", ADA]).ok();
         added.join().unwrap();
@@ -58,26 +58,26 @@ fn is_whole_once_acknowledged(add: impl FnOnce(&Node) + Send, [subject, text]: [
     let there = b.roost(&["fetch", ADA, "text", "subject", subject]).ok();
     assert!(there.contains(text), "{there:.300}");
     a.start_again();
-    eventually("the old mail follows", || (b.count_of(ADA) == 15).then_some(()));
+    eventually("the old mail follows", || (b.inbox_count(ADA) == 15).then_some(()));
 }
 
 /// The peer learns of the new message together with all earlier ones, before it has any of their bodies.
 #[test]
-fn what_is_acknowledged_is_whole_at_a_site_that_has_only_begun_to_take_over_the_old_mail() {
+fn an_acknowledged_delivery_is_complete_on_a_peer_during_initial_sync() {
     let deliver = |a: &Node| assert!(a.deliver_to(ADA, "new").starts_with("250 "));
-    is_whole_once_acknowledged(deliver, ["new", "hello"]);
+    assert_acked_body_is_on_peer(deliver, ["new", "hello"]);
 }
 
 #[test]
 fn a_copy_is_acknowledged_when_the_other_site_has_the_bytes_of_the_old_message() {
     let copy = |a: &Node| {
-        let mut client = a.talk("imap");
-        client.hear("* OK ");
-        client.ask(&format!("l LOGIN {ADA} secret"), "l OK ");
-        client.ask("a SELECT INBOX", "a OK ");
-        client.ask("b COPY 12 INBOX", "b OK ");
+        let mut client = a.connect("imap");
+        client.read_until("* OK ");
+        client.request(&format!("l LOGIN {ADA} secret"), "l OK ");
+        client.request("a SELECT INBOX", "a OK ");
+        client.request("b COPY 12 INBOX", "b OK ");
     };
-    is_whole_once_acknowledged(copy, ["old 11", "makes a mailbox long and dull"]);
+    assert_acked_body_is_on_peer(copy, ["old 11", "makes a mailbox long and dull"]);
 }
 
 /// Starts a proxy that forwards `octets` bytes on each connection and then closes it.
@@ -104,11 +104,12 @@ fn flapping_link(to: SocketAddr, octets: usize) -> SocketAddr {
 }
 
 #[test]
-fn a_message_arrives_that_is_longer_than_what_the_link_carries_before_it_breaks() {
+fn a_large_body_is_resumed_across_broken_connections() {
     let (pki, [a, b]) = (pki(&["a", "b"]), addresses::<2>());
-    let start =
-        |own, known: &[_]| Node::start_with(Path::new("mail"), &more(pki.path(), own, known, ("", "")));
+    let start = |own, known: &[_]| {
+        Node::start_with(Path::new("mail"), &site_config(pki.path(), own, known, ("", "")))
+    };
     let (a, b) = (start(0, &[a, flapping_link(b, 2 * MIB)]), start(1, &[a, b]));
     a.save(ADA, "INBOX", &letter("long", 7 * MIB));
-    eventually("it is at the other site", || (b.count_of(ADA) == 1).then_some(()));
+    eventually("it is at the other site", || (b.inbox_count(ADA) == 1).then_some(()));
 }

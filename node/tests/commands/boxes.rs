@@ -7,7 +7,7 @@ use serde_json::json;
 
 use super::clock;
 use super::node::{ADA, Node};
-use super::release::{Dovecot, expected, same, without};
+use super::release::{OfflineDoveadm, assert_same_rows, expected, without};
 
 pub(crate) fn start(format: &str) -> Node {
     Node::start_with(Path::new("mail"), &[format!("format = {format:?}\n"), String::new(), String::new()])
@@ -21,30 +21,30 @@ fn files(node: &Node, directory: &str) -> Vec<String> {
 }
 
 /// Saves four messages, then copies, moves, flags and expunges some of them over IMAP.
-fn use_it(node: &Node) {
+fn run_workload(node: &Node) {
     node.roost(&["mailbox", "create", ADA, "Archive/2026", "-s"]).ok();
     for number in 1..=4 {
         node.save(ADA, "INBOX", &format!("Subject: number {number}\r\n\r\nbody {number}\r\n"));
     }
-    let mut client = node.talk("imap");
-    client.hear("* OK ");
-    client.ask(&format!("a LOGIN {ADA} secret"), "a OK ");
-    client.ask("b SELECT INBOX", "b OK ");
-    client.ask("c COPY 1,2 Archive/2026", "c OK ");
-    client.ask("d MOVE 3 Archive/2026", "d OK ");
-    client.ask("e STORE 1 +FLAGS (\\Deleted)", "e OK ");
-    client.ask("f EXPUNGE", "f OK ");
-    client.ask("g STORE 1 +FLAGS (\\Seen $Neu)", "g OK ");
-    let heard = client.ask("h FETCH 1:* BODY.PEEK[TEXT]", "h OK ");
+    let mut client = node.connect("imap");
+    client.read_until("* OK ");
+    client.request(&format!("a LOGIN {ADA} secret"), "a OK ");
+    client.request("b SELECT INBOX", "b OK ");
+    client.request("c COPY 1,2 Archive/2026", "c OK ");
+    client.request("d MOVE 3 Archive/2026", "d OK ");
+    client.request("e STORE 1 +FLAGS (\\Deleted)", "e OK ");
+    client.request("f EXPUNGE", "f OK ");
+    client.request("g STORE 1 +FLAGS (\\Seen $Neu)", "g OK ");
+    let heard = client.request("h FETCH 1:* BODY.PEEK[TEXT]", "h OK ");
     assert!(heard.contains("body 2") && heard.contains("body 4") && !heard.contains("body 1"), "{heard}");
-    client.ask("i LOGOUT", "i OK ");
+    client.request("i LOGOUT", "i OK ");
 }
 
 #[test]
-fn a_new_account_has_its_mail_where_the_configuration_says_and_keeps_it_there() {
+fn a_new_account_uses_the_configured_format_and_keeps_it() {
     for (format, prefix) in [("mdbox", "m."), ("sdbox", "u.")] {
         let mut node = start(format);
-        use_it(&node);
+        run_workload(&node);
         let dump = node.roost(&["dump", ADA]).json();
         assert_eq!(files(&node, ""), [".roost", format]);
         let storage = files(&node, &format!("{format}/storage"));
@@ -64,20 +64,20 @@ fn a_new_account_has_its_mail_where_the_configuration_says_and_keeps_it_there() 
 #[test]
 fn dovecot_reads_the_files_and_has_the_same_account_after_a_release() {
     let node = start("mdbox");
-    use_it(&node);
+    run_workload(&node);
     let store = node.path("run/mdbox");
     node.roost(&["release", ADA, "--to", "mdbox", store.to_str().unwrap()]).ok();
-    let Some(dovecot) = Dovecot::over("mdbox", &store) else { return };
+    let Some(dovecot) = OfflineDoveadm::over("mdbox", &store) else { return };
     let (mailboxes, all) = expected(&node.roost(&["dump", ADA]).json());
-    same(&dovecot.mailboxes(), &mailboxes);
-    same(&dovecot.messages(), &all);
+    assert_same_rows(&dovecot.mailboxes(), &mailboxes);
+    assert_same_rows(&dovecot.messages(), &all);
 
     // Without the indexes that `release` writes, Dovecot's own repair puts each message in the mailbox where
     // it first arrived.
     let (home, bare) = (node.path("mail/example.org/ada/mdbox"), node.path("run/bare"));
     let copied = std::process::Command::new("cp").arg("-a").args([&home, &bare]).status().unwrap();
     assert!(copied.success());
-    let dovecot = Dovecot::over("mdbox", &bare).unwrap();
+    let dovecot = OfflineDoveadm::over("mdbox", &bare).unwrap();
     // Dovecot repairs a store only if it has a mailbox there, so open one first.
     dovecot.run(&["mailbox", "status", "messages", "INBOX"]);
     dovecot.run(&["force-resync", "INBOX"]);
@@ -92,7 +92,7 @@ fn dovecot_reads_the_files_and_has_the_same_account_after_a_release() {
 fn old_mail_goes_to_the_alternative_storage_and_back_and_is_not_lost_while_that_is_not_mounted() {
     let mail = "format = \"mdbox\"\nalternative = \"run/old\"\n".to_owned();
     let mut node = Node::start_with(Path::new("mail"), &[mail, String::new(), String::new()]);
-    use_it(&node);
+    run_workload(&node);
     let dump = node.roost(&["dump", ADA]).json();
     let all = ["altmove", "-A", "--before", "2100-01-01", "--json"];
     assert!(node.roost(&all).fails(74).contains("no such directory"));
@@ -115,24 +115,24 @@ fn old_mail_goes_to_the_alternative_storage_and_back_and_is_not_lost_while_that_
     std::fs::rename(&old, &away).unwrap();
     mount_point();
     node.start_again();
-    let mut client = node.talk("imap");
-    client.ask(&format!("a LOGIN {ADA} secret"), "a OK ");
-    client.ask("b EXAMINE INBOX", "b OK ");
-    client.ask("c FETCH 1 BODY.PEEK[]", "c NO [UNAVAILABLE]");
+    let mut client = node.connect("imap");
+    client.request(&format!("a LOGIN {ADA} secret"), "a OK ");
+    client.request("b EXAMINE INBOX", "b OK ");
+    client.request("c FETCH 1 BODY.PEEK[]", "c NO [UNAVAILABLE]");
     let released = node.roost(&["release", ADA, "--to", "sdbox", node.path("run/part").to_str().unwrap()]);
     assert!(released.fails(74).contains("mount the volume"));
     assert!(node.roost(&all).fails(74).contains("mount the volume"));
 
     std::fs::remove_dir(&old).unwrap();
     std::fs::rename(&away, &old).unwrap();
-    client.ask("d FETCH 1 BODY.PEEK[]", "body 2");
+    client.request("d FETCH 1 BODY.PEEK[]", "body 2");
     assert!(node.roost(&["altmove", ADA, "--reverse"]).ok().contains("1 files"));
     std::fs::remove_dir_all(&old).unwrap();
     assert_eq!(node.roost(&["dump", ADA]).json(), dump);
 }
 
 #[test]
-fn a_purge_gives_back_room_from_before_a_restart_and_spares_what_left_lately() {
+fn purge_frees_space_from_before_a_restart_and_spares_recent_expunges() {
     let Some(_) = clock::library() else { return };
     let large =
         |word: &str| format!("Subject: {word}\r\n\r\n{}", format!("{}\r\n", word.repeat(300)).repeat(1300));

@@ -7,17 +7,17 @@ use std::time::Duration;
 use super::node::Node;
 use super::old_server::has_tool;
 
-pub(crate) struct Clock(PathBuf);
+pub(crate) struct FakeWallClock(PathBuf);
 
-impl Clock {
+impl FakeWallClock {
     /// Restarts the node with a controllable clock, set to the real time. Returns `None` if libfaketime is
     /// not installed.
-    pub(crate) fn of(node: &mut Node) -> Option<Self> {
+    pub(crate) fn attach(node: &mut Node) -> Option<Self> {
         let library = library()?;
         let clock = Self(node.path("clock"));
         clock.set_ahead(Duration::ZERO);
         node.stop();
-        node.start_again_in(&[
+        node.start_again_with_env(&[
             ("LD_PRELOAD", &library),
             ("FAKETIME_TIMESTAMP_FILE", clock.0.to_str().unwrap()),
             ("FAKETIME_NO_CACHE", "1"),
@@ -37,7 +37,7 @@ impl Clock {
 /// Starts a stopped node with its clock `hours` ahead. The caller must have checked that [`library`] returns
 /// a path.
 pub(crate) fn start_ahead(node: &mut Node, hours: u32) {
-    node.start_again_in(&[
+    node.start_again_with_env(&[
         ("LD_PRELOAD", &library().unwrap()),
         ("FAKETIME", &format!("+{hours}h")),
         ("FAKETIME_DONT_FAKE_MONOTONIC", "1"),

@@ -65,9 +65,9 @@ fn sessions_of_all_nodes_are_listed_and_ended_from_any() {
     let owner = nodes.owner(1, &ada);
     let edge = owner % 3 + 1;
     let other = edge % 3 + 1;
-    let mut imap = nodes.talk(edge, "imap").unwrap();
-    imap.ask(&format!("a LOGIN {ada} secret"), "a OK");
-    imap.ask("b SELECT INBOX", "b OK");
+    let mut imap = nodes.connect(edge, "imap").unwrap();
+    imap.request(&format!("a LOGIN {ada} secret"), "a OK");
+    imap.request("b SELECT INBOX", "b OK");
     for id in 1..=3 {
         let listed = eventually("listed once", || {
             let who = nodes.roost(id, &["who", "--json"]).json();
@@ -76,7 +76,7 @@ fn sessions_of_all_nodes_are_listed_and_ended_from_any() {
         assert_eq!((&listed[0]["node"], &listed[0]["via"]["from"]["node"]), (&owner.into(), &edge.into()));
     }
     assert_eq!(nodes.roost(other, &["kick", &ada]).ok(), "1 session ended\n");
-    imap.hear("* BYE");
+    imap.read_until("* BYE");
     // The command names the unreachable node and still shows the other nodes' sessions.
     nodes.kill(owner);
     let who = nodes.roost(other, &["who", "--json"]);
@@ -86,7 +86,7 @@ fn sessions_of_all_nodes_are_listed_and_ended_from_any() {
 }
 
 #[test]
-fn the_status_of_a_site_is_told_by_every_node() {
+fn every_node_reports_the_cluster_status() {
     let mut nodes = Nodes::start(1);
     let leader = nodes.leader(1);
     let is_known = |row: &Value| row["session_live"] == true && row["unreachable"].is_null();
@@ -134,8 +134,8 @@ fn with_a_leader_that_is_not_the_owner() -> (Nodes, String, usize, usize) {
     let mut nodes = Nodes::prepare(3, 3, 1);
     let lease = |of: Duration| format!("lease = \"{}s\"", of.as_secs());
     (1..=3).for_each(|id| nodes.edit(id, &lease(LEASE), &lease(LONG_LEASE)));
-    (1..=3).for_each(|id| nodes.begin(id));
-    (1..=3).for_each(|id| nodes.ready(id));
+    (1..=3).for_each(|id| nodes.launch(id));
+    (1..=3).for_each(|id| nodes.wait_ready(id));
     let ada = user(0);
     nodes.save(1, &ada, MESSAGE);
     let owner = nodes.owner(1, &ada);
@@ -145,7 +145,7 @@ fn with_a_leader_that_is_not_the_owner() -> (Nodes, String, usize, usize) {
 }
 
 #[test]
-fn what_a_node_owned_that_is_declared_dead_is_served_at_once() {
+fn accounts_of_a_node_declared_dead_are_served_without_waiting_for_its_lease() {
     let (mut nodes, ada, owner, other) = with_a_leader_that_is_not_the_owner();
     nodes.kill(owner);
     let killed = Instant::now();
@@ -162,7 +162,7 @@ fn a_node_that_is_restarted_at_once_serves_its_accounts_without_waiting_for_a_le
     let (mut nodes, ada, owner, other) = with_a_leader_that_is_not_the_owner();
     nodes.kill(owner);
     let killed = Instant::now();
-    nodes.begin(owner);
+    nodes.launch(owner);
     // The admin socket exists before the node is ready to serve.
     eventually("served", || (nodes.roost(owner, &["fetch", &ada, "uid", "all"]).code == 0).then_some(()));
     let took = killed.elapsed();
@@ -173,18 +173,18 @@ fn a_node_that_is_restarted_at_once_serves_its_accounts_without_waiting_for_a_le
 }
 
 #[test]
-fn a_node_is_let_in_and_out_by_command() {
+fn a_node_is_added_and_removed_by_command() {
     let mut nodes = Nodes::prepare(3, 4, 1);
-    (1..=3).for_each(|id| nodes.begin(id));
-    (1..=3).for_each(|id| nodes.ready(id));
+    (1..=3).for_each(|id| nodes.launch(id));
+    (1..=3).for_each(|id| nodes.wait_ready(id));
     nodes.save(1, &user(0), MESSAGE);
     nodes.roost(1, &["cluster", "add", "4"]).fails(64);
     nodes.roost_once(1, &["cluster", "add", "4", "--address", nodes.peer(4)]).fails(75);
-    nodes.begin(4);
+    nodes.launch(4);
     eventually("it waits to be let in", || nodes.log(4).contains("cluster add 4").then_some(()));
     let added = nodes.roost(2, &["cluster", "add", "4", "--address", nodes.peer(4), "--json"]).json();
     assert_eq!((&added["node"], &added["voters"]), (&4.into(), &4.into()));
-    nodes.ready(4);
+    nodes.wait_ready(4);
     eventually("node 1 knows node 4", || {
         let row = &nodes.status(1)["nodes"][3];
         (row["role"] == "voter" && row["name"] == "a4").then_some(())
@@ -208,8 +208,8 @@ fn certificates_between_nodes_are_read_again_on_sighup() {
     eventually("read again", || nodes.log(2).contains("applied=[\"cluster.tls\"]").then_some(()));
     // New connections see the new certificate.
     nodes.stop(3);
-    nodes.begin(3);
-    nodes.ready(3);
+    nodes.launch(3);
+    nodes.wait_ready(3);
     assert_eq!(nodes.status(3)["nodes"][1]["unreachable"], Value::Null);
     std::fs::write(nodes.path("pki/a-2.pem"), "garbage").unwrap();
     hang_up(&nodes);
@@ -221,16 +221,17 @@ fn certificates_between_nodes_are_read_again_on_sighup() {
 #[test]
 fn a_node_is_ready_when_it_can_acknowledge_a_change_and_says_why_when_not() {
     let mut nodes = Nodes::start(1);
-    assert!(nodes.page(1, "/readyz").starts_with("HTTP/1.1 200"));
+    assert!(nodes.http_get(1, "/readyz").starts_with("HTTP/1.1 200"));
     nodes.kill(2);
     nodes.kill(3);
-    let why = eventually("not ready", || Some(nodes.page(1, "/readyz")).filter(|page| page.contains("503 ")));
+    let why =
+        eventually("not ready", || Some(nodes.http_get(1, "/readyz")).filter(|page| page.contains("503 ")));
     assert!(why.contains("majority"), "{why}");
-    assert!(nodes.page(1, "/healthz").starts_with("HTTP/1.1 200"));
+    assert!(nodes.http_get(1, "/healthz").starts_with("HTTP/1.1 200"));
 }
 
 /// Waits until `live` nodes with live sessions together own all buckets, and returns each one's count.
-fn spread(nodes: &Nodes, id: usize, live: usize) -> Vec<u64> {
+fn bucket_counts(nodes: &Nodes, id: usize, live: usize) -> Vec<u64> {
     eventually("all buckets are owned", || {
         let status = nodes.status(id);
         let rows = status["nodes"].as_array()?.clone();
@@ -246,9 +247,9 @@ fn spread(nodes: &Nodes, id: usize, live: usize) -> Vec<u64> {
 #[test]
 fn buckets_are_spread_at_the_start_and_after_a_crash() {
     let mut nodes = Nodes::start(1);
-    let owned = spread(&nodes, 1, 3);
+    let owned = bucket_counts(&nodes, 1, 3);
     assert!(owned.iter().all(|buckets| *buckets > 20_000), "{owned:?}");
-    let metrics = nodes.page(1, "/metrics");
+    let metrics = nodes.http_get(1, "/metrics");
     let owned_here = format!("roost_buckets_owned {}", owned[0]);
     assert!(metrics.contains(&owned_here), "{owned_here}\n{metrics}");
     for name in
@@ -256,13 +257,13 @@ fn buckets_are_spread_at_the_start_and_after_a_crash() {
     {
         assert!(metrics.contains(name), "{name}\n{metrics}");
     }
-    assert!(nodes.page(1, "/").contains("owns"), "the status page shows the site");
+    assert!(nodes.http_get(1, "/").contains("owns"), "the status page shows the site");
     let dead = nodes.leader(1) % 3 + 1;
     let other = dead % 3 + 1;
     nodes.kill(dead);
     let killed = Instant::now();
     nodes.roost(other, &["cluster", "declare-dead", &dead.to_string(), "--yes-it-is-dead"]).ok();
-    let owned = spread(&nodes, other, 2);
+    let owned = bucket_counts(&nodes, other, 2);
     println!("spread: all owned again {:?} after kill -9", killed.elapsed());
     assert!(owned.iter().all(|buckets| *buckets > 30_000), "{owned:?}");
     let log = nodes.log(other) + &nodes.log(6 - dead - other);
@@ -271,14 +272,14 @@ fn buckets_are_spread_at_the_start_and_after_a_crash() {
 }
 
 #[test]
-fn a_node_of_more_weight_owns_more_and_the_status_shows_both() {
+fn a_node_with_a_higher_weight_owns_more_buckets() {
     let mut nodes = Nodes::prepare(3, 3, 1);
     nodes.edit(2, "[node]\n", "[node]\nweight = 300\n");
-    (1..=3).for_each(|id| nodes.begin(id));
-    (1..=3).for_each(|id| nodes.ready(id));
+    (1..=3).for_each(|id| nodes.launch(id));
+    (1..=3).for_each(|id| nodes.wait_ready(id));
     // Node 2 gets its share at once, or by rebalancing if the other nodes started before it.
     eventually("node 2 owns more", || {
-        let owned = spread(&nodes, 1, 3);
+        let owned = bucket_counts(&nodes, 1, 3);
         (owned[1] > 23_000 && owned[0].max(owned[2]) < 21_800).then_some(())
     });
     for id in 1..=3 {
@@ -292,11 +293,11 @@ fn a_node_of_more_weight_owns_more_and_the_status_shows_both() {
 }
 
 #[test]
-fn an_account_is_moved_and_a_node_is_emptied_by_command() {
+fn an_account_is_moved_and_a_node_is_drained_by_command() {
     let nodes = Nodes::start(1);
     let ada = user(0);
     nodes.save(1, &ada, MESSAGE);
-    let before = spread(&nodes, 1, 3);
+    let before = bucket_counts(&nodes, 1, 3);
     let from = nodes.owner(1, &ada);
     let to = from % 3 + 1;
     let moved = nodes.roost(from, &["cluster", "move", &ada, &to.to_string(), "--json"]).json();

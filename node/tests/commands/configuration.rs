@@ -1,11 +1,11 @@
 //! Configuration reload, and the commands that need no running node: `config`, `pw` and `cluster pki`.
 
-use super::node::{Node, file, run};
+use super::node::{Node, run, write_file};
 
 #[test]
-fn a_mistake_is_told_with_file_line_and_advice() {
+fn config_errors_are_reported_with_file_line_and_a_suggestion() {
     let directory = tempfile::tempdir().unwrap();
-    let path = file(
+    let path = write_file(
         directory.path(),
         "roost.toml",
         "[node]\nid = 1\nstat_dir = \"/x\"\n\n[mail]\nformat = \"mbox\"\n",
@@ -22,9 +22,9 @@ fn a_mistake_is_told_with_file_line_and_advice() {
 }
 
 #[test]
-fn a_sound_configuration_is_shown_as_it_is_in_effect() {
+fn config_show_prints_the_effective_configuration() {
     let directory = tempfile::tempdir().unwrap();
-    let path = file(directory.path(), "roost.toml", "[mail]\nroot = \"/srv/elsewhere\"\n");
+    let path = write_file(directory.path(), "roost.toml", "[mail]\nroot = \"/srv/elsewhere\"\n");
     assert!(run(&["config", "check", "--syntax-only", &path], b"").ok().ends_with(": ok\n"));
     let shown = run(&["config", "show", &path], b"").ok();
     assert!(

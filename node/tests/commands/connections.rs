@@ -9,11 +9,11 @@ use std::sync::Arc;
 use nix::sys::signal::Signal;
 use rustls::pki_types::CertificateDer;
 
-use super::node::{ADA, Node, WITHIN, eventually};
+use super::node::{ADA, Node, TIMEOUT, eventually};
 
 fn first_line(address: SocketAddr) -> (TcpStream, String) {
     let (stream, mut line) = (TcpStream::connect(address).unwrap(), String::new());
-    stream.set_read_timeout(Some(WITHIN)).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     let _ = BufReader::new(&stream).read_line(&mut line);
     (stream, line)
 }
@@ -51,7 +51,7 @@ fn presents(address: SocketAddr, name: &'static str, expected: &CertificateDer<'
 }
 
 #[test]
-fn silent_tls_connections_count_for_their_address_and_leave_room_for_mail() {
+fn silent_tls_connections_are_limited_per_address_and_do_not_block_delivery() {
     let address = testkit::reserve_port();
     let node = with_imaps(address, "[limits]\nconnections = 12\nconnections_unauthenticated = 5\n");
     let _silent: Vec<_> = (0..20).map(|_| TcpStream::connect(address).unwrap()).collect();
@@ -62,7 +62,7 @@ fn silent_tls_connections_count_for_their_address_and_leave_room_for_mail() {
 }
 
 #[test]
-fn a_client_beyond_the_limit_is_told_so_and_mail_still_comes_in() {
+fn a_client_over_the_connection_limit_gets_bye_and_delivery_still_works() {
     let (mut node, address) = (Node::start(), testkit::reserve_port());
     node.reconfigure("info", "[limits]\nconnections = 4\nconnections_unauthenticated = 2\n");
     node.edit_config("[auth]\n", "[auth]\ntrusted_networks = [\"127.0.0.0/8\"]\n");
@@ -102,25 +102,25 @@ fn thousands_of_accounts_receive_mail_with_1024_open_files() {
     node.set_users((0..count).map(|at| format!("u{at}@example.org:{{PLAIN}}pw\n")).collect::<String>());
     node.start_again_with_few_files();
     assert!(node.log().contains("the limit of 1024 open files allows"));
-    let mut mta = node.talk("lmtp");
-    mta.ask("LHLO x", "250 ");
-    mta.hear("\r\n");
+    let mut mta = node.connect("lmtp");
+    mta.request("LHLO x", "250 ");
+    mta.read_until("\r\n");
     for first in (0..count).step_by(1000) {
         let recipients = first..count.min(first + 1000);
-        mta.ask("MAIL FROM:<list@example.net>", "\r\n");
-        recipients.clone().for_each(|at| drop(mta.ask(&format!("RCPT TO:<u{at}@example.org>"), "\r\n")));
-        mta.ask("DATA", "\r\n");
-        mta.say("Subject: to all\r\n\r\nhello\r\n.");
+        mta.request("MAIL FROM:<list@example.net>", "\r\n");
+        recipients.clone().for_each(|at| drop(mta.request(&format!("RCPT TO:<u{at}@example.org>"), "\r\n")));
+        mta.request("DATA", "\r\n");
+        mta.send_line("Subject: to all\r\n\r\nhello\r\n.");
         for at in recipients {
-            let said = mta.hear("\r\n");
+            let said = mta.read_until("\r\n");
             assert!(said.starts_with("250 "), "u{at}: {said}");
         }
     }
     for user in ["u0@example.org".to_owned(), format!("u{}@example.org", count - 1)] {
         assert!(node.deliver_to(&user, "again").starts_with("250 "));
-        let mut client = node.talk("imap");
-        client.ask(&format!("a LOGIN {user} pw"), "a OK");
-        assert!(client.ask("b SELECT INBOX", "b OK").contains("* 2 EXISTS"));
+        let mut client = node.connect("imap");
+        client.request(&format!("a LOGIN {user} pw"), "a OK");
+        assert!(client.request("b SELECT INBOX", "b OK").contains("* 2 EXISTS"));
     }
     node.kill();
 }
@@ -139,7 +139,7 @@ fn a_wildcard_name_matches_one_label() {
 }
 
 #[test]
-fn a_key_for_root_alone_is_served_and_a_renewal_is_taken_once_it_can_be_read() {
+fn a_root_only_key_is_served_and_a_renewed_key_is_loaded_once_readable() {
     if !nix::unistd::geteuid().is_root() {
         return testkit::skip("only root can give up root");
     }

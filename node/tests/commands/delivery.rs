@@ -4,7 +4,7 @@ use std::path::Path;
 
 use super::mta::Mta;
 use super::node::{ADA, GRACE, Node, eventually};
-use super::old_server::{Place, Session};
+use super::old_server::{ImapAddr, Session};
 use super::pair::pair;
 
 const SENDER: &str = "shop@example.com";
@@ -24,18 +24,18 @@ fn message(id: &str) -> String {
 /// Runs one transaction, and returns the reply for each recipient.
 #[track_caller]
 fn send(node: &Node, from: &str, to: &[&str], message: &str) -> Vec<String> {
-    let mut mta = node.talk("lmtp");
-    mta.hear("\r\n");
-    mta.ask("LHLO mx.example.org", "250 ");
-    mta.hear("\r\n");
+    let mut mta = node.connect("lmtp");
+    mta.read_until("\r\n");
+    mta.request("LHLO mx.example.org", "250 ");
+    mta.read_until("\r\n");
     let recipients = to.iter().map(|to| format!("RCPT TO:<{to}>"));
     for command in [format!("MAIL FROM:<{from}> SIZE=100")].into_iter().chain(recipients) {
-        let reply = mta.ask(&command, "\r\n");
+        let reply = mta.request(&command, "\r\n");
         assert!(reply.starts_with("250 "), "{command}: {reply}");
     }
-    mta.ask("DATA", "\r\n");
-    mta.say(&format!("{message}."));
-    to.iter().map(|_| mta.hear("\r\n")).collect()
+    mta.request("DATA", "\r\n");
+    mta.send_line(&format!("{message}."));
+    to.iter().map(|_| mta.read_until("\r\n")).collect()
 }
 
 #[track_caller]
@@ -46,9 +46,9 @@ fn deliver(node: &Node, from: &str, to: &[&str], message: &str) {
 
 /// The messages in one of Ada's mailboxes.
 fn stored(node: &Node, mailbox: &str) -> Vec<String> {
-    let mut client = Session::begin_as(&Place::Unix(node.path("run/imap")), ADA);
-    client.ask(&format!("EXAMINE {mailbox}"));
-    let fetched = client.ask("UID FETCH 1:* BODY.PEEK[]");
+    let mut client = Session::login_as(&ImapAddr::Unix(node.path("run/imap")), ADA);
+    client.request(&format!("EXAMINE {mailbox}"));
+    let fetched = client.request("UID FETCH 1:* BODY.PEEK[]");
     let literal = |rest: &str| {
         let (size, rest) = rest.split_once("}\r\n").unwrap();
         rest[..size.parse().unwrap()].to_owned()
@@ -133,11 +133,11 @@ fn a_retry_is_stored_once_whatever_its_other_recipients_are() {
 #[test]
 fn a_retry_at_a_site_that_has_not_heard_of_the_first_attempt_is_shown_once() {
     let pair = pair([("", ""), ("", "")]);
-    pair.a.wait_for_other(true);
+    pair.a.wait_for_peers(true);
     deliver(&pair.a, SENDER, &[ADA], &message("first"));
-    eventually("the account is at both sites", || (pair.b.count_of(ADA) == 1).then_some(()));
+    eventually("the account is at both sites", || (pair.b.inbox_count(ADA) == 1).then_some(()));
     pair.b.roost(&["replication", "pause", "a"]).ok();
-    pair.a.wait_for_other(false);
+    pair.a.wait_for_peers(false);
     deliver(&pair.a, SENDER, &[ADA, GRACE], &message("twice"));
     deliver(&pair.b, SENDER, &[ADA], &message("twice"));
     deliver(&pair.a, SENDER, &[ADA], &message("last-a"));

@@ -9,7 +9,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
 
-use super::node::{ROOST, WITHIN, eventually, run};
+use super::node::{ROOST, TIMEOUT, eventually, run};
 
 pub(super) struct Demo {
     child: Child,
@@ -44,7 +44,7 @@ impl Demo {
     }
 
     /// Returns a node's field from `demo.json`. Site and node are zero-based indexes.
-    pub(super) fn at(&self, (site, node): (usize, usize), key: &str) -> Value {
+    pub(super) fn field(&self, (site, node): (usize, usize), key: &str) -> Value {
         self.value["sites"][site]["nodes"][node][key].clone()
     }
 
@@ -70,7 +70,7 @@ impl Demo {
         let address = self.value["sites"][0]["nodes"][node][protocol].as_str();
         let stream =
             TcpStream::connect(address.unwrap_or_else(|| panic!("{protocol} in {}", self.value))).unwrap();
-        stream.set_read_timeout(Some(WITHIN)).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         stream
     }
 
@@ -86,7 +86,7 @@ impl Drop for Demo {
         if matches!(self.child.try_wait(), Ok(None)) {
             self.signal(Signal::SIGTERM);
         }
-        let deadline = Instant::now() + WITHIN;
+        let deadline = Instant::now() + TIMEOUT;
         while matches!(self.child.try_wait(), Ok(None)) {
             if Instant::now() > deadline {
                 let _ = self.child.kill();
@@ -111,7 +111,7 @@ pub(super) fn is_alive(pid: u64) -> bool {
 }
 
 #[test]
-fn mail_flows_and_everything_is_gone_afterwards() {
+fn the_demo_serves_mail_and_stops_its_nodes_on_sigterm() {
     let parent = tempfile::tempdir().unwrap();
     std::fs::set_permissions(parent.path(), std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
     let directory = parent.path().join("demo");
@@ -188,7 +188,7 @@ fn a_demo_takes_the_directory_of_one_that_was_killed_before_it_was_ready() {
 }
 
 #[test]
-fn a_temporary_directory_goes_with_the_demo() {
+fn the_demo_removes_its_temporary_directory() {
     let mut demo = Demo::start(&[]);
     let config = std::path::PathBuf::from(demo.node()["config"].as_str().unwrap());
     assert!(config.exists());
@@ -207,7 +207,7 @@ fn a_directory_with_something_else_in_it_is_left_alone() {
 }
 
 #[test]
-fn people_are_told_where_everything_is() {
+fn the_demo_prints_its_addresses_and_credentials() {
     let mut child = Command::new(ROOST).arg("demo").stdout(Stdio::piped()).spawn().unwrap();
     let mut lines = Vec::new();
     for line in BufReader::new(child.stdout.take().unwrap()).lines() {

@@ -4,10 +4,10 @@ use std::process::{Child, Command, Stdio};
 
 use serde_json::Value;
 
-use super::node::{Node, ROOST, Ran, eventually, run};
+use super::node::{CliOutput, Node, ROOST, eventually, run};
 
 #[test]
-fn doctor_says_what_a_directory_is_and_leaves_it_as_it_was() {
+fn doctor_describes_a_directory_and_leaves_it_unchanged() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().to_str().unwrap();
     let said = run(&["doctor", path], b"").ok();
@@ -19,7 +19,7 @@ fn doctor_says_what_a_directory_is_and_leaves_it_as_it_was() {
 }
 
 #[test]
-fn doctor_ends_with_1_when_mail_could_be_lost() {
+fn doctor_exits_with_1_when_mail_could_be_lost() {
     let ran = run(&["doctor", "/no/such/place"], b"");
     assert_eq!(ran.code, 1);
     assert!(ran.stdout.contains("refuse  missing: ") && ran.stdout.contains("What to do: "), "{ran:?}");
@@ -41,7 +41,7 @@ fn two_nodes_compare_what_they_see() {
     let both = [begin(), begin()];
     // Collect both results first, so that a failure shows the process that failed as well as the one that
     // waited for it.
-    let both = both.map(|child| Ran::from(child.wait_with_output().unwrap()));
+    let both = both.map(|child| CliOutput::from(child.wait_with_output().unwrap()));
     assert!(both.iter().all(|ran| ran.code == 0), "{both:?}");
     for ran in both {
         let value = ran.json();
@@ -55,7 +55,7 @@ fn two_nodes_compare_what_they_see() {
 }
 
 #[test]
-fn a_node_does_not_take_an_empty_directory_for_the_tree_that_it_served() {
+fn a_node_refuses_to_start_if_its_mail_tree_is_replaced_by_an_empty_directory() {
     let mut node = Node::start();
     node.save("ada@example.org", "INBOX", "Subject: kept\r\n\r\n");
     assert!(node.stop().success());

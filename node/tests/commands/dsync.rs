@@ -6,21 +6,21 @@ use std::process::{Command, Stdio};
 
 use serde_json::Value;
 
-use super::node::{ADA, GRACE, Node, ROOST, Ran, eventually, file};
+use super::node::{ADA, CliOutput, GRACE, Node, ROOST, eventually, write_file};
 use super::nodes::{Nodes, user};
-use super::old_server::{Dovecot, Gate, Mailbox, Place, Session, Then, account, has_tool};
-use super::pair::{Pair, addresses, more, pair, pki};
+use super::old_server::{AtByteLimit, Dovecot, ImapAddr, Mailbox, Session, TestProxy, account, has_tool};
+use super::pair::{Pair, addresses, pair, pki, site_config};
 
 pub(crate) const DATE: &str = "17-Jul-2019 02:44:25 -0700";
 
 impl Node {
-    pub(crate) fn imap(&self) -> Place {
-        Place::Unix(self.path("run/imap"))
+    pub(crate) fn imap(&self) -> ImapAddr {
+        ImapAddr::Unix(self.path("run/imap"))
     }
 
     /// Runs `roost dsync` for Ada, with the password in a file.
-    pub(crate) fn dsync(&self, what: &str, gate: &Gate, more: &[&str]) -> Ran {
-        let password = file(&self.path("."), "password", "secret\n");
+    pub(crate) fn dsync(&self, what: &str, gate: &TestProxy, more: &[&str]) -> CliOutput {
+        let password = write_file(&self.path("."), "password", "secret\n");
         let source = gate.source();
         let words = ["dsync", what, "--with", &source, "--password-file", &password, ADA];
         self.roost(&[&words[..], more].concat())
@@ -36,20 +36,20 @@ pub(crate) fn letter(number: u32) -> String {
 }
 
 /// Creates realistic mail: UID gaps, flags, keywords, empty mailboxes, and names with umlauts or a wildcard.
-pub(crate) fn fill(place: &Place, prefix: &str, separator: char) {
-    let mut session = Session::begin(place);
+pub(crate) fn fill(place: &ImapAddr, prefix: &str, separator: char) {
+    let mut session = Session::login(place);
     for (number, flags) in
         [(1, "\\Seen"), (2, ""), (3, "\\Flagged work"), (4, "\\Answered \\Seen $Forwarded")]
     {
         session.append("INBOX", flags, DATE, &letter(number));
     }
-    session.ask("SELECT INBOX");
-    session.ask("UID STORE 2 +FLAGS.SILENT (\\Deleted)");
-    session.ask("EXPUNGE");
+    session.request("SELECT INBOX");
+    session.request("UID STORE 2 +FLAGS.SILENT (\\Deleted)");
+    session.request("EXPUNGE");
     let drafts = format!("{prefix}Entw&APw-rfe{separator}2019");
     for name in [&drafts, &format!("{prefix}Empty"), &format!("{prefix}100%")] {
-        session.ask(&format!("CREATE \"{name}\""));
-        session.ask(&format!("SUBSCRIBE \"{name}\""));
+        session.request(&format!("CREATE \"{name}\""));
+        session.request(&format!("SUBSCRIBE \"{name}\""));
     }
     session.append(&drafts, "\\Draft", DATE, &letter(9));
 }
@@ -61,35 +61,35 @@ pub(crate) fn counts(report: &Value) -> [u64; 3] {
 }
 
 #[test]
-fn an_account_moves_from_dovecot_while_it_is_used_at_both_places() {
+fn an_account_migrates_from_dovecot_while_both_servers_are_in_use() {
     let Some(old) = Dovecot::start() else { return };
-    fill(&old.at(), "INBOX.", '.');
-    let (node, gate) = (Node::start(), Gate::to(old.at()));
+    fill(&old.imap(), "INBOX.", '.');
+    let (node, gate) = (Node::start(), TestProxy::to(old.imap()));
 
     let plan = node.dsync("plan", &gate, &[]).ok();
     assert!(plan.contains("INBOX: 3 new") && plan.contains("same UIDs"), "{plan}");
     assert!(plan.contains("Entw\u{fc}rfe/2019: new mailbox, 1 new"), "{plan}");
     assert_eq!(node.account().keys().collect::<Vec<_>>(), ["INBOX"], "a plan changes nothing");
 
-    let before = account(&old.at());
+    let before = account(&old.imap());
     assert_eq!(counts(&node.dsync("sync", &gate, &["--json"]).json()), [4, 0, 0]);
     assert_eq!(node.account(), before, "UIDs, flags, keywords, both dates and texts are the same");
-    let subscribed = Session::begin(&node.imap()).ask("LSUB \"\" \"*\"");
+    let subscribed = Session::login(&node.imap()).request("LSUB \"\" \"*\"");
     let names = ["100%", "Empty", "Entw&APw-rfe/2019"];
     assert!(names.iter().all(|name| subscribed.contains(name)), "{subscribed}");
 
-    let (passed, journaled) = (gate.passed(), node.roost(&["journal", "show", ADA]).ok());
+    let (passed, journaled) = (gate.server_bytes(), node.roost(&["journal", "show", ADA]).ok());
     assert_eq!(counts(&node.dsync("sync", &gate, &["--json"]).json()), [0, 0, 0]);
-    assert!(gate.passed() - passed < 4000, "{} octets for nothing", gate.passed() - passed);
+    assert!(gate.server_bytes() - passed < 4000, "{} octets for nothing", gate.server_bytes() - passed);
     assert_eq!(node.roost(&["journal", "show", ADA]).ok(), journaled, "nothing is written, either");
 
     // Change the account on both the old and the new server.
-    let mut there = Session::begin(&old.at());
+    let mut there = Session::login(&old.imap());
     there.append("INBOX", "", DATE, &letter(5));
-    there.ask("SELECT INBOX");
-    there.ask("UID STORE 1 FLAGS.SILENT (\\Flagged)");
-    there.ask("UID STORE 3 +FLAGS.SILENT (\\Deleted)");
-    there.ask("EXPUNGE");
+    there.request("SELECT INBOX");
+    there.request("UID STORE 1 FLAGS.SILENT (\\Flagged)");
+    there.request("UID STORE 3 +FLAGS.SILENT (\\Deleted)");
+    there.request("EXPUNGE");
     node.roost(&["flags", "remove", ADA, "\\Answered", "uid", "4"]).ok();
     node.roost(&["expunge", ADA, "mailbox", "Entw\u{fc}rfe/2019", "all"]).ok();
     assert_eq!(counts(&node.dsync("sync", &gate, &["--json"]).json()), [1, 1, 1]);
@@ -110,24 +110,24 @@ fn an_account_moves_from_dovecot_while_it_is_used_at_both_places() {
         let messages = account.into_values().flat_map(|mailbox| mailbox.messages.into_values());
         messages.map(|message| format!("{message:?}")).collect::<Vec<_>>()
     };
-    assert_eq!(texts(node.account()), texts(account(&old.at())));
+    assert_eq!(texts(node.account()), texts(account(&old.imap())));
 }
 
 #[test]
 fn an_account_moves_from_another_roost_without_what_others_share_with_it() {
     let old = Node::start();
     fill(&old.imap(), "", '/');
-    let mut grace = Session::begin_with(&old.imap(), GRACE, "hopper");
-    grace.ask("CREATE Plans");
+    let mut grace = Session::login_with(&old.imap(), GRACE, "hopper");
+    grace.request("CREATE Plans");
     grace.append("Plans", "", DATE, &letter(10));
-    grace.ask(&format!("SETACL Plans {ADA} lr"));
+    grace.request(&format!("SETACL Plans {ADA} lr"));
     let mut there = eventually("ada sees it", || {
         let there = old.account();
         there.keys().any(|name| name.ends_with("/Plans")).then_some(there)
     });
     there.retain(|name, _| !name.ends_with("/Plans"));
     let node = Node::start();
-    let gate = Gate::to(old.imap());
+    let gate = TestProxy::to(old.imap());
     let report = node.dsync("sync", &gate, &["--json"]).json();
     assert_eq!(counts(&report), [4, 0, 0], "{report}");
     assert_eq!(node.account(), there);
@@ -140,30 +140,30 @@ fn an_account_that_cannot_be_read_holds_up_none_that_comes_after_it() {
     for user in [ADA, GRACE] {
         old.save(user, "INBOX", &letter(1));
     }
-    let gate = Gate::to(old.imap());
-    let of_grace = file(&node.path("."), "password", "hopper\n");
+    let gate = TestProxy::to(old.imap());
+    let of_grace = write_file(&node.path("."), "password", "hopper\n");
     let source = format!("imap://{{user}}@127.0.0.1:{}", gate.port);
     let words = ["dsync", "sync", "-A", "--with", &source, "--password-file", &of_grace];
     let why = node.roost(&words).fails(77);
     assert!(why.contains(ADA) && !why.contains(GRACE), "{why}");
-    assert_eq!([ADA, GRACE].map(|user| node.count_of(user)), [0, 1]);
+    assert_eq!([ADA, GRACE].map(|user| node.inbox_count(user)), [0, 1]);
 }
 
 #[test]
-fn a_move_that_is_cut_off_and_killed_goes_on_where_it_was() {
+fn a_migration_resumes_after_a_disconnect_and_a_crash() {
     let Some(old) = Dovecot::start() else { return };
-    let mut session = Session::begin(&old.at());
+    let mut session = Session::login(&old.imap());
     let long = "All work and no play.\r\n".repeat(200);
     for number in 0..350 {
         session.append("INBOX", "\\Seen", DATE, &format!("{}{long}", letter(number)));
     }
-    let (mut node, gate) = (Node::start(), Gate::to(old.at()));
+    let (mut node, gate) = (Node::start(), TestProxy::to(old.imap()));
     let messages =
         |node: &Node| node.roost(&["fetch", ADA, "uid", "all"]).ok().matches("uid: ").count() as u64;
 
     // The connection breaks and the run reconnects. Then the proxy stalls the run, and the node is killed.
-    gate.after(300_000, Then::Cut);
-    let password = file(&node.path("."), "password", "secret\n");
+    gate.after(300_000, AtByteLimit::Cut);
+    let password = write_file(&node.path("."), "password", "secret\n");
     let mut child = Command::new(ROOST)
         .arg("--socket")
         .arg(node.path("run/admin"))
@@ -172,15 +172,15 @@ fn a_move_that_is_cut_off_and_killed_goes_on_where_it_was() {
         .spawn()
         .unwrap();
     eventually("something has come", || (messages(&node) > 0).then_some(()));
-    gate.after(0, Then::Hold);
+    gate.after(0, AtByteLimit::Hold);
     node.kill();
     assert!(!child.wait().unwrap().success());
-    gate.open();
+    gate.resume();
     node.start_again();
     let before = messages(&node);
     assert!((1..350).contains(&before), "{before}");
     let report = node.dsync("sync", &gate, &["--json"]).json();
-    assert_eq!(node.account(), account(&old.at()));
+    assert_eq!(node.account(), account(&old.imap()));
     assert_eq!(counts(&report), [350 - before, 0, 0], "what had come does not come again: {report}");
 }
 
@@ -188,8 +188,8 @@ fn a_move_that_is_cut_off_and_killed_goes_on_where_it_was() {
 fn a_client_that_changes_servers_has_nothing_to_transfer() {
     const MBSYNC: &str = "/usr/bin/mbsync";
     let Some(old) = Dovecot::start().filter(|_| has_tool(MBSYNC)) else { return };
-    fill(&old.at(), "INBOX.", '.');
-    let (node, gate) = (Node::start(), Gate::to(old.at()));
+    fill(&old.imap(), "INBOX.", '.');
+    let (node, gate) = (Node::start(), TestProxy::to(old.imap()));
     node.dsync("sync", &gate, &[]).ok();
     let directory = tempfile::tempdir().unwrap();
     let at = directory.path().to_str().unwrap();
@@ -201,34 +201,39 @@ fn a_client_that_changes_servers_has_nothing_to_transfer() {
              SubFolders Verbatim\n\nChannel all\nFar :far:\nNear :near:\nPatterns INBOX\nCreate Near\nSync All\n\
              SyncState {at}/state-\n"
         );
-        let config = file(directory.path(), "mbsyncrc", &config);
+        let config = write_file(directory.path(), "mbsyncrc", &config);
         let ran = Command::new(MBSYNC).args(["-c", &config, "-a"]).env("HOME", at).output().unwrap();
-        let ran = Ran::from(ran);
+        let ran = CliOutput::from(ran);
         assert_eq!(ran.code, 0, "{ran:?}");
     };
     let files = || {
         let ls = Command::new("ls").args(["-Ri", at]).output().unwrap();
-        Ran::from(ls).ok().lines().filter(|line| line.contains(",U=")).map(str::to_owned).collect::<Vec<_>>()
+        CliOutput::from(ls)
+            .ok()
+            .lines()
+            .filter(|line| line.contains(",U="))
+            .map(str::to_owned)
+            .collect::<Vec<_>>()
     };
     mbsync(gate.port);
     let first = files();
     assert_eq!(first.len(), 3, "{first:?}");
-    let new = Gate::to(node.imap());
+    let new = TestProxy::to(node.imap());
     mbsync(new.port);
     assert_eq!(files(), first, "the same files");
-    assert!(new.passed() < 4000, "{} octets for nothing", new.passed());
+    assert!(new.server_bytes() < 4000, "{} octets for nothing", new.server_bytes());
 }
 
 #[test]
-fn what_cannot_be_a_source_is_refused_with_what_to_do_instead() {
+fn an_unusable_source_is_refused_with_advice() {
     let node = Node::start();
     let dsync = |with: &str, more: &[&str]| {
         node.roost_with(&[&["dsync", "sync", "--with", with, ADA], more].concat(), b"secret\n")
     };
     assert!(dsync("a", &[]).fails(64).contains("name another one"), "its own site");
     assert!(dsync("elsewhere", &[]).fails(64).contains("imaps://"));
-    let refused = Gate::to(node.imap());
-    let password = file(&node.path("."), "wrong", "wrong\n");
+    let refused = TestProxy::to(node.imap());
+    let password = write_file(&node.path("."), "wrong", "wrong\n");
     let why = dsync(&refused.source(), &["--password-file", &password]).fails(77);
     assert!(why.contains(ADA) && why.contains("127.0.0.1"), "{why}");
     assert!(!node.log().contains("wrong"), "no password is logged");
@@ -237,26 +242,26 @@ fn what_cannot_be_a_source_is_refused_with_what_to_do_instead() {
 }
 
 #[test]
-fn a_store_is_read_where_it_lies_and_its_server_asked_for_the_rest() {
+fn a_sync_from_a_local_store_can_be_continued_over_imap() {
     let Some(old) = Dovecot::start() else { return };
-    fill(&old.at(), "INBOX.", '.');
-    let (node, gate) = (Node::start(), Gate::to(old.at()));
+    fill(&old.imap(), "INBOX.", '.');
+    let (node, gate) = (Node::start(), TestProxy::to(old.imap()));
     let store = old.path("mail/ada");
     let words = ["dsync", "sync", "--remember-as", "old", "--json", "--with", store.to_str().unwrap(), ADA];
     let report = node.roost(&words).json();
     assert_eq!(counts(&report), [4, 0, 0], "{report}");
-    assert_eq!(node.account(), account(&old.at()));
+    assert_eq!(node.account(), account(&old.imap()));
     assert_eq!(counts(&node.roost(&words).json()), [0, 0, 0]);
-    Session::begin(&old.at()).append("INBOX", "", DATE, &letter(7));
+    Session::login(&old.imap()).append("INBOX", "", DATE, &letter(7));
     let report = node.dsync("sync", &gate, &["--remember-as", "old", "--json"]).json();
     assert_eq!(counts(&report), [1, 0, 0], "{report}");
-    assert_eq!(node.account(), account(&old.at()));
+    assert_eq!(node.account(), account(&old.imap()));
 }
 
 const RUNBOOK: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/moving-from-dovecot.md");
 
 #[test]
-fn mail_in_files_of_many_messages_is_brought_once() {
+fn mbox_files_are_imported_once() {
     let node = Node::start();
     let mail = node.path("old");
     std::fs::create_dir_all(mail.join("Work")).unwrap();
@@ -285,7 +290,7 @@ fn mail_in_files_of_many_messages_is_brought_once() {
 
 /// The mbox has no UID headers, like an MTA's spool file that is only read over POP3.
 #[test]
-fn mail_that_nobody_has_numbered_is_known_again_after_some_of_it_was_deleted() {
+fn mbox_messages_without_uids_are_recognized_after_others_are_deleted() {
     let node = Node::start();
     let spool = node.path("spool");
     let bring = |numbers: &[u32]| {
@@ -312,8 +317,8 @@ fn mail_that_nobody_has_numbered_is_known_again_after_some_of_it_was_deleted() {
 }
 
 /// Returns the runbook's `roost dsync` commands, rewritten for the server behind `gate`.
-fn of_runbook(node: &Node, gate: &Gate) -> Vec<String> {
-    let password = file(&node.path("."), "mover", "moving\n");
+fn runbook_commands(node: &Node, gate: &TestProxy) -> Vec<String> {
+    let password = write_file(&node.path("."), "mover", "moving\n");
     let here = |line: &str| {
         let line = line
             .replace("imaps://{user}@old-a.example.org", &format!("imap://{{user}}@127.0.0.1:{}", gate.port));
@@ -325,26 +330,26 @@ fn of_runbook(node: &Node, gate: &Gate) -> Vec<String> {
     commands.into_iter().filter(|line| line.starts_with("dsync ") && line.contains("imap://")).collect()
 }
 
-fn type_it(node: &Node, command: &str) -> String {
+fn run_command_line(node: &Node, command: &str) -> String {
     node.roost(&command.split_whitespace().collect::<Vec<_>>()).ok()
 }
 
 /// Runs the commands in `docs/moving-from-dovecot.md`.
 #[test]
-fn the_runbook_moves_everybody_and_back() {
+fn the_runbook_migrates_all_users_and_can_be_reversed() {
     let Some(old) = Dovecot::start() else { return };
-    fill(&old.at(), "INBOX.", '.');
-    let (node, gate) = (Node::start(), Gate::to(old.at()));
-    let commands = of_runbook(&node, &gate);
+    fill(&old.imap(), "INBOX.", '.');
+    let (node, gate) = (Node::start(), TestProxy::to(old.imap()));
+    let commands = runbook_commands(&node, &gate);
     assert_eq!(commands.len(), 3, "{commands:?}");
     for command in commands {
-        let said = type_it(&node, &command);
+        let said = run_command_line(&node, &command);
         assert!(said.contains("ada@example.org") && said.contains("grace@example.org"), "{said}");
     }
-    assert_eq!(node.account(), account(&old.at()));
+    assert_eq!(node.account(), account(&old.imap()));
 
     node.save(ADA, "INBOX", &letter(8));
-    let new = Gate::to(node.imap());
+    let new = TestProxy::to(node.imap());
     let runbook = std::fs::read_to_string(RUNBOOK).unwrap();
     let back = runbook.lines().skip_while(|line| !line.contains("doveadm -o imapc_host")).take(2);
     let back: String = back.map(|line| line.trim().trim_end_matches('\\')).collect();
@@ -356,14 +361,14 @@ fn the_runbook_moves_everybody_and_back() {
     let back = back.replace("imapc_ssl=starttls", &format!("imapc_port={}", new.port));
     let words = back.split_whitespace().map(|word| if word == "''" { "" } else { word });
     old.doveadm(&words.collect::<Vec<_>>());
-    let inbox = &account(&old.at())["INBOX"];
+    let inbox = &account(&old.imap())["INBOX"];
     assert!(inbox.messages.values().any(|message| message.text == letter(8)), "{inbox:?}");
 }
 
 #[test]
 fn a_pair_of_dovecots_becomes_a_pair_of_sites_one_side_at_a_time() {
     let Some([old_a, old_b]) = Dovecot::pair() else { return };
-    fill(&old_a.at(), "INBOX.", '.');
+    fill(&old_a.imap(), "INBOX.", '.');
     // Dovecot never converges a user who exists on both servers before their first sync. After a failed sync
     // its replicator also waits five minutes, unless it is triggered explicitly.
     let hurry = || old_a.doveadm(&["replicator", "replicate", "*"]);
@@ -371,37 +376,37 @@ fn a_pair_of_dovecots_becomes_a_pair_of_sites_one_side_at_a_time() {
         hurry();
         old_b.path("mail/ada/storage/m.1").exists().then_some(())
     });
-    Session::begin(&old_b.at()).append("INBOX", "", DATE, &letter(5));
+    Session::login(&old_b.imap()).append("INBOX", "", DATE, &letter(5));
     let before = eventually("the replicator has made them alike", || {
         hurry();
-        let [a, b] = [&old_a, &old_b].map(|old| account(&old.at()));
+        let [a, b] = [&old_a, &old_b].map(|old| account(&old.imap()));
         (a == b && a["INBOX"].messages.len() == 4).then_some(a)
     });
 
     // Steps 2 to 4: a single Roost site replaces one Dovecot, while users stay on the other.
     drop(old_b);
     let mut a = Node::start();
-    let gate = Gate::to(old_a.at());
-    let commands = of_runbook(&a, &gate);
-    commands.iter().for_each(|command| _ = type_it(&a, command));
+    let gate = TestProxy::to(old_a.imap());
+    let commands = runbook_commands(&a, &gate);
+    commands.iter().for_each(|command| _ = run_command_line(&a, command));
     assert_eq!(a.account(), before);
 
     // Step 5: new mail goes to Roost, while the last changes still reach the old server.
     let new = a.save(ADA, "INBOX", &letter(6));
-    let mut last = Session::begin(&old_a.at());
+    let mut last = Session::login(&old_a.imap());
     last.append("INBOX", "", DATE, &letter(7));
-    last.ask("SELECT INBOX");
+    last.request("SELECT INBOX");
     let first = *before["INBOX"].messages.keys().next().unwrap();
-    last.ask(&format!("UID STORE {first} +FLAGS.SILENT (\\Flagged)"));
-    type_it(&a, &commands[2]);
+    last.request(&format!("UID STORE {first} +FLAGS.SILENT (\\Flagged)"));
+    run_command_line(&a, &commands[2]);
     drop(old_a);
 
     // Step 6: add the second site.
     let (pki, addresses) = (pki(&["a", "b"]), addresses::<2>());
     a.stop();
-    a.reconfigure_with("info", &more(pki.path(), 0, &addresses, ("", "")));
+    a.reconfigure_with("info", &site_config(pki.path(), 0, &addresses, ("", "")));
     a.start_again();
-    let b = Node::start_with(Path::new("mail"), &more(pki.path(), 1, &addresses, ("", "")));
+    let b = Node::start_with(Path::new("mail"), &site_config(pki.path(), 1, &addresses, ("", "")));
     let after = eventually("both sites have the same", || {
         let [here, there] = [&a, &b].map(Node::account);
         (here == there && here["INBOX"].messages.len() == 6).then_some(here)
@@ -421,14 +426,14 @@ fn a_pair_of_dovecots_becomes_a_pair_of_sites_one_side_at_a_time() {
 }
 
 #[test]
-fn accounts_move_to_whichever_node_owns_them_wherever_the_command_is_typed() {
+fn dsync_runs_on_each_accounts_owner_whichever_node_receives_the_command() {
     let Some(old) = Dovecot::start() else { return };
-    let gate = Gate::to(old.at());
+    let gate = TestProxy::to(old.imap());
     let nodes = Nodes::start(3);
     for number in 0..3 {
-        Session::begin_as(&old.at(), &user(number)).append("INBOX", "", DATE, &letter(number as u32));
+        Session::login_as(&old.imap(), &user(number)).append("INBOX", "", DATE, &letter(number as u32));
     }
-    let password = file(&nodes.path("."), "password", "secret\n");
+    let password = write_file(&nodes.path("."), "password", "secret\n");
     let source = format!("imap://{{user}}@127.0.0.1:{}", gate.port);
     let words = ["dsync", "sync", "-A", "--json", "--with", &source, "--password-file", &password];
     for (node, new) in [(1, 1), (2, 0)] {
@@ -440,13 +445,13 @@ fn accounts_move_to_whichever_node_owns_them_wherever_the_command_is_typed() {
 }
 
 #[test]
-fn what_one_site_brings_the_other_has_and_neither_brings_again() {
+fn mail_imported_at_one_site_replicates_and_is_not_imported_again() {
     let Some(old) = Dovecot::start() else { return };
-    fill(&old.at(), "INBOX.", '.');
-    let gate = Gate::to(old.at());
+    fill(&old.imap(), "INBOX.", '.');
+    let gate = TestProxy::to(old.imap());
     let sites = pair([("", ""), ("", "")]);
     assert_eq!(counts(&sites.a.dsync("sync", &gate, &["--json"]).json()), [4, 0, 0]);
-    let there = account(&old.at());
+    let there = account(&old.imap());
     assert_eq!(sites.a.account(), there);
     eventually("the other site has it, under the same numbers, with the dates at which it was saved", || {
         (sites.b.account() == there).then_some(())
@@ -455,18 +460,18 @@ fn what_one_site_brings_the_other_has_and_neither_brings_again() {
 }
 
 #[test]
-fn an_account_is_compared_with_another_site_and_brought_level() {
+fn an_account_is_compared_and_synchronized_with_a_peer_site() {
     let sites = pair([("", ""), ("", "")]);
-    sites.a.wait_for_other(true);
+    sites.a.wait_for_peers(true);
     let compare = |what: &str| sites.a.roost(&["dsync", what, "--with", "b", "--json", ADA]);
     let level = compare("sync").json();
     assert_eq!((&level["same"], &level["to_send"]), (&true.into(), &0.into()), "{level}");
     sites.b.roost(&["replication", "pause", "a"]).ok();
-    sites.a.wait_for_other(false);
+    sites.a.wait_for_peers(false);
     sites.a.save(ADA, "INBOX", "Subject: news\r\n\r\nnews\r\n");
     compare("plan").fails(75);
     sites.b.roost(&["replication", "resume", "a"]).ok();
-    sites.a.wait_for_other(true);
+    sites.a.wait_for_peers(true);
     assert!(
         sites.a.roost(&["dsync", "mirror", "--with", "b", ADA]).ok().contains("the same here and at site b")
     );
@@ -480,7 +485,7 @@ fn an_account_is_compared_with_another_site_and_brought_level() {
 #[test]
 fn a_plan_says_what_a_sync_would_change_for_users_at_either_site() {
     let Pair { mut a, mut b, _pki } = pair([("", ""), ("", "")]);
-    a.wait_for_other(true);
+    a.wait_for_peers(true);
     for number in 1..=3 {
         a.save(ADA, "INBOX", &letter(number));
     }
@@ -493,7 +498,7 @@ fn a_plan_says_what_a_sync_would_change_for_users_at_either_site() {
     }
     a.start_again();
     b.start_again();
-    a.wait_for_other(true);
+    a.wait_for_peers(true);
     a.save(ADA, "INBOX", &letter(4));
     a.roost(&["flags", "add", ADA, "\\Seen", "mailbox", "INBOX", "header", "subject", "letter 1"]).ok();
     a.roost(&["mailbox", "rename", ADA, "Plans", "Ideas"]).ok();
@@ -515,5 +520,5 @@ fn a_plan_says_what_a_sync_would_change_for_users_at_either_site() {
     assert!(told.iter().all(|told| plan.contains(told)), "{plan}");
     let plan = a.roost(&[&words[..], &["--json"]].concat()).json();
     assert_eq!((counts(&plan["plan"]["here"]), counts(&plan["plan"]["there"])), ([0, 0, 1], [1, 1, 0]));
-    assert_eq!(a.count_of(ADA), 3, "a plan changes nothing");
+    assert_eq!(a.inbox_count(ADA), 3, "a plan changes nothing");
 }

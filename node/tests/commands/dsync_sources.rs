@@ -3,9 +3,9 @@
 use std::time::{Duration, Instant};
 
 use super::dsync::{DATE, letter};
-use super::node::{ADA, Node, Ran, file};
-use super::old_server::{Dovecot, Gate, Session};
-use super::scripted_server::Scripted;
+use super::node::{ADA, CliOutput, Node, write_file};
+use super::old_server::{Dovecot, Session, TestProxy};
+use super::scripted_server::ScriptedImapServer;
 
 const LATER: &str = "NO [UNAVAILABLE] Try again later";
 const ALL_MAIL: &str = "[Google Mail]/Alle Nachrichten";
@@ -23,24 +23,24 @@ fn contents(node: &Node) -> String {
 
 /// Checks that the run exited as incomplete, and returns its report.
 #[track_caller]
-fn incomplete(ran: Ran) -> String {
+fn incomplete(ran: CliOutput) -> String {
     assert_eq!(ran.code, 65, "{ran:?}");
     ran.stdout
 }
 
-fn synced(old: &Scripted) -> Node {
+fn synced(old: &ScriptedImapServer) -> Node {
     let node = Node::start();
     node.dsync("sync", &old.gate, &[]).ok();
     node
 }
 
 fn subscriptions(node: &Node) -> String {
-    Session::begin(&node.imap()).ask("LSUB \"\" \"*\"")
+    Session::login(&node.imap()).request("LSUB \"\" \"*\"")
 }
 
 #[test]
-fn a_mailbox_that_is_left_out_stays_as_it_is_under_any_local_name() {
-    let old = Scripted::start(&[
+fn a_skipped_mailbox_is_unchanged_whatever_its_local_name() {
+    let old = ScriptedImapServer::start(&[
         ("INBOX", &[1]),
         ("Bills", &[2, 3]),
         ("v1.2", &[4]),
@@ -66,8 +66,8 @@ fn a_mailbox_that_is_left_out_stays_as_it_is_under_any_local_name() {
 }
 
 #[test]
-fn a_mailbox_that_was_renamed_there_stays_while_its_new_name_is_refused() {
-    let old = Scripted::start(&[("INBOX", &[]), ("Bills", &[1])]);
+fn a_mailbox_renamed_at_the_source_is_kept_while_its_new_name_is_refused() {
+    let old = ScriptedImapServer::start(&[("INBOX", &[]), ("Bills", &[1])]);
     let node = synced(&old);
     let bills = old.script().folders.remove("Bills").unwrap();
     old.script().folders.insert("Paid".into(), bills);
@@ -81,7 +81,7 @@ fn a_mailbox_that_was_renamed_there_stays_while_its_new_name_is_refused() {
 
 #[test]
 fn a_refused_list_of_subscriptions_or_namespaces_changes_nothing() {
-    let old = Scripted::start(&[("INBOX", &[]), ("mail/Bills", &[1])]);
+    let old = ScriptedImapServer::start(&[("INBOX", &[]), ("mail/Bills", &[1])]);
     old.script().namespace = r#"(("mail/" "/")) NIL NIL"#;
     let node = synced(&old);
     old.refuse("LSUB", LATER);
@@ -95,7 +95,7 @@ fn a_refused_list_of_subscriptions_or_namespaces_changes_nothing() {
 #[test]
 fn nothing_is_removed_while_the_source_store_is_damaged() {
     let Some(old) = Dovecot::start() else { return };
-    let mut session = Session::begin(&old.at());
+    let mut session = Session::login(&old.imap());
     (1..=3).for_each(|number| session.append("INBOX", "", DATE, &letter(number)));
     let (node, store) = (Node::start(), old.path("mail/ada"));
     let dsync = |more: &[&str]| {
@@ -105,14 +105,18 @@ fn nothing_is_removed_while_the_source_store_is_damaged() {
     std::fs::write(store.join("storage/m.1"), "").unwrap();
     for more in [&[][..], &["--mailbox", "INBOX"]] {
         incomplete(dsync(more));
-        assert_eq!(node.count_of(ADA), 3);
+        assert_eq!(node.inbox_count(ADA), 3);
     }
 }
 
 /// Starts a Gmail-like server. Messages 1 and 2 have labels, and message 3 is archived.
-fn gmail(capabilities: &'static str) -> Scripted {
-    let old =
-        Scripted::start(&[("INBOX", &[1, 2]), ("Work", &[1]), (ALL_MAIL, &[1, 2, 3]), ("Starred", &[1, 3])]);
+fn gmail(capabilities: &'static str) -> ScriptedImapServer {
+    let old = ScriptedImapServer::start(&[
+        ("INBOX", &[1, 2]),
+        ("Work", &[1]),
+        (ALL_MAIL, &[1, 2, 3]),
+        ("Starred", &[1, 3]),
+    ]);
     old.script().capabilities = capabilities;
     old.change(ALL_MAIL, |folder| folder.attribute = "\\All");
     old.change("Starred", |folder| folder.attribute = "\\Flagged");
@@ -155,7 +159,7 @@ fn an_archived_message_stays_in_its_mailbox_until_it_has_come_from_the_view() {
 #[test]
 fn a_message_that_the_server_silently_omits_is_named_and_never_removed() {
     for omitted_from in ["BODY.PEEK[]", "FETCH"] {
-        let old = Scripted::start(&[("INBOX", &[11, 12, 13])]);
+        let old = ScriptedImapServer::start(&[("INBOX", &[11, 12, 13])]);
         old.script().omits = Some((omitted_from, 12));
         let node = Node::start();
         for _ in 0..2 {
@@ -172,8 +176,8 @@ fn a_message_that_the_server_silently_omits_is_named_and_never_removed() {
 }
 
 #[test]
-fn a_message_that_is_expunged_there_during_the_run_is_no_trouble() {
-    let old = Scripted::start(&[("INBOX", &[1, 2])]);
+fn a_message_expunged_at_the_source_during_a_run_is_not_an_error() {
+    let old = ScriptedImapServer::start(&[("INBOX", &[1, 2])]);
     old.hook(|command, folders| {
         if command.contains("BODY.PEEK[]") {
             folders.get_mut("INBOX")?.messages.remove(&1);
@@ -184,8 +188,8 @@ fn a_message_that_is_expunged_there_during_the_run_is_no_trouble() {
 }
 
 #[test]
-fn public_mailboxes_without_a_prefix_are_not_the_users() {
-    let old = Scripted::start(&[
+fn public_mailboxes_without_a_prefix_are_not_imported() {
+    let old = ScriptedImapServer::start(&[
         ("INBOX", &[1]),
         ("INBOX.Team", &[2]),
         ("Team", &[3]),
@@ -201,7 +205,7 @@ fn public_mailboxes_without_a_prefix_are_not_the_users() {
 
 #[test]
 fn a_mailbox_outside_every_namespace_is_named_and_can_be_chosen() {
-    let old = Scripted::start(&[("INBOX", &[1]), ("Hidden", &[2])]);
+    let old = ScriptedImapServer::start(&[("INBOX", &[1]), ("Hidden", &[2])]);
     old.script().namespace = r#"(("INBOX." ".")) NIL NIL"#;
     let node = Node::start();
     assert!(incomplete(node.dsync("sync", &old.gate, &[])).contains("Hidden: left out"));
@@ -211,8 +215,9 @@ fn a_mailbox_outside_every_namespace_is_named_and_can_be_chosen() {
 }
 
 #[test]
-fn two_mailboxes_there_never_become_one_here() {
-    let old = Scripted::start(&[("INBOX", &[]), ("mail/Team", &[1]), ("Team", &[2]), ("a_b", &[3])]);
+fn two_source_mailboxes_never_map_to_one_local_name() {
+    let old =
+        ScriptedImapServer::start(&[("INBOX", &[]), ("mail/Team", &[1]), ("Team", &[2]), ("a_b", &[3])]);
     old.script().namespace = r#"(("mail/" "/")("" "/")) NIL NIL"#;
     let node = synced(&old);
     old.create("a.b", &[4]);
@@ -223,7 +228,7 @@ fn two_mailboxes_there_never_become_one_here() {
 }
 
 #[test]
-fn a_server_that_refuses_for_a_while_is_waited_for() {
+fn temporary_refusals_are_retried_after_a_backoff() {
     const THROTTLED: &str = "BAD Request is throttled. Suggested Backoff Time: 1500 milliseconds";
     for (first, response, lasts_ms) in [
         ("BODY.PEEK[]", THROTTLED, 1500),
@@ -231,7 +236,7 @@ fn a_server_that_refuses_for_a_while_is_waited_for() {
         ("BODY.PEEK[]", LATER, 900),
         ("LOGIN", LATER, 900),
     ] {
-        let old = Scripted::start(&[("INBOX", &[1, 2, 3])]);
+        let old = ScriptedImapServer::start(&[("INBOX", &[1, 2, 3])]);
         let mut since = None;
         old.hook(move |command, _| {
             let since =
@@ -246,7 +251,7 @@ fn a_server_that_refuses_for_a_while_is_waited_for() {
 
 #[test]
 fn a_very_long_backoff_ends_the_run_as_a_temporary_failure() {
-    let old = Scripted::start(&[("INBOX", &[1])]);
+    let old = ScriptedImapServer::start(&[("INBOX", &[1])]);
     old.refuse("BODY.PEEK[]", "NO Request is throttled. Suggested Backoff Time: 86400000 milliseconds");
     assert!(Node::start().dsync("sync", &old.gate, &[]).fails(75).contains("asks to wait"));
 }
@@ -255,14 +260,14 @@ fn a_very_long_backoff_ends_the_run_as_a_temporary_failure() {
 #[test]
 fn a_token_from_a_file_logs_in_by_xoauth2() {
     let Some(old) = Dovecot::start_with("auth_mechanisms = plain xoauth2\n") else { return };
-    Session::begin(&old.at()).append("INBOX", "", DATE, &letter(1));
-    let (node, gate) = (Node::start(), Gate::to(old.at()));
+    Session::login(&old.imap()).append("INBOX", "", DATE, &letter(1));
+    let (node, gate) = (Node::start(), TestProxy::to(old.imap()));
     let sync = |token: &str| {
-        let token = file(&node.path("."), "token", token);
+        let token = write_file(&node.path("."), "token", token);
         node.roost(&["dsync", "sync", "--with", &gate.source(), "--token-file", &token, ADA])
     };
     sync("\u{feff}secret \r\n").ok();
-    assert_eq!(node.count_of(ADA), 1);
+    assert_eq!(node.inbox_count(ADA), 1);
     let why = sync("outdated\n").fails(77);
     assert!(why.contains("login refused") && !node.log().contains("outdated"), "{why}");
 }
@@ -270,13 +275,13 @@ fn a_token_from_a_file_logs_in_by_xoauth2() {
 #[test]
 fn mailboxes_with_unpaired_brackets_come_from_dovecot() {
     let Some(old) = Dovecot::start() else { return };
-    let mut session = Session::begin(&old.at());
+    let mut session = Session::login(&old.imap());
     for name in ["\"INBOX.to[do\"", "\"INBOX.x]y[\""] {
-        session.ask(&format!("CREATE {name}"));
+        session.request(&format!("CREATE {name}"));
         session.append(name, "a[b", DATE, &letter(1));
     }
     let node = Node::start();
-    node.dsync("sync", &Gate::to(old.at()), &[]).ok();
+    node.dsync("sync", &TestProxy::to(old.imap()), &[]).ok();
     for name in ["to[do", "x]y["] {
         assert_eq!(node.account()[name].messages[&1].flags, ["a[b"]);
     }

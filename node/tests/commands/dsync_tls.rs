@@ -7,18 +7,18 @@ use std::path::Path;
 use tempfile::TempDir;
 
 use super::dsync::{counts, letter};
-use super::node::{ADA, Node, Ran, file, run};
+use super::node::{ADA, CliOutput, Node, run, write_file};
 use super::pair::{addresses, pki};
 
 /// A source server with a certificate for one address, signed by a private CA.
-struct Old {
+struct TlsTestSource {
     node: Node,
     pki: TempDir,
     /// The server's URLs for implicit TLS and for STARTTLS.
     sources: [String; 2],
 }
 
-impl Old {
+impl TlsTestSource {
     fn listening_at(address: IpAddr, certified: &str) -> Self {
         let pki = pki(&[]);
         let at = pki.path().to_str().unwrap();
@@ -41,16 +41,16 @@ impl Old {
 
     /// Checks that a new message syncs over both ports when the PKI file `name` is given as `--source-ca`.
     #[track_caller]
-    fn is_believed(&self, node: &Node, name: &str) {
+    fn assert_trusted(&self, node: &Node, name: &str) {
         for source in &self.sources {
             self.node.save(ADA, "INBOX", &letter(1));
             assert_eq!(counts(&sync(node, source, Some(&self.pki.path().join(name))).json()), [1, 0, 0]);
-            assert_eq!(node.count_of(ADA), self.node.count_of(ADA));
+            assert_eq!(node.inbox_count(ADA), self.node.inbox_count(ADA));
         }
     }
 
     #[track_caller]
-    fn is_refused(&self, node: &Node, ca: Option<&Path>, because: &str) {
+    fn assert_refused(&self, node: &Node, ca: Option<&Path>, because: &str) {
         for source in &self.sources {
             let why = sync(node, source, ca).fails(77);
             assert!(why.contains(because) && why.contains("--source-ca"), "{source}: {why}");
@@ -58,34 +58,35 @@ impl Old {
     }
 }
 
-fn sync(node: &Node, source: &str, ca: Option<&Path>) -> Ran {
-    let password = file(&node.path("."), "password", "secret\n");
+fn sync(node: &Node, source: &str, ca: Option<&Path>) -> CliOutput {
+    let password = write_file(&node.path("."), "password", "secret\n");
     let mut words = vec!["dsync", "sync", "--json", "--remember-as", "old", "--with", source];
     words.extend(ca.iter().flat_map(|ca| ["--source-ca", ca.to_str().unwrap()]));
     node.roost(&[&words[..], &["--password-file", &password, ADA]].concat())
 }
 
 #[test]
-fn a_source_is_believed_whose_certificate_is_the_named_one_or_is_signed_by_it_for_its_address() {
-    let (old, node) = (Old::listening_at([127, 0, 0, 1].into(), "127.0.0.1"), Node::start());
-    old.is_refused(&node, Some(&pki(&[]).path().join("ca.pem")), "invalid peer certificate");
-    old.is_believed(&node, "ca.pem");
+fn a_source_is_trusted_if_its_certificate_is_pinned_or_signed_by_the_ca_for_its_address() {
+    let (old, node) = (TlsTestSource::listening_at([127, 0, 0, 1].into(), "127.0.0.1"), Node::start());
+    old.assert_refused(&node, Some(&pki(&[]).path().join("ca.pem")), "invalid peer certificate");
+    old.assert_trusted(&node, "ca.pem");
 
-    let (misnamed, node) = (Old::listening_at([127, 0, 0, 1].into(), "old.example.org"), Node::start());
-    misnamed.is_refused(&node, Some(&misnamed.pki.path().join("ca.pem")), "not valid for name");
-    misnamed.is_believed(&node, "old-1.pem");
+    let (misnamed, node) =
+        (TlsTestSource::listening_at([127, 0, 0, 1].into(), "old.example.org"), Node::start());
+    misnamed.assert_refused(&node, Some(&misnamed.pki.path().join("ca.pem")), "not valid for name");
+    misnamed.assert_trusted(&node, "old-1.pem");
 }
 
 /// Any certificate is accepted on loopback, so this test uses the machine's external address.
 #[test]
-fn a_source_whose_authority_no_system_knows_is_refused_until_that_is_named() {
+fn a_source_with_a_private_ca_is_refused_until_the_ca_is_given() {
     // Connecting a UDP socket sends nothing. It only makes the kernel choose a source address.
     let socket = UdpSocket::bind("0.0.0.0:0").unwrap();
     if socket.connect("198.51.100.1:9").is_err() {
         return testkit::skip_unsupported("this machine has no address but loopback");
     }
     let address = socket.local_addr().unwrap().ip();
-    let (old, node) = (Old::listening_at(address, &address.to_string()), Node::start());
-    old.is_refused(&node, None, "--source-ca");
-    old.is_believed(&node, "ca.pem");
+    let (old, node) = (TlsTestSource::listening_at(address, &address.to_string()), Node::start());
+    old.assert_refused(&node, None, "--source-ca");
+    old.assert_trusted(&node, "ca.pem");
 }

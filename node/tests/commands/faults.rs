@@ -20,10 +20,10 @@ use serde_json::Value;
 
 use super::boxes::start;
 use super::clock;
-use super::former::{leave, messages};
+use super::former::{messages, unpack_sample};
 use super::killed::{STORES, account, files, without_guids};
 use super::node::{ADA, GRACE, Node, eventually};
-use super::traced::{self, Fault, Step, Traced};
+use super::traced::{self, Fault, SyscallStep, Traced};
 
 const FAULTS: [Fault; 4] = [Fault::Kill, Fault::Torn, Fault::NoSpace, Fault::Io];
 /// Maximum number of steps tried in one round.
@@ -31,7 +31,7 @@ const DRAWS_MAX: u32 = 40;
 
 #[test]
 #[ignore = "soak: injects faults into traced processes"]
-fn a_purge_that_meets_a_fault_loses_nothing_and_the_next_one_gives_the_room_back() {
+fn a_fault_during_purge_loses_nothing_and_the_next_purge_frees_the_space() {
     if clock::library().is_some() {
         // Purging an sdbox writes nothing, so only mdbox is tested.
         rounds(&["mdbox"], purge);
@@ -40,31 +40,31 @@ fn a_purge_that_meets_a_fault_loses_nothing_and_the_next_one_gives_the_room_back
 
 #[test]
 #[ignore = "soak: injects faults into traced processes"]
-fn a_rotation_that_meets_a_fault_loses_nothing_that_was_acknowledged() {
+fn a_fault_during_rotation_loses_no_acknowledged_mail() {
     rounds(&["mdbox", "sdbox"], rotation);
 }
 
 #[test]
-fn a_checkpoint_that_meets_a_fault_loses_nothing_that_was_acknowledged() {
+fn a_fault_during_a_checkpoint_loses_no_acknowledged_mail() {
     rounds(&["maildir", "mdbox", "sdbox"], checkpoint);
 }
 
 #[test]
 #[ignore = "soak: injects faults into traced processes"]
-fn an_adoption_that_meets_a_fault_is_repeated_with_the_same_result() {
+fn adoption_retried_after_a_fault_has_the_same_result() {
     rounds(&["maildir", "mdbox", "sdbox"], adoption);
 }
 
 #[test]
 #[ignore = "soak: injects faults into traced processes"]
-fn a_release_that_meets_a_fault_is_repeated_with_the_same_result() {
+fn release_retried_after_a_fault_has_the_same_result() {
     rounds(&["mdbox", "sdbox", "maildir"], release);
 }
 
 #[test]
-fn what_could_not_be_read_at_first_is_adopted_by_the_next_try_without_a_restart() {
+fn initially_unreadable_files_are_adopted_on_retry_without_a_restart() {
     let node = Node::start();
-    let expected = leave("maildir", &node, "ada");
+    let expected = unpack_sample("maildir", &node, "ada");
     let store = node.path("mail/example.org/ada/Maildir");
     let allow = |mode| {
         for below in [".Sent/cur", "subscriptions"] {
@@ -73,8 +73,8 @@ fn what_could_not_be_read_at_first_is_adopted_by_the_next_try_without_a_restart(
     };
     allow(0);
     // This session keeps the account open.
-    let mut client = node.talk("imap");
-    client.ask(&format!("a LOGIN {ADA} secret"), "a OK ");
+    let mut client = node.connect("imap");
+    client.request(&format!("a LOGIN {ADA} secret"), "a OK ");
     let (some, subscriptions) = account(&node, ADA);
     assert!(some != messages(&expected) && subscriptions != expected["subscriptions"]);
     allow(0o700);
@@ -84,9 +84,9 @@ fn what_could_not_be_read_at_first_is_adopted_by_the_next_try_without_a_restart(
 
 /// Runs an operation once on a store of the given format and checks the outcome. The returned value must be
 /// the same with and without a fault.
-type Work = fn(&str, &mut Run) -> Value;
+type FaultScenario = fn(&str, &mut FaultRun) -> Value;
 
-fn rounds(formats: &[&str], work: Work) {
+fn rounds(formats: &[&str], work: FaultScenario) {
     if !traced::is_possible() {
         return;
     }
@@ -103,17 +103,17 @@ fn rounds(formats: &[&str], work: Work) {
     });
 }
 
-fn rounds_in(format: &str, work: Work, seeds: impl Iterator<Item = usize>) {
-    let mut undisturbed = Run::default();
+fn rounds_in(format: &str, work: FaultScenario, seeds: impl Iterator<Item = usize>) {
+    let mut undisturbed = FaultRun::default();
     let result = work(format, &mut undisturbed);
     for seed in seeds {
         let fault = FAULTS[seed % FAULTS.len()];
         let mut random = StdRng::seed_from_u64(seed as u64);
         let mut draw = || {
-            let step = drawn(&undisturbed.steps, fault, &mut random);
+            let step = draw_step(&undisturbed.steps, fault, &mut random);
             println!("seed {seed}: {format}, {fault:?} at {} number {}", step.call, step.number);
             let (part, goes_on) = random.random();
-            let mut run = Run { fault: Some((fault, step)), part, goes_on, ..Run::default() };
+            let mut run = FaultRun { fault: Some((fault, step)), part, goes_on, ..FaultRun::default() };
             assert_eq!(work(format, &mut run), result);
             run.has_hit
         };
@@ -127,7 +127,7 @@ fn rounds_in(format: &str, work: Work, seeds: impl Iterator<Item = usize>) {
 
 /// Picks a random step. The kind of system call is drawn first, so that a single rename is as likely as all
 /// reads together.
-fn drawn(steps: &[Step], fault: Fault, random: &mut StdRng) -> Step {
+fn draw_step(steps: &[SyscallStep], fault: Fault, random: &mut StdRng) -> SyscallStep {
     let mut steps: Vec<_> = steps.iter().filter(|step| fault.can_hit(step)).collect();
     let mut calls: Vec<_> = steps.iter().map(|step| step.call.clone()).collect();
     calls.dedup();
@@ -138,29 +138,29 @@ fn drawn(steps: &[Step], fault: Fault, random: &mut StdRng) -> Step {
 
 /// One execution of an operation, with or without a fault.
 #[derive(Default)]
-struct Run {
-    fault: Option<(Fault, Step)>,
+struct FaultRun {
+    fault: Option<(Fault, SyscallStep)>,
     /// Fraction of a torn write that reaches the file.
     part: f64,
     /// True if a node that survives the fault keeps running. Otherwise it is killed before it can repair
     /// anything.
     goes_on: bool,
-    steps: Vec<Step>,
+    steps: Vec<SyscallStep>,
     has_hit: bool,
 }
 
-impl Run {
+impl FaultRun {
     /// Runs `act` while the fault is injected. On return the node is serving again: either the same process,
     /// or one that the given function started.
     fn during<T>(&mut self, node: &mut Node, start: fn(&mut Node), act: impl FnOnce(&Node) -> T) -> T {
-        let traced = Traced::begin(node, self.fault.as_ref().map(|(fault, step)| (*fault, step)));
+        let traced = Traced::attach(node, self.fault.as_ref().map(|(fault, step)| (*fault, step)));
         let done = act(node);
         let ends = matches!(self.fault, Some((Fault::Kill | Fault::Torn, _)));
         if ends {
             // Kill the node in case the fault missed.
             node.signal(nix::sys::signal::Signal::SIGKILL);
         }
-        let trace = traced.end(ends);
+        let trace = traced.finish(ends);
         self.steps = trace.steps();
         let Some((fault, step)) = &self.fault else { return done };
         let hit = trace.hit(*fault, step);
@@ -182,7 +182,7 @@ fn kill(node: &mut Node) {
 
 /// The expected contents of Ada's INBOX, according to the node's acknowledgements.
 #[derive(Default)]
-struct Told {
+struct ExpectedInbox {
     there: BTreeMap<u64, String>,
     /// Unacknowledged messages. Each may be present at most once.
     unknown: Vec<String>,
@@ -190,7 +190,7 @@ struct Told {
     count: usize,
 }
 
-impl Told {
+impl ExpectedInbox {
     /// Saves a unique message of about `kib` KiB. Returns whether it was acknowledged.
     fn try_to_save(&mut self, node: &Node, kib: usize) -> bool {
         self.count += 1;
@@ -235,7 +235,7 @@ impl Told {
     }
 
     /// Checks that the node accepts new mail, and that everything survives one more kill.
-    fn end(mut self, mut node: Node, start: fn(&mut Node)) -> Value {
+    fn final_check(mut self, mut node: Node, start: fn(&mut Node)) -> Value {
         self.save(&node, &[1]);
         kill(&mut node);
         start(&mut node);
@@ -246,8 +246,8 @@ impl Told {
     }
 }
 
-fn purge(format: &str, run: &mut Run) -> Value {
-    let (mut node, mut told) = (start(format), Told::default());
+fn purge(format: &str, run: &mut FaultRun) -> Value {
+    let (mut node, mut told) = (start(format), ExpectedInbox::default());
     let later: fn(&mut Node) = |node| clock::start_ahead(node, 1);
     told.save(&node, &[2, 1100, 3]);
     told.expunge(&node, 2);
@@ -262,11 +262,11 @@ fn purge(format: &str, run: &mut Run) -> Value {
     told.check(&node);
     node.roost(&["purge", ADA]).ok();
     assert!(!has_room());
-    told.end(node, later)
+    told.final_check(node, later)
 }
 
-fn rotation(format: &str, run: &mut Run) -> Value {
-    let (mut node, mut told) = (start(format), Told::default());
+fn rotation(format: &str, run: &mut FaultRun) -> Value {
+    let (mut node, mut told) = (start(format), ExpectedInbox::default());
     // An mdbox file holds at most 10 MiB. The filler message is expunged so that the checks need not read it
     // each time.
     told.save(&node, &[1, if format == "mdbox" { 10_230 } else { 1 }]);
@@ -277,11 +277,11 @@ fn rotation(format: &str, run: &mut Run) -> Value {
     run.during(&mut node, Node::start_again, |node| told.try_to_save(node, 20));
     assert!(run.fault.is_some() || count() == before + 1, "another file is begun");
     told.check(&node);
-    told.end(node, Node::start_again)
+    told.final_check(node, Node::start_again)
 }
 
-fn checkpoint(format: &str, run: &mut Run) -> Value {
-    let (mut node, mut told) = (start(format), Told::default());
+fn checkpoint(format: &str, run: &mut FaultRun) -> Value {
+    let (mut node, mut told) = (start(format), ExpectedInbox::default());
     let rebuild = ["index", "rebuild", ADA];
     // The third checkpoint deletes the first one, and the journal segments before the second.
     for _ in 0..2 {
@@ -293,7 +293,7 @@ fn checkpoint(format: &str, run: &mut Run) -> Value {
     run.during(&mut node, Node::start_again, |node| node.roost(&rebuild));
     told.check(&node);
     node.roost(&rebuild).ok();
-    told.end(node, Node::start_again)
+    told.final_check(node, Node::start_again)
 }
 
 /// Returns the directory name of a store in this format.
@@ -301,9 +301,9 @@ fn directory(format: &str) -> &'static str {
     STORES.iter().find(|(sample, _)| *sample == format).unwrap().1
 }
 
-fn adoption(format: &str, run: &mut Run) -> Value {
+fn adoption(format: &str, run: &mut FaultRun) -> Value {
     let mut node = Node::start();
-    leave(format, &node, "ada");
+    unpack_sample(format, &node, "ada");
     let store = node.path("mail/example.org/ada").join(directory(format));
     let adopt = ["adopt", store.to_str().unwrap(), "--user", ADA];
     run.during(&mut node, Node::start_again, |node| node.roost(&adopt));
@@ -317,9 +317,9 @@ fn adoption(format: &str, run: &mut Run) -> Value {
 }
 
 /// Releases Ada's account into Grace's home, so that Grace's account shows what Dovecot would receive.
-fn release(format: &str, run: &mut Run) -> Value {
+fn release(format: &str, run: &mut FaultRun) -> Value {
     let mut node = Node::start();
-    leave(format, &node, "ada");
+    unpack_sample(format, &node, "ada");
     let before = account(&node, ADA);
     let released = node.path("mail/example.org/grace").join(directory(format));
     let release = ["release", ADA, "--to", format, released.to_str().unwrap()];

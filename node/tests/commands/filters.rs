@@ -4,7 +4,7 @@
 use std::path::Path;
 
 use super::mta::Mta;
-use super::node::{ADA, Node, Talk, eventually};
+use super::node::{ADA, Node, SocketClient, eventually};
 use super::pair::pair;
 
 fn put(node: &Node, script: &str) {
@@ -12,7 +12,7 @@ fn put(node: &Node, script: &str) {
 }
 
 /// Returns the status lines of the non-empty mailboxes.
-fn filled(node: &Node) -> Vec<String> {
+fn nonempty_mailboxes(node: &Node) -> Vec<String> {
     let status = node.roost(&["mailbox", "status", ADA, "messages"]).ok();
     status.lines().filter(|line| !line.ends_with("=0")).map(str::to_owned).collect()
 }
@@ -20,7 +20,7 @@ fn filled(node: &Node) -> Vec<String> {
 #[test]
 fn a_script_put_at_one_site_filters_at_the_other() {
     let pair = pair([("", ""), ("", "")]);
-    pair.a.wait_for_other(true);
+    pair.a.wait_for_peers(true);
     put(
         &pair.a,
         "require [\"fileinto\", \"mailbox\"]; if header \"subject\" \"Q1\" { fileinto :create \"Lists\"; }",
@@ -33,18 +33,18 @@ fn a_script_put_at_one_site_filters_at_the_other() {
     }
     let expected = ["INBOX messages=1", "Lists messages=1"];
     eventually("both sites show where the messages are", || {
-        [&pair.a, &pair.b].into_iter().all(|site| filled(site) == expected).then_some(())
+        [&pair.a, &pair.b].into_iter().all(|site| nonempty_mailboxes(site) == expected).then_some(())
     });
     // The MTA missed the reply, and retries at site a.
     assert!(pair.a.deliver_to(ADA, "Q1").starts_with("250 "));
-    assert_eq!(filled(&pair.a), expected);
+    assert_eq!(nonempty_mailboxes(&pair.a), expected);
 }
 
 /// Users who have been adding rules for twenty years have scripts of this size.
 #[test]
 fn a_script_of_200_kilobytes_is_active_at_the_other_site_octet_for_octet() {
     let pair = pair([("", ""), ("", "")]);
-    pair.a.wait_for_other(true);
+    pair.a.wait_for_peers(true);
     let mut script = "require [\"fileinto\", \"mailbox\"];\r\n".to_owned();
     for number in 0.. {
         if script.len() > 200 << 10 {
@@ -67,17 +67,19 @@ fn a_script_of_200_kilobytes_is_active_at_the_other_site_octet_for_octet() {
     }
     assert!(pair.b.deliver_to(ADA, &format!("list-{last}")).starts_with("250 "));
     let expected = format!("Lists/{last} messages=1");
-    eventually("its last rule is followed there", || filled(&pair.b).contains(&expected).then_some(()));
+    eventually("its last rule is followed there", || {
+        nonempty_mailboxes(&pair.b).contains(&expected).then_some(())
+    });
 }
 
 #[test]
-fn the_log_says_whose_script_went_wrong_and_in_which_line_once() {
+fn a_script_error_is_logged_once_with_user_and_line() {
     let node = Node::start();
     put(&node, "require \"fileinto\";\nfileinto \"Nowhere\";\n");
     for id in ["Q1", "Q2"] {
         assert!(node.deliver_to(ADA, id).starts_with("250 "));
     }
-    assert_eq!(filled(&node), ["INBOX messages=2"]);
+    assert_eq!(nonempty_mailboxes(&node), ["INBOX messages=2"]);
     let wanted = format!(
         "Sieve script \"rules\" of {ADA}: line 2: there is no folder \"Nowhere\", so the message goes to INBOX"
     );
@@ -85,11 +87,11 @@ fn the_log_says_whose_script_went_wrong_and_in_which_line_once() {
     put(&node, "redirect \"x@example.org\";");
     assert!(node.deliver_to(ADA, "Q3").starts_with("250 "));
     assert!(node.log().contains("[sieve] has no submission"), "{}", node.log());
-    assert_eq!(filled(&node), ["INBOX messages=3"]);
+    assert_eq!(nonempty_mailboxes(&node), ["INBOX messages=3"]);
 }
 
 #[test]
-fn a_message_whose_node_was_killed_while_it_was_sent_on_is_no_duplicate_of_itself() {
+fn a_retry_after_a_crash_during_redirect_is_not_treated_as_a_duplicate() {
     let mta = Mta::start();
     let submission = format!("[sieve]\nsubmission = \"{}\"\n", mta.address);
     let mut node = Node::start_with(Path::new("mail"), &[String::new(), String::new(), submission]);
@@ -97,29 +99,29 @@ fn a_message_whose_node_was_killed_while_it_was_sent_on_is_no_duplicate_of_itsel
         &node,
         "require [\"duplicate\", \"vacation\"]; if duplicate { discard; stop; } redirect \"x@example.net\"; vacation \"Away\";",
     );
-    let hand_over = |node: &Node, id: &str| -> Talk {
-        let mut sender = node.talk("lmtp");
-        sender.hear("220 ");
-        sender.ask("LHLO x", "250 ");
-        sender.ask("MAIL FROM:<grace@example.net>", "250 2.1.0");
-        sender.ask(&format!("RCPT TO:<{ADA}>"), "250 2.1.5");
-        sender.ask("DATA", "354 ");
-        sender.say(&format!(
+    let hand_over = |node: &Node, id: &str| -> SocketClient {
+        let mut sender = node.connect("lmtp");
+        sender.read_until("220 ");
+        sender.request("LHLO x", "250 ");
+        sender.request("MAIL FROM:<grace@example.net>", "250 2.1.0");
+        sender.request(&format!("RCPT TO:<{ADA}>"), "250 2.1.5");
+        sender.request("DATA", "354 ");
+        sender.send_line(&format!(
             "Received: by mx id {id}\r\nMessage-ID: <1@example.net>\r\nTo: {ADA}\r\n\r\nhello\r\n."
         ));
         sender
     };
     let silence = mta.silence.lock().unwrap();
     let broken_off = hand_over(&node, "Q1");
-    mta.wait_until_asked();
+    mta.wait_for_rcpt();
     node.kill();
     drop((silence, broken_off));
     node.start_again();
     // A copy with a different queue ID is already treated as a duplicate.
-    hand_over(&node, "Q2").hear("250 ");
+    hand_over(&node, "Q2").read_until("250 ");
     assert!(mta.sent().is_empty());
     for _ in 0..2 {
-        hand_over(&node, "Q1").hear("250 ");
+        hand_over(&node, "Q1").read_until("250 ");
         let to: Vec<String> = mta.sent().into_iter().map(|(_, to, _)| to).collect();
         assert_eq!(to, ["<x@example.net>", "<grace@example.net>"]);
     }

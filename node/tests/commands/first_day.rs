@@ -7,16 +7,16 @@ use std::path::Path;
 
 use nix::sys::signal::Signal;
 
-use super::node::{ADA, Node, Ran, WITHIN, eventually, file, run};
+use super::node::{ADA, CliOutput, Node, TIMEOUT, eventually, run, write_file};
 use super::pair::{addresses, pki};
 
-fn check(node: &Node) -> Ran {
+fn check(node: &Node) -> CliOutput {
     run(&["--config", node.path("roost.toml").to_str().unwrap(), "config", "check"], b"")
 }
 
 fn readyz(address: SocketAddr) -> String {
     let (mut stream, mut answer) = (eventually("HTTP", || TcpStream::connect(address).ok()), String::new());
-    stream.set_read_timeout(Some(WITHIN)).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     stream.write_all(b"GET /readyz HTTP/1.0\r\n\r\n").unwrap();
     stream.read_to_string(&mut answer).unwrap();
     answer
@@ -49,7 +49,7 @@ fn config_check_refuses_what_a_node_cannot_serve_with() {
         let said = check(&node).fails(78);
         assert!(said.contains(named), "{config}\n{said}");
     }
-    let config = file(
+    let config = write_file(
         &node.path(""),
         "roost.toml",
         &format!("{sound}[tls]\ncertificate = \"absent.pem\"\nkey = \"absent.key\"\n"),
@@ -59,10 +59,11 @@ fn config_check_refuses_what_a_node_cannot_serve_with() {
 }
 
 #[test]
-fn usual_spellings_are_taken_and_advice_names_only_what_works() {
+fn common_spellings_are_accepted_and_errors_suggest_only_supported_values() {
     let directory = tempfile::tempdir().unwrap();
-    let show =
-        |text: &str| run(&["config", "show", "--json", &file(directory.path(), "roost.toml", text)], b"");
+    let show = |text: &str| {
+        run(&["config", "show", "--json", &write_file(directory.path(), "roost.toml", text)], b"")
+    };
     let shown = show(
         "\u{feff}[listen]\r\nimap = [\"*:1143\", \"LocalHost:2143\"]\r\n[quota]\r\nstorage = \"3 GB\"\r\n[limits]\r\nmessage_size = \"25MiB\"\r\n\
          [[auth.passdb]]\r\ndriver = \"passwd-file\"\r\npath = \"users\"\r\n",
@@ -137,7 +138,7 @@ fn the_first_of_three_nodes_says_whom_it_waits_for_and_survives_a_reload() {
 }
 
 #[test]
-fn a_changed_slot_is_named() {
+fn a_changed_replication_slot_is_reported_at_startup() {
     let mut node = Node::start();
     node.stop();
     node.reconfigure("info", "[replication]\nslot = 3\n");

@@ -7,8 +7,8 @@ use std::sync::Barrier;
 
 use tempfile::TempDir;
 
-use super::node::{Node, Talk, eventually};
-use super::pair::{addresses, more, pki};
+use super::node::{Node, SocketClient, eventually};
+use super::pair::{addresses, pki, site_config};
 
 const USERS: usize = 12;
 const MAILBOXES: [&str; 3] = ["INBOX", "Drafts", "Lists/Rust"];
@@ -24,7 +24,7 @@ fn sites<const N: usize>(each: [(&str, &str); N]) -> ([Node; N], TempDir) {
     let (pki, addresses) = (pki(&["a", "b", "c"][..N]), addresses::<N>());
     let sites: [Node; N] = std::array::from_fn(|slot| {
         let (format, role) = each[slot];
-        let [_, listen, rest] = more(pki.path(), slot, &addresses, (role, ""));
+        let [_, listen, rest] = site_config(pki.path(), slot, &addresses, (role, ""));
         let more = [format!("format = \"{format}\"\n"), listen, format!("{rest}{CONFIGURED}")];
         let mut node = Node::start_with(Path::new("mail"), &more);
         node.stop();
@@ -34,20 +34,20 @@ fn sites<const N: usize>(each: [(&str, &str); N]) -> ([Node; N], TempDir) {
         node.start_again();
         node
     });
-    sites.iter().for_each(|site| site.wait_for_other(true));
+    sites.iter().for_each(|site| site.wait_for_peers(true));
     (sites, pki)
 }
 
-fn log_in(site: &Node, user: &str) -> Talk {
-    let mut client = site.talk("imap");
-    client.ask(&format!("a LOGIN {user} secret"), "a OK ");
+fn log_in(site: &Node, user: &str) -> SocketClient {
+    let mut client = site.connect("imap");
+    client.request(&format!("a LOGIN {user} secret"), "a OK ");
     client
 }
 
-fn uid_validities(client: &mut Talk) -> [String; 3] {
+fn uid_validities(client: &mut SocketClient) -> [String; 3] {
     MAILBOXES.map(|mailbox| {
-        client.ask(&format!("s STATUS {mailbox} (UIDVALIDITY)"), "(UIDVALIDITY ");
-        client.hear(")")
+        client.request(&format!("s STATUS {mailbox} (UIDVALIDITY)"), "(UIDVALIDITY ");
+        client.read_until(")")
     })
 }
 
@@ -56,7 +56,7 @@ fn uid_validities(client: &mut Talk) -> [String; 3] {
 #[track_caller]
 fn check(sites: &[Node], user: &str, messages: usize, seen: &[String; 3]) {
     eventually("all sites have the mail", || {
-        sites.iter().all(|site| site.count_of(user) == messages).then_some(())
+        sites.iter().all(|site| site.inbox_count(user) == messages).then_some(())
     });
     for (slot, site) in sites.iter().enumerate() {
         assert_eq!(uid_validities(&mut log_in(site, user)), *seen, "{user} in slot {slot}");
@@ -64,7 +64,7 @@ fn check(sites: &[Node], user: &str, messages: usize, seen: &[String; 3]) {
 }
 
 #[test]
-fn a_new_account_keeps_its_numbers_whichever_site_and_protocol_is_first() {
+fn a_new_account_keeps_its_uidvalidity_whichever_site_and_protocol_is_first() {
     let (sites, _pki) = sites([("sdbox", ""), ("maildir", ""), ("mdbox", "")]);
     for number in 0..9 {
         let (user, first) = (user(number), &sites[2 - number % 3]);
@@ -75,15 +75,15 @@ fn a_new_account_keeps_its_numbers_whichever_site_and_protocol_is_first() {
         }
         let mut client = log_in(first, &user);
         let seen = uid_validities(&mut client);
-        client.ask("b SELECT INBOX", "b OK ");
-        client.ask("c APPEND INBOX {9+}\r\nTo: you\r\n", "c OK ");
+        client.request("b SELECT INBOX", "b OK ");
+        client.request("c APPEND INBOX {9+}\r\nTo: you\r\n", "c OK ");
         check(&sites, &user, 1 + usize::from(number >= 3), &seen);
-        assert!(!client.ask("d NOOP", "d OK ").contains("BYE"));
+        assert!(!client.request("d NOOP", "d OK ").contains("BYE"));
     }
 }
 
 #[test]
-fn clients_that_come_to_all_sites_at_once_see_the_same_numbers() {
+fn concurrent_first_logins_at_all_sites_see_the_same_uidvalidity() {
     let (sites, _pki) = sites([("mdbox", ""), ("maildir", ""), ("maildir", "")]);
     for user in (0..USERS).map(user) {
         let together = Barrier::new(sites.len());
@@ -106,7 +106,7 @@ fn an_account_that_began_during_an_outage_is_not_renumbered_by_the_site_that_rec
     for role in ["", "standby = true\nstandby_imap = true\n"] {
         let (mut sites, _pki) = sites([("maildir", role), ("mdbox", "")]);
         sites[0].stop();
-        sites[1].wait_for_other(false);
+        sites[1].wait_for_peers(false);
         sites[1].save(&user(0), "INBOX", "Subject: alone\n\ntext\n");
         let seen = uid_validities(&mut log_in(&sites[1], &user(0)));
         sites[0].start_again();
@@ -118,11 +118,11 @@ fn an_account_that_began_during_an_outage_is_not_renumbered_by_the_site_that_rec
 fn a_created_mailbox_is_subscribed_once() {
     let (mut sites, _pki) = sites([("maildir", ""), ("sdbox", "")]);
     let subscribed = |site: &Node| {
-        let listed = log_in(site, &user(0)).ask("b LSUB \"\" *", "b OK ");
+        let listed = log_in(site, &user(0)).request("b LSUB \"\" *", "b OK ");
         MAILBOXES.map(|mailbox| listed.contains(mailbox))
     };
     assert_eq!(sites.each_ref().map(subscribed), [[false, true, true]; 2]);
-    log_in(&sites[1], &user(0)).ask("b UNSUBSCRIBE Drafts", "b OK ");
+    log_in(&sites[1], &user(0)).request("b UNSUBSCRIBE Drafts", "b OK ");
     eventually("the other site has the change", || (!subscribed(&sites[0])[1]).then_some(()));
     for site in &mut sites {
         site.stop();

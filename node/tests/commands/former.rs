@@ -7,14 +7,14 @@ use std::process::Command;
 
 use serde_json::{Value, json};
 
-use super::node::{ADA, GRACE, Node, Talk, eventually};
+use super::node::{ADA, GRACE, Node, SocketClient, eventually};
 use super::old_server::Session;
 use super::pair::{Pair, pair};
 
 /// Starts a node with this sample as Ada's home. Returns the node and the sample's expected dump.
-pub(crate) fn with(sample: &str) -> (Node, Value) {
+pub(crate) fn with_sample(sample: &str) -> (Node, Value) {
     let node = Node::start();
-    let expected = leave(sample, &node, "ada");
+    let expected = unpack_sample(sample, &node, "ada");
     (node, expected)
 }
 
@@ -23,7 +23,7 @@ fn samples() -> PathBuf {
 }
 
 /// Unpacks a sample as the home of the example.org user `local`, and returns its expected dump.
-pub(crate) fn leave(sample: &str, node: &Node, local: &str) -> Value {
+pub(crate) fn unpack_sample(sample: &str, node: &Node, local: &str) -> Value {
     let home = node.path("mail/example.org").join(local);
     std::fs::create_dir_all(&home).unwrap();
     let archive = samples().join(format!("{sample}.tar.gz"));
@@ -47,7 +47,7 @@ pub(crate) fn leave(sample: &str, node: &Node, local: &str) -> Value {
 
 /// Extracts the mailbox and message fields on which a dump and a sample's expected dump must agree.
 pub(crate) fn messages(store: &Value) -> Vec<Value> {
-    const SAME: [&str; 10] = [
+    const COMPARED_FIELDS: [&str; 10] = [
         "uid",
         "flags",
         "keywords",
@@ -68,14 +68,15 @@ pub(crate) fn messages(store: &Value) -> Vec<Value> {
                 .into()
         };
         let head = of(&["name", "uidvalidity", "uidnext", "guid"], mailbox);
-        let messages = mailbox["msgs"].as_array().unwrap().iter().map(move |message| of(&SAME, message));
+        let messages =
+            mailbox["msgs"].as_array().unwrap().iter().map(move |message| of(&COMPARED_FIELDS, message));
         std::iter::once(head).chain(messages.collect::<Vec<_>>())
     });
     all.collect()
 }
 
 /// Flattens a dump into a map keyed by mailbox, UID and field name.
-fn facts(sample: &str, store: &Value) -> BTreeMap<String, Value> {
+fn flatten_dump(sample: &str, store: &Value) -> BTreeMap<String, Value> {
     let mut facts = BTreeMap::from([("subscriptions".to_owned(), store["subscriptions"].clone())]);
     for mailbox in store["mailboxes"].as_array().unwrap() {
         let name = mailbox["name"].as_str().unwrap();
@@ -106,7 +107,7 @@ fn facts(sample: &str, store: &Value) -> BTreeMap<String, Value> {
 
 /// Prefixes of samples and mailboxes whose Dovecot index is stale, damaged or missing. Their mod-sequences
 /// continue above the old values.
-const CHANGED: [(&str, &str); 6] = [
+const RAISED_MODSEQS: [(&str, &str); 6] = [
     ("maildir", "Touched "),
     ("maildir-no-index", ""),
     ("mdbox-garbage-index", "INBOX "),
@@ -121,9 +122,9 @@ fn differences(sample: &str, dumped: &Value, expected: &Value, is_alone: bool) -
     let is_changed = |at: &str| {
         let is_of =
             |(samples, mailbox): &(&str, &str)| sample.starts_with(samples) && at.starts_with(mailbox);
-        !is_alone || CHANGED.iter().any(is_of)
+        !is_alone || RAISED_MODSEQS.iter().any(is_of)
     };
-    let (ours, theirs) = (facts(sample, dumped), facts(sample, expected));
+    let (ours, theirs) = (flatten_dump(sample, dumped), flatten_dump(sample, expected));
     let differs = |at: &&String| match (ours.get(*at), theirs.get(*at)) {
         (Some(ours), Some(theirs)) if at.ends_with("modseq") && is_changed(at) => {
             ours.as_u64() <= theirs.as_u64()
@@ -139,12 +140,12 @@ fn differences(sample: &str, dumped: &Value, expected: &Value, is_alone: bool) -
     all.into_iter().filter(differs).filter(|at| !is_of_lone_message(at)).cloned().collect()
 }
 
-pub(crate) fn compare(sample: &str, node: &Node, expected: &Value) {
+pub(crate) fn assert_matches_sample(sample: &str, node: &Node, expected: &Value) {
     assert_eq!(differences(sample, &node.roost(&["dump", ADA]).json(), expected, true), [""; 0], "{sample}");
 }
 
 /// The fields that cannot be recovered from each damaged sample. The tests of `store::dovecot` explain why.
-const LOST: [(&str, &str); 6] = [
+const UNRECOVERABLE: [(&str, &str); 6] = [
     ("maildir-bad-uidlist-line", "INBOX 9 pop3_uidl_stored"),
     (
         "maildir-no-index",
@@ -169,7 +170,7 @@ const LOST: [(&str, &str); 6] = [
 ];
 
 #[test]
-fn every_sample_is_served_where_it_lies_as_its_clients_know_it_but_for_what_its_damage_took() {
+fn every_sample_is_served_in_place_unchanged_except_for_unrecoverable_fields() {
     let files =
         std::fs::read_dir(samples()).unwrap().map(|file| file.unwrap().file_name().into_string().unwrap());
     // The Courier sample has different fields and its own test.
@@ -182,7 +183,7 @@ fn every_sample_is_served_where_it_lies_as_its_clients_know_it_but_for_what_its_
     let users: String =
         all.iter().map(|sample| format!("{sample}@example.org:{{PLAIN}}secret::::::\n")).collect();
     std::fs::write(node.path("users"), users).unwrap();
-    let expected: Vec<_> = all.iter().map(|sample| leave(sample, &node, sample)).collect();
+    let expected: Vec<_> = all.iter().map(|sample| unpack_sample(sample, &node, sample)).collect();
     for when in ["at first", "after a restart"] {
         node.stop();
         node.start_again();
@@ -190,7 +191,8 @@ fn every_sample_is_served_where_it_lies_as_its_clients_know_it_but_for_what_its_
         let unexpected = all.iter().zip(&expected).filter_map(|(sample, expected)| {
             let truth = expected.get("before_damage").unwrap_or(expected);
             let different = differences(sample, &dumps[format!("{sample}@example.org")], truth, true);
-            let lost = LOST.iter().find(|(damaged, _)| damaged == sample).map_or("", |(_, lost)| lost);
+            let lost =
+                UNRECOVERABLE.iter().find(|(damaged, _)| damaged == sample).map_or("", |(_, lost)| lost);
             (different.join(", ") != lost).then_some((sample, different))
         });
         assert_eq!(unexpected.collect::<Vec<_>>(), [], "{when}");
@@ -210,35 +212,35 @@ fn every_sample_is_served_where_it_lies_as_its_clients_know_it_but_for_what_its_
 }
 
 #[test]
-fn a_client_that_comes_with_dovecots_mod_sequence_is_told_what_it_lacks_and_no_more() {
+fn qresync_with_a_dovecot_modseq_returns_exactly_the_later_changes() {
     for sample in ["maildir", "mdbox", "sdbox"] {
-        let (node, expected) = with(sample);
+        let (node, expected) = with_sample(sample);
         let inbox =
             expected["mailboxes"].as_array().unwrap().iter().find(|one| one["name"] == "INBOX").unwrap();
         let (messages, highest) =
             (inbox["msgs"].as_array().unwrap(), inbox["highestmodseq"].as_u64().unwrap());
-        let mut session = Session::begin(&node.imap());
-        session.ask("ENABLE QRESYNC");
+        let mut session = Session::login(&node.imap());
+        session.request("ENABLE QRESYNC");
         let since = |session: &mut Session, told: u64| {
-            let said = session.ask(&format!("SELECT INBOX (QRESYNC ({} {told}))", inbox["uidvalidity"]));
+            let said = session.request(&format!("SELECT INBOX (QRESYNC ({} {told}))", inbox["uidvalidity"]));
             (said.matches(" FETCH (").count(), said.contains("* VANISHED"))
         };
         assert_eq!(since(&mut session, highest), (0, false), "{sample}");
         let later = messages.iter().filter(|message| message["modseq"].as_u64() > Some(highest - 3)).count();
         assert_eq!(since(&mut session, highest - 3), (later, true), "{sample}");
-        session.ask("STORE 1 +FLAGS ($New)");
-        session.ask("MOVE 2 Sent");
+        session.request("STORE 1 +FLAGS ($New)");
+        session.request("MOVE 2 Sent");
         assert_eq!(since(&mut session, highest), (1, true), "{sample}");
     }
 }
 
 #[test]
-fn list_goes_on_marking_the_mailboxes_that_dovecot_marked() {
-    let (node, _) = with("mdbox");
-    let mut session = Session::begin(&node.imap());
-    let listed = |session: &mut Session, name: &str| session.ask(&format!("LIST \"\" {name}"));
-    session.ask("SELECT Sent");
-    session.ask("UNSELECT");
+fn list_keeps_marking_the_mailboxes_that_dovecot_marked() {
+    let (node, _) = with_sample("mdbox");
+    let mut session = Session::login(&node.imap());
+    let listed = |session: &mut Session, name: &str| session.request(&format!("LIST \"\" {name}"));
+    session.request("SELECT Sent");
+    session.request("UNSELECT");
     assert!(listed(&mut session, "Sent").contains("\\Unmarked"));
     for name in ["Sent", "INBOX"] {
         node.save(ADA, name, "Subject: new\r\n\r\n");
@@ -248,18 +250,18 @@ fn list_goes_on_marking_the_mailboxes_that_dovecot_marked() {
 }
 
 #[test]
-fn pop3_numbers_messages_in_the_order_that_the_former_server_kept_for_it() {
-    let (node, _) = with("mdbox-migrated");
-    let mut client = node.talk("pop3");
-    client.hear("+OK");
-    client.ask(&format!("USER {ADA}\r\nPASS secret"), "+OK Maildrop has 6 ");
-    let listed = client.ask("UIDL", "\r\n.\r\n");
+fn pop3_keeps_the_message_order_of_the_previous_server() {
+    let (node, _) = with_sample("mdbox-migrated");
+    let mut client = node.connect("pop3");
+    client.read_until("+OK");
+    client.request(&format!("USER {ADA}\r\nPASS secret"), "+OK Maildrop has 6 ");
+    let listed = client.request("UIDL", "\r\n.\r\n");
     assert!(
         listed.contains("\n1 0000000a6b027301\r\n2 000000086b027301\r\n3 000000016b027301\r\n4 "),
         "{listed}"
     );
-    client.ask("DELE 1", "+OK");
-    client.ask("QUIT", "+OK");
+    client.request("DELE 1", "+OK");
+    client.request("QUIT", "+OK");
     let dumped = node.roost(&["dump", ADA]).json();
     let inbox =
         dumped["mailboxes"].as_array().unwrap().iter().find(|mailbox| mailbox["name"] == "INBOX").unwrap();
@@ -268,8 +270,8 @@ fn pop3_numbers_messages_in_the_order_that_the_former_server_kept_for_it() {
 }
 
 #[test]
-fn a_limit_that_only_maildirsize_has_goes_on_counting_and_is_released() {
-    let (node, _) = with("maildir");
+fn a_quota_from_maildirsize_is_enforced_and_written_back_on_release() {
+    let (node, _) = with_sample("maildir");
     let maildir = node.path("mail/example.org/ada/Maildir");
     std::fs::write(maildir.join("maildirsize"), "9000000S,5C\n100 1\n").unwrap();
     let would = node.roost(&["adopt", maildir.to_str().unwrap(), "--user", ADA, "--dry-run"]).ok();
@@ -287,7 +289,7 @@ fn a_limit_that_only_maildirsize_has_goes_on_counting_and_is_released() {
 
 #[test]
 fn mail_in_an_old_store_is_copied_moved_and_deleted_beside_new_mail() {
-    let (node, expected) = with("mdbox");
+    let (node, expected) = with_sample("mdbox");
     let before = |name: &str| {
         let mut mailboxes = expected["mailboxes"].as_array().unwrap().iter();
         mailboxes.find(|mailbox| mailbox["name"] == name).unwrap()["messages"].as_u64().unwrap()
@@ -303,18 +305,18 @@ fn mail_in_an_old_store_is_copied_moved_and_deleted_beside_new_mail() {
     };
     let store = files(&node);
     node.save(ADA, "INBOX", "Subject: new\r\n\r\nnew\r\n");
-    let mut client: Talk = node.talk("imap");
-    client.hear("* OK ");
-    client.ask(&format!("a LOGIN {ADA} secret"), "a OK ");
-    client.ask("b SELECT INBOX", &format!("* {} EXISTS", inbox + 1));
-    client.hear("b OK ");
-    client.ask("c COPY 1 Archive", "c OK ");
-    client.ask("d MOVE 1 Archive", "d OK ");
-    client.ask("e STORE 1 +FLAGS (\\Deleted)", "e OK ");
-    client.ask("f EXPUNGE", "f OK ");
-    client.ask("g SELECT Archive", &format!("* {} EXISTS", archive + 2));
-    client.hear("g OK ");
-    let fetched = client.ask(&format!("h FETCH {}:* (BODY[])", archive + 1), "h OK ");
+    let mut client: SocketClient = node.connect("imap");
+    client.read_until("* OK ");
+    client.request(&format!("a LOGIN {ADA} secret"), "a OK ");
+    client.request("b SELECT INBOX", &format!("* {} EXISTS", inbox + 1));
+    client.read_until("b OK ");
+    client.request("c COPY 1 Archive", "c OK ");
+    client.request("d MOVE 1 Archive", "d OK ");
+    client.request("e STORE 1 +FLAGS (\\Deleted)", "e OK ");
+    client.request("f EXPUNGE", "f OK ");
+    client.request("g SELECT Archive", &format!("* {} EXISTS", archive + 2));
+    client.read_until("g OK ");
+    let fetched = client.request(&format!("h FETCH {}:* (BODY[])", archive + 1), "h OK ");
     let bodies: Vec<_> = fetched.split("* ").filter(|one| one.contains("FETCH")).collect();
     let text = |one: &str| one.split_once("}\r\n").unwrap().1.to_owned();
     assert_eq!(
@@ -326,8 +328,8 @@ fn mail_in_an_old_store_is_copied_moved_and_deleted_beside_new_mail() {
 }
 
 #[test]
-fn adopt_says_what_is_there_and_then_serves_it() {
-    let (node, expected) = with("mdbox");
+fn adopt_describes_the_store_and_then_serves_it() {
+    let (node, expected) = with_sample("mdbox");
     let (home, elsewhere) = (node.path("mail/example.org/ada"), node.path("elsewhere"));
     let store = home.join("mdbox");
     let path = store.to_str().unwrap();
@@ -343,20 +345,20 @@ fn adopt_says_what_is_there_and_then_serves_it() {
     assert!(said.contains("move it to"), "{said}");
     let said = node.roost(&["adopt", path, "--user", ADA]).ok();
     assert!(said.contains("Clients find this as it was") && said.contains("Projects/2025/Q1"), "{said}");
-    compare("mdbox", &node, &expected);
+    assert_matches_sample("mdbox", &node, &expected);
     let again = node.roost(&["adopt", path, "--user", ADA]).ok();
     assert!(again.contains("served already"), "{again}");
 }
 
 /// Both sites start from the same store, as after Dovecot replication or a volume copy.
 #[test]
-fn what_dovecot_left_at_both_sites_is_one_account_under_the_numbers_that_its_clients_know() {
+fn a_store_adopted_at_both_sites_becomes_one_account_with_its_original_uids() {
     for sample in ["maildir", "mdbox", "sdbox"] {
         let Pair { a, b, _pki } = pair([("", ""), ("", "")]);
         b.roost(&["replication", "pause", "a"]).ok();
-        a.wait_for_other(false);
-        let expected = leave(sample, &a, "ada");
-        leave(sample, &b, "ada");
+        a.wait_for_peers(false);
+        let expected = unpack_sample(sample, &a, "ada");
+        unpack_sample(sample, &b, "ada");
         for site in [&a, &b] {
             let dumped = site.roost(&["dump", ADA]).json();
             assert_eq!(differences(sample, &dumped, &expected, false), [""; 0], "{sample}");
@@ -382,19 +384,19 @@ fn what_dovecot_left_at_both_sites_is_one_account_under_the_numbers_that_its_cli
 }
 
 #[test]
-fn what_courier_left_is_served_under_the_names_and_numbers_that_its_clients_know() {
-    let (mut node, expected) = with("courier");
+fn a_courier_store_keeps_its_mailbox_names_and_uids() {
+    let (mut node, expected) = with_sample("courier");
     node.stop();
     let config = std::fs::read_to_string(node.path("roost.toml")).unwrap();
     let quirks = "[quirks]\nimap_separator = \".\"\nimap_below_inbox = true\n";
     std::fs::write(node.path("roost.toml"), config.replace("[quirks]\n", quirks)).unwrap();
     node.start_again();
-    let mut client = node.talk("imap");
-    client.hear("* OK ");
-    client.ask(&format!("a LOGIN {ADA} secret"), "a OK ");
-    let listed = client.ask("b LSUB \"\" *", "b OK ");
+    let mut client = node.connect("imap");
+    client.read_until("* OK ");
+    client.request(&format!("a LOGIN {ADA} secret"), "a OK ");
+    let listed = client.request("b LSUB \"\" *", "b OK ");
     assert!(listed.contains("\"INBOX.Sent\"") && listed.contains("\"INBOX.Entw&APw-rfe\""), "{listed}");
-    client.ask("c STATUS INBOX.Entw&APw-rfe (MESSAGES)", "(MESSAGES 1)");
+    client.request("c STATUS INBOX.Entw&APw-rfe (MESSAGES)", "(MESSAGES 1)");
     let dumped = node.roost(&["dump", ADA]).json();
     assert_eq!(dumped["pop3_uidl_inbox"], expected["pop3_uidl_inbox"]);
     for theirs in expected["mailboxes"].as_array().unwrap() {

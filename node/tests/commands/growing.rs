@@ -9,19 +9,19 @@ fn save(nodes: &Nodes, number: usize) {
 }
 
 #[test]
-fn what_a_node_alone_has_acknowledged_counts_in_the_site_though_a_power_cut_took_its_witness() {
+fn acknowledged_mail_survives_joining_a_site_after_a_power_cut_lost_the_local_witness() {
     let mut nodes = Nodes::prepare(1, 2, 2);
     let elsewhere = nodes.path("elsewhere/home");
     std::fs::create_dir(nodes.path("elsewhere")).unwrap();
     std::fs::set_permissions(nodes.path("elsewhere"), std::fs::Permissions::from_mode(0o777)).unwrap();
     let line = |number, home: &str| format!("{}:{{PLAIN}}secret::::{home}::\n", user(number));
     std::fs::write(nodes.path("users"), line(0, "") + &line(1, elsewhere.to_str().unwrap())).unwrap();
-    nodes.begin(1);
-    nodes.ready(1);
+    nodes.launch(1);
+    nodes.wait_ready(1);
     save(&nodes, 0);
     nodes.stop(1);
-    nodes.begin(1);
-    nodes.ready(1);
+    nodes.launch(1);
+    nodes.wait_ready(1);
     // The first account has an outdated witness. The second, outside the mail tree, has none.
     (0..2).for_each(|number| save(&nodes, number));
     // Compare whole dumps: a rescan would find the Maildir files again, but as different messages.
@@ -33,8 +33,8 @@ fn what_a_node_alone_has_acknowledged_counts_in_the_site_though_a_power_cut_took
     std::fs::OpenOptions::new().write(true).open(&noted).unwrap().set_len(0).unwrap();
 
     nodes.configure(1, 2, "");
-    nodes.begin(1);
-    nodes.ready(1);
+    nodes.launch(1);
+    nodes.wait_ready(1);
     assert!(!noted.exists() && elsewhere.join(".roost").exists());
     assert_eq!(dumps(&nodes), before);
 }

@@ -7,15 +7,15 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Instant;
 
-use super::former::{leave, messages};
-use super::node::{ADA, Node, ROOST, Talk, eventually};
+use super::former::{messages, unpack_sample};
+use super::node::{ADA, Node, ROOST, SocketClient, eventually};
 
 const HOME: &str = "mail/example.org/ada";
 const UIDLIST: &str = "Maildir/dovecot-uidlist";
 
-struct Case {
+struct DamageCase {
     name: &'static str,
-    when: When,
+    when: DamageTiming,
     harm: fn(&mut Node),
     kind: &'static str,
     /// Expected fragments of the log line: the file name, the fault, and what was lost.
@@ -27,7 +27,7 @@ struct Case {
 }
 
 #[derive(Clone, Copy)]
-enum When {
+enum DamageTiming {
     /// Damage an account of this format that has three messages, while a client is connected.
     Running(&'static str),
     /// Like `Running`, but the node is first stopped cleanly. `Killed` kills it instead.
@@ -44,122 +44,122 @@ const NO_MESSAGE: &str = "Lost: no message";
 
 const fn case(
     name: &'static str,
-    when: When,
+    when: DamageTiming,
     harm: fn(&mut Node),
     kind: &'static str,
     says: [&'static str; 3],
-) -> Case {
-    Case { name, when, harm, kind, says, more: 0, hollow: 0 }
+) -> DamageCase {
+    DamageCase { name, when, harm, kind, says, more: 0, hollow: 0 }
 }
 
-const OUR_STATE: &[Case] = &[
+const STATE_FILES: &[DamageCase] = &[
     case(
         "checkpoint garbled",
-        When::Stopped("maildir"),
+        DamageTiming::Stopped("maildir"),
         |node| edit(&newest(node, "c"), |all| all[40] ^= 0xff),
         "checkpoint",
         [".ckp", "garbled", NOTHING],
     ),
     case(
         "checkpoint cut off",
-        When::Stopped("mdbox"),
+        DamageTiming::Stopped("mdbox"),
         |node| edit(&newest(node, "c"), |all| all.truncate(50)),
         "checkpoint",
         [".ckp", "cut off", NOTHING],
     ),
     case(
         "checkpoint gone",
-        When::Stopped("sdbox"),
+        DamageTiming::Stopped("sdbox"),
         |node| fs::remove_file(newest(node, "c")).unwrap(),
         "checkpoint",
         [".ckp", "is gone", NOTHING],
     ),
     case(
         "journal's tail torn",
-        When::Killed("mdbox"),
+        DamageTiming::Killed("mdbox"),
         tear_journal,
         "journal_torn",
         [".seg", "middle of a change", NOTHING],
     ),
     case(
         "journal's middle garbled",
-        When::Killed("maildir"),
+        DamageTiming::Killed("maildir"),
         garble_journal,
         "journal_garbled",
         [".seg", "garbled at", "Lost: changes after record"],
     ),
     case(
         "all of our own files gone",
-        When::Stopped("maildir"),
+        DamageTiming::Stopped("maildir"),
         lose_state,
         "journal_gone",
         [".roost/j", "is gone", "Lost: what only"],
     ),
     case(
         "old backup put back",
-        When::Stopped("maildir"),
-        put_back,
+        DamageTiming::Stopped("maildir"),
+        restore_backup,
         "backup",
         [".roost/j", "changes are lost", "Lost: changes after record"],
     ),
 ];
 
-const MESSAGE_FILES: &[Case] = &[
-    Case {
+const MESSAGE_FILES: &[DamageCase] = &[
+    DamageCase {
         more: 1,
         ..case(
             "wrong S=",
-            When::Running("maildir"),
+            DamageTiming::Running("maildir"),
             deliver_with_wrong_size,
             "wrong_size",
             ["h,S=5", "not the S=", NOTHING],
         )
     },
-    Case {
+    DamageCase {
         more: 1,
         ..case(
             "two names of one file",
-            When::Running("maildir"),
+            DamageTiming::Running("maildir"),
             link_twice,
             "two_files",
             ["cur/1600000001", "two names", NOTHING],
         )
     },
-    Case {
+    DamageCase {
         more: 2,
         ..case(
             "two files under one name",
-            When::Running("maildir"),
+            DamageTiming::Running("maildir"),
             two_files,
             "two_files",
             ["cur/1600000001", "two files", NOTHING],
         )
     },
-    Case {
+    DamageCase {
         more: -1,
         ..case(
             "Maildir file removed",
-            When::Running("maildir"),
+            DamageTiming::Running("maildir"),
             remove_last,
             "file_removed",
             [".roost,S=", "INBOX, UID 3", "Lost: these messages"],
         )
     },
-    Case {
+    DamageCase {
         hollow: 1,
         ..case(
             "Maildir file cut off",
-            When::Running("maildir"),
+            DamageTiming::Running("maildir"),
             cut_last,
             "body_damaged",
             [".roost,S=", "INBOX, UID 3", TEXT],
         )
     },
-    Case {
+    DamageCase {
         hollow: 1,
         ..case(
             "m.N cut off",
-            When::Running("mdbox"),
+            DamageTiming::Running("mdbox"),
             cut_last,
             "body_damaged",
             ["storage/m.", "INBOX, UID 3", TEXT],
@@ -167,26 +167,26 @@ const MESSAGE_FILES: &[Case] = &[
     },
     case(
         "garbage between two in m.N",
-        When::Running("mdbox"),
+        DamageTiming::Running("mdbox"),
         garbage_before_last,
         "body_found",
         ["storage/m.", "INBOX, UID 3", NOTHING],
     ),
-    Case {
+    DamageCase {
         hollow: 3,
         ..case(
             "m.N removed",
-            When::Running("mdbox"),
+            DamageTiming::Running("mdbox"),
             remove_last,
             "body_gone",
             ["storage/m.", "mailbox INBOX", TEXT],
         )
     },
-    Case {
+    DamageCase {
         hollow: 1,
         ..case(
             "u.N removed",
-            When::Running("sdbox"),
+            DamageTiming::Running("sdbox"),
             remove_last,
             "body_gone",
             ["storage/u.", "INBOX, UID 3", TEXT],
@@ -194,12 +194,12 @@ const MESSAGE_FILES: &[Case] = &[
     },
 ];
 
-const OTHERS: &[Case] = &[
-    Case {
+const OTHERS: &[DamageCase] = &[
+    DamageCase {
         more: 1,
         ..case(
             "a file without a name",
-            When::Running("maildir"),
+            DamageTiming::Running("maildir"),
             |node| deliver(node, "cur/:2,S", 5),
             "broken_name",
             ["cur/:2,S", "broken name", NOTHING],
@@ -207,52 +207,52 @@ const OTHERS: &[Case] = &[
     },
     case(
         "a folder with a name that is none",
-        When::Former("maildir"),
+        DamageTiming::Former("maildir"),
         folder_without_a_name,
         "left_out",
         ["Maildir/.a..b", "not a valid mailbox name", "Lost: this mailbox"],
     ),
     case(
         "field cache garbled",
-        When::Stopped("mdbox"),
+        DamageTiming::Stopped("mdbox"),
         garble_cache,
         "cache",
         [".cache", "garbled", NOTHING],
     ),
 ];
 
-const LISTS: &[Case] = &[
+const LISTS: &[DamageCase] = &[
     case(
         "our uidlist gone",
-        When::Running("maildir"),
+        DamageTiming::Running("maildir"),
         lose_our_uidlist,
         "uidlist",
         [UIDLIST, "is gone", NOTHING],
     ),
     case(
         "Dovecot's uidlist gone",
-        When::Former("maildir"),
+        DamageTiming::Former("maildir"),
         |node| fs::remove_file(at(node, UIDLIST)).unwrap(),
         "uidlist",
         [UIDLIST, "is gone", NO_MESSAGE],
     ),
     case(
         "uidlist reordered",
-        When::Former("maildir"),
+        DamageTiming::Former("maildir"),
         |node| edit_uidlist(node, |lines| lines[1..].reverse()),
         "uidlist",
         [UIDLIST, "out of order", NO_MESSAGE],
     ),
     case(
         "uidlist with a line twice",
-        When::Former("maildir"),
+        DamageTiming::Former("maildir"),
         |node| edit_uidlist(node, |lines| lines.insert(1, lines[1].clone())),
         "uidlist",
         [UIDLIST, "same file", NO_MESSAGE],
     ),
     case(
         "Dovecot's index garbled",
-        When::Former("maildir"),
+        DamageTiming::Former("maildir"),
         |node| edit(&at(node, "Maildir/dovecot.index"), |all| all.fill(b'x')),
         "former_store",
         ["Maildir/dovecot.index", "unrecognized index", "Lost: what"],
@@ -260,55 +260,55 @@ const LISTS: &[Case] = &[
 ];
 
 #[test]
-fn damage_to_checkpoints_and_journal_is_told_once_and_counted_and_no_uid_is_given_twice() {
-    OUR_STATE.iter().for_each(Case::play);
+fn checkpoint_and_journal_damage_is_logged_once_and_counted_and_no_uid_is_reused() {
+    STATE_FILES.iter().for_each(DamageCase::run);
 }
 
 #[test]
-fn damage_to_message_files_is_told_once_and_counted_and_clients_stay_connected() {
-    MESSAGE_FILES.iter().for_each(Case::play);
+fn message_file_damage_is_logged_once_and_counted_and_clients_stay_connected() {
+    MESSAGE_FILES.iter().for_each(DamageCase::run);
 }
 
 #[test]
-fn damage_to_lists_and_to_dovecots_index_is_told_once_and_counted_and_no_uid_is_given_twice() {
-    LISTS.iter().for_each(Case::play);
+fn uidlist_and_dovecot_index_damage_is_logged_once_and_counted_and_no_uid_is_reused() {
+    LISTS.iter().for_each(DamageCase::run);
 }
 
 #[test]
-fn broken_names_what_is_left_out_and_a_garbled_cache_are_told_once_and_counted() {
-    OTHERS.iter().for_each(Case::play);
+fn broken_file_names_skipped_folders_and_a_garbled_cache_are_logged_once_and_counted() {
+    OTHERS.iter().for_each(DamageCase::run);
 }
 
 /// Ways to damage a file: overwrite part of it, truncate it, or delete it.
-const HARMS: [fn(&Path); 3] = [
+const CORRUPTIONS: [fn(&Path); 3] = [
     |file| edit(file, |all| all[30..40].fill(b'\n')),
     |file| edit(file, |all| all.truncate(all.len() - 20)),
     |file| fs::remove_file(file).unwrap(),
 ];
 
 #[test]
-fn a_checkpoint_that_is_damaged_under_a_client_is_repaired_while_it_goes_on() {
-    for (harm, format) in HARMS.into_iter().zip(["maildir", "mdbox", "sdbox"]) {
-        under_a_client(format, |node| harm(&newest(node, "c")), "checkpoint", repair);
+fn a_damaged_checkpoint_is_repaired_while_a_client_stays_connected() {
+    for (harm, format) in CORRUPTIONS.into_iter().zip(["maildir", "mdbox", "sdbox"]) {
+        damage_in_use(format, |node| harm(&newest(node, "c")), "checkpoint", repair_and_kill);
     }
 }
 
 #[test]
-fn a_journal_that_is_damaged_under_a_client_is_repaired_while_it_goes_on() {
-    for (harm, format) in HARMS.into_iter().zip(["mdbox", "sdbox", "maildir"]) {
-        under_a_client(format, |node| harm(&newest(node, "j")), "journal_garbled", repair);
+fn a_damaged_journal_is_repaired_while_a_client_stays_connected() {
+    for (harm, format) in CORRUPTIONS.into_iter().zip(["mdbox", "sdbox", "maildir"]) {
+        damage_in_use(format, |node| harm(&newest(node, "j")), "journal_garbled", repair_and_kill);
     }
 }
 
 #[test]
-fn a_journal_that_is_damaged_under_a_client_is_mended_when_the_node_stops() {
-    for (harm, format) in HARMS.into_iter().zip(["sdbox", "maildir", "mdbox"]) {
-        under_a_client(
+fn a_journal_damaged_while_in_use_is_repaired_when_the_node_stops() {
+    for (harm, format) in CORRUPTIONS.into_iter().zip(["sdbox", "maildir", "mdbox"]) {
+        damage_in_use(
             format,
             |node| harm(&newest(node, "j")),
             "journal_garbled",
             |node, client, _| {
-                client.ask("o LOGOUT", "o OK ");
+                client.request("o LOGOUT", "o OK ");
                 assert!(node.stop().success());
             },
         );
@@ -316,15 +316,15 @@ fn a_journal_that_is_damaged_under_a_client_is_mended_when_the_node_stops() {
 }
 
 #[test]
-fn a_uidlist_that_is_damaged_under_a_client_is_repaired_while_it_goes_on() {
+fn a_damaged_uidlist_is_repaired_while_a_client_stays_connected() {
     // A missing uidlist is not reported if a rewrite is pending anyway. `LISTS` covers the missing file.
-    for harm in &HARMS[..2] {
-        under_a_client("maildir", |node| harm(&at(node, UIDLIST)), "uidlist", repair);
+    for harm in &CORRUPTIONS[..2] {
+        damage_in_use("maildir", |node| harm(&at(node, UIDLIST)), "uidlist", repair_and_kill);
     }
 }
 
 #[test]
-fn the_pages_of_a_large_account_are_garbled_or_cut_off_under_a_client_who_does_not_notice() {
+fn a_corrupt_or_truncated_page_cache_is_invisible_to_a_connected_client() {
     let mut node = start("maildir");
     node.save(ADA, "INBOX", &letter(1));
     (0..2500).for_each(|number| deliver(&node, &format!("cur/{number}.M1P1.mta:2,S"), 1 + number % 7));
@@ -335,11 +335,11 @@ fn the_pages_of_a_large_account_are_garbled_or_cut_off_under_a_client_who_does_n
         assert!(node.stop().success());
         node.start_again();
         let mut client = login(&node);
-        client.ask("s SELECT INBOX", "s OK ");
+        client.request("s SELECT INBOX", "s OK ");
         let is_pages = |file: &PathBuf| file.extension().is_some_and(|end| end == "pages");
         edit(&files(&node.path("state/cache")).into_iter().find(is_pages).unwrap(), harm);
         assert_eq!(select(&mut client).sizes, before);
-        client.ask("a STORE 7 +FLAGS (\\Flagged)", "a OK ");
+        client.request("a STORE 7 +FLAGS (\\Flagged)", "a OK ");
         eventually("it is counted", || {
             counters(&node).iter().any(|line| line.contains("cache")).then_some(())
         });
@@ -350,7 +350,7 @@ fn the_pages_of_a_large_account_are_garbled_or_cut_off_under_a_client_who_does_n
     }
 }
 
-fn repair(node: &mut Node, client: &mut Talk, kind: &str) {
+fn repair_and_kill(node: &mut Node, client: &mut SocketClient, kind: &str) {
     node.roost(&["verify", ADA, "--repair"]).ok();
     assert_eq!(counters(node), [format!("roost_heals_total{{kind=\"{kind}\"}} 1")]);
     assert_eq!(fetch_all(client), 3);
@@ -359,7 +359,12 @@ fn repair(node: &mut Node, client: &mut Talk, kind: &str) {
 
 /// Damages an account while a client keeps using it. The last argument must stop the node. Checks that the
 /// damage was logged once, and that the restarted node has all changes.
-fn under_a_client(format: &str, harm: impl Fn(&Node), kind: &str, end: fn(&mut Node, &mut Talk, &str)) {
+fn damage_in_use(
+    format: &str,
+    harm: impl Fn(&Node),
+    kind: &str,
+    end: fn(&mut Node, &mut SocketClient, &str),
+) {
     let mut node = start(format);
     for number in [1, 2, 4] {
         node.save(ADA, "INBOX", &letter(number));
@@ -367,12 +372,12 @@ fn under_a_client(format: &str, harm: impl Fn(&Node), kind: &str, end: fn(&mut N
     let mut client = login(&node);
     select(&mut client);
     node.roost(&["index", "rebuild", ADA]).ok();
-    client.ask("a STORE 1 +FLAGS (\\Flagged)", "a OK ");
+    client.request("a STORE 1 +FLAGS (\\Flagged)", "a OK ");
     harm(&node);
-    client.ask(&format!("b APPEND INBOX {{{}+}}\r\n{}", letter(5).len(), letter(5)), "b OK ");
-    client.ask("c STORE 2 +FLAGS (\\Deleted)", "c OK ");
-    client.ask("d EXPUNGE", "d OK ");
-    client.ask("e STORE 2 +FLAGS (\\Seen $Later)", "e OK ");
+    client.request(&format!("b APPEND INBOX {{{}+}}\r\n{}", letter(5).len(), letter(5)), "b OK ");
+    client.request("c STORE 2 +FLAGS (\\Deleted)", "c OK ");
+    client.request("d EXPUNGE", "d OK ");
+    client.request("e STORE 2 +FLAGS (\\Seen $Later)", "e OK ");
     let before = messages(&node.roost(&["dump", ADA]).json());
     end(&mut node, &mut client, kind);
     let log = node.log();
@@ -390,24 +395,24 @@ fn under_a_client(format: &str, harm: impl Fn(&Node), kind: &str, end: fn(&mut N
 
 /// A client's view of INBOX. Sizes identify messages, because no two are equal.
 #[derive(Debug)]
-struct Known {
+struct InboxSizes {
     uid_validity: u64,
     uid_next: u64,
     sizes: BTreeMap<u64, u64>,
 }
 
-impl Case {
-    fn play(&self) {
+impl DamageCase {
+    fn run(&self) {
         let Self { name, kind, says, .. } = self;
         println!("{name}");
-        let (node, mut client, before) = self.harmed();
+        let (node, mut client, before) = self.set_up();
         fetch_all(&mut client);
         if *kind == "cache" {
-            client.ask(ENVELOPES, "number 3");
-            client.hear("e OK ");
+            client.request(ENVELOPES, "number 3");
+            client.read_until("e OK ");
         }
         let lines = eventually("it is in the log, and counted", || {
-            client.ask("n NOOP", "n OK ");
+            client.request("n NOOP", "n OK ");
             let log = node.log();
             let lines: Vec<_> =
                 log.lines().filter(|line| line.contains("Lost: ")).map(str::to_owned).collect();
@@ -429,7 +434,7 @@ impl Case {
             "{name}: {after:?}"
         );
         assert_eq!(fetch_all(&mut client), after.sizes.len() - self.hollow, "{name}");
-        client.ask(&format!("t UID FETCH {new} BODY.PEEK[HEADER]"), "Subject: number 4");
+        client.request(&format!("t UID FETCH {new} BODY.PEEK[HEADER]"), "Subject: number 4");
         assert_eq!(after.uid_validity, before.uid_validity, "{name}");
         for (uid, size) in &after.sizes {
             assert!(
@@ -444,17 +449,17 @@ impl Case {
 
     /// Applies the damage. Returns the node, a client with INBOX selected, and the view that clients had
     /// before.
-    fn harmed(&self) -> (Node, Talk, Known) {
+    fn set_up(&self) -> (Node, SocketClient, InboxSizes) {
         let (mut node, mut client, mut known) = match self.when {
-            When::Former(sample) => {
+            DamageTiming::Former(sample) => {
                 let mut node = start("maildir");
-                let known = known_to_dovecot(&leave(sample, &node, "ada"));
+                let known = known_to_dovecot(&unpack_sample(sample, &node, "ada"));
                 (self.harm)(&mut node);
                 let mut client = login(&node);
                 select(&mut client);
                 return (node, client, known);
             }
-            When::Running(format) | When::Stopped(format) | When::Killed(format) => {
+            DamageTiming::Running(format) | DamageTiming::Stopped(format) | DamageTiming::Killed(format) => {
                 let node = start(format);
                 for number in 1..=3 {
                     node.save(ADA, "INBOX", &letter(number));
@@ -464,14 +469,14 @@ impl Case {
                 (node, client, known)
             }
         };
-        if let When::Running(_) = self.when {
+        if let DamageTiming::Running(_) = self.when {
             // Flush pending renames, so that they cannot race with the damage.
             node.roost(&["index", "rebuild", ADA]).ok();
             (self.harm)(&mut node);
             return (node, client, known);
         }
-        client.ask("o LOGOUT", "o OK ");
-        if let When::Killed(_) = self.when {
+        client.request("o LOGOUT", "o OK ");
+        if let DamageTiming::Killed(_) = self.when {
             node.kill();
         } else {
             node.roost(&["index", "rebuild", ADA]).ok();
@@ -501,34 +506,34 @@ fn letter(number: usize) -> String {
     format!("Subject: number {number}\r\n\r\n{}", "All work and no play.\r\n".repeat(lines))
 }
 
-fn login(node: &Node) -> Talk {
-    let mut client = node.talk("imap");
-    client.hear("* OK ");
-    client.ask(&format!("l LOGIN {ADA} secret"), "l OK ");
+fn login(node: &Node) -> SocketClient {
+    let mut client = node.connect("imap");
+    client.read_until("* OK ");
+    client.request(&format!("l LOGIN {ADA} secret"), "l OK ");
     client
 }
 
-fn select(client: &mut Talk) -> Known {
+fn select(client: &mut SocketClient) -> InboxSizes {
     let number = |text: &str, after: &str| {
         let (_, rest) = text.split_once(after)?;
         rest.split(|letter: char| !letter.is_ascii_digit()).next()?.parse().ok()
     };
-    let selected = client.ask("s SELECT INBOX", "s OK ");
-    let fetched = client.ask("u UID FETCH 1:* RFC822.SIZE", "u OK ");
+    let selected = client.request("s SELECT INBOX", "s OK ");
+    let fetched = client.request("u UID FETCH 1:* RFC822.SIZE", "u OK ");
     let sizes = fetched.lines().filter_map(|line| number(line, "UID ").zip(number(line, "RFC822.SIZE ")));
-    Known {
+    InboxSizes {
         uid_validity: number(&selected, "UIDVALIDITY ").unwrap(),
         uid_next: number(&selected, "UIDNEXT ").unwrap(),
         sizes: sizes.collect(),
     }
 }
 
-fn known_to_dovecot(expected: &serde_json::Value) -> Known {
+fn known_to_dovecot(expected: &serde_json::Value) -> InboxSizes {
     let inbox =
         expected["mailboxes"].as_array().unwrap().iter().find(|mailbox| mailbox["name"] == "INBOX").unwrap();
     let number = |value: &serde_json::Value| value.as_u64().unwrap();
     let messages = inbox["msgs"].as_array().unwrap().iter();
-    Known {
+    InboxSizes {
         uid_validity: number(&inbox["uidvalidity"]),
         uid_next: number(&inbox["uidnext"]),
         sizes: messages.map(|message| (number(&message["uid"]), number(&message["size"]))).collect(),
@@ -536,8 +541,8 @@ fn known_to_dovecot(expected: &serde_json::Value) -> Known {
 }
 
 /// Returns the number of readable messages. The FETCH must complete, with any status.
-fn fetch_all(client: &mut Talk) -> usize {
-    client.ask("fetch-all UID FETCH 1:* BODY.PEEK[]", "fetch-all ").matches("BODY[] {").count()
+fn fetch_all(client: &mut SocketClient) -> usize {
+    client.request("fetch-all UID FETCH 1:* BODY.PEEK[]", "fetch-all ").matches("BODY[] {").count()
 }
 
 /// Returns the `roost_heals_total` lines of `/metrics`.
@@ -617,7 +622,7 @@ fn lose_state(node: &mut Node) {
 }
 
 /// Takes a backup, saves a fourth message, and restores the backup.
-fn put_back(node: &mut Node) {
+fn restore_backup(node: &mut Node) {
     let backup = node.path("backup");
     fs::create_dir(&backup).unwrap();
     let all = [node.path("mail"), node.path("state")];
@@ -666,8 +671,8 @@ fn garble_cache(node: &mut Node) {
     node.start_again();
     let mut client = login(node);
     select(&mut client);
-    client.ask(ENVELOPES, "e OK ");
-    client.ask("o LOGOUT", "o OK ");
+    client.request(ENVELOPES, "e OK ");
+    client.request("o LOGOUT", "o OK ");
     node.stop();
     edit(&files(&node.path("state/cache"))[0], |all| {
         for at in positions(all, b"number 3") {
@@ -692,7 +697,7 @@ fn edit_uidlist(node: &Node, change: fn(&mut Vec<String>)) {
 }
 
 #[test]
-fn verify_keeps_its_pace_says_how_far_it_is_and_goes_on_within_an_account_where_it_was_interrupted() {
+fn verify_is_throttled_reports_progress_and_resumes_within_an_account() {
     const MESSAGES: u64 = 100;
     let node = start("mdbox");
     let mut client = login(&node);
@@ -700,7 +705,7 @@ fn verify_keeps_its_pace_says_how_far_it_is_and_goes_on_within_an_account_where_
     // interrupted.
     let message = letter(45);
     let all = format!(" {{{}+}}\r\n{message}", message.len()).repeat(MESSAGES as usize);
-    client.ask(&format!("a APPEND INBOX{all}"), "a OK ");
+    client.request(&format!("a APPEND INBOX{all}"), "a OK ");
 
     let began = Instant::now();
     let mut slow = Command::new(ROOST);

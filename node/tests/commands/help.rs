@@ -91,7 +91,7 @@ fn every_command_says_what_it_does() {
 }
 
 #[test]
-fn the_first_page_names_every_command_and_no_other() {
+fn the_top_level_help_lists_exactly_the_known_commands() {
     let help = run(&["--help"], b"").ok();
     let (_, list) = help.split_once("Commands:\n").unwrap();
     let (list, _) = list.split_once("\n\n").unwrap();

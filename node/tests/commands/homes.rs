@@ -9,9 +9,9 @@ fn uids(site: &Node) -> Vec<u64> {
 }
 
 #[test]
-fn a_site_that_was_made_home_numbers_mail_on_its_own() {
+fn the_home_site_assigns_uids_without_its_peer() {
     let Pair { a, b, _pki } = pair([("", ""), ("", "")]);
-    a.wait_for_other(true);
+    a.wait_for_peers(true);
     assert!(a.deliver_to(ADA, "one").starts_with("250 "));
     let home = |words: &[&str]| a.roost(&[&["replication", "home"], words].concat());
     let moved = eventually("all sites know who is home", || {
@@ -24,7 +24,7 @@ fn a_site_that_was_made_home_numbers_mail_on_its_own() {
     assert!(a.deliver_to(ADA, "two").starts_with("250 "));
     eventually("site b has numbered it", || (uids(&a) == [1, 2] && uids(&b) == [1, 2]).then_some(()));
     b.roost(&["replication", "pause", "a"]).ok();
-    a.wait_for_other(false);
+    a.wait_for_peers(false);
     assert!(b.deliver_to(ADA, "three").starts_with("250 "));
     assert_eq!(uids(&b), [1, 2, 3], "at once, and without a gap");
     b.roost(&["replication", "resume", "a"]).ok();

@@ -7,21 +7,21 @@ use super::pair::{Pair, pair};
 
 /// Number of heartbeats to wait for, at two per second. That is longer than a site waits for its peer to
 /// assign a UID, or before it retries a stream.
-const GREETINGS: usize = 6;
+const HEARTBEATS: usize = 6;
 
 /// What a site has sent to its peer and written to its journal.
 #[derive(Debug, PartialEq)]
-struct Spent {
+struct SiteActivity {
     operations: f64,
     octets: f64,
     journal: String,
 }
 
-fn spent(site: &Node, other: &str) -> Spent {
+fn activity(site: &Node, other: &str) -> SiteActivity {
     let octets = ["fresh", "bulk", "compare"].map(|class| {
         site.metric("roost_replication_sent_bytes_total", &format!("site={other} class={class}"))
     });
-    Spent {
+    SiteActivity {
         operations: site.metric("roost_replication_sent_operations_total", &format!("site={other}")),
         octets: octets.iter().sum(),
         journal: site.roost(&["journal", "show", ADA]).ok(),
@@ -31,27 +31,27 @@ fn spent(site: &Node, other: &str) -> Spent {
 /// Changes messages, flags and mailboxes at one site.
 fn work_at(site: &Node, name: &str) {
     assert!(site.deliver_to(ADA, name).starts_with("250 "));
-    let mut client = Session::begin(&site.imap());
-    client.ask(&format!("CREATE new-{name}"));
+    let mut client = Session::login(&site.imap());
+    client.request(&format!("CREATE new-{name}"));
     (1..=3).for_each(|number| client.append(&format!("new-{name}"), "", DATE, &letter(number)));
-    client.ask(&format!("RENAME new-{name} {name}"));
-    client.ask(&format!("SUBSCRIBE {name}"));
-    client.ask(&format!("SELECT {name}"));
-    client.ask("STORE 1 +FLAGS (\\Seen work)");
-    client.ask("STORE 3 +FLAGS (\\Deleted)");
-    client.ask("EXPUNGE");
-    client.ask("MOVE 2 INBOX");
+    client.request(&format!("RENAME new-{name} {name}"));
+    client.request(&format!("SUBSCRIBE {name}"));
+    client.request(&format!("SELECT {name}"));
+    client.request("STORE 1 +FLAGS (\\Seen work)");
+    client.request("STORE 3 +FLAGS (\\Deleted)");
+    client.request("EXPUNGE");
+    client.request("MOVE 2 INBOX");
 }
 
 #[test]
-fn sites_that_both_wrote_and_have_the_same_send_nothing_and_write_nothing() {
+fn synchronized_sites_send_nothing_and_write_nothing() {
     let Pair { a, b, _pki } = pair([("", ""), ("", "")]);
     let sites = [(&a, "b"), (&b, "a")];
-    sites.iter().for_each(|(site, _)| site.wait_for_other(true));
+    sites.iter().for_each(|(site, _)| site.wait_for_peers(true));
     work_at(&a, "of-a");
-    eventually("site b has INBOX", || (b.count_of(ADA) == 2).then_some(()));
+    eventually("site b has INBOX", || (b.inbox_count(ADA) == 2).then_some(()));
     work_at(&b, "of-b");
-    eventually("both show all", || (a.count_of(ADA) == 4 && b.count_of(ADA) == 4).then_some(()));
+    eventually("both show all", || (a.inbox_count(ADA) == 4 && b.inbox_count(ADA) == 4).then_some(()));
     let shown = eventually("both show the same", || Some(a.account()).filter(|shown| *shown == b.account()));
     assert_eq!(shown.values().map(|mailbox| mailbox.messages.len()).collect::<Vec<_>>(), [4, 1, 1]);
     eventually("neither lacks anything", || {
@@ -62,13 +62,13 @@ fn sites_that_both_wrote_and_have_the_same_send_nothing_and_write_nothing() {
         sites.iter().all(is_level).then_some(())
     });
 
-    let before = sites.map(|(site, other)| spent(site, other));
-    let is_counted = |spent: &Spent| spent.operations >= 10.0 && spent.octets > 0.0;
+    let before = sites.map(|(site, other)| activity(site, other));
+    let is_counted = |spent: &SiteActivity| spent.operations >= 10.0 && spent.octets > 0.0;
     assert!(before.iter().all(is_counted), "{before:?}");
     let round_trip = || a.metric("roost_replication_round_trip_seconds", "site=b");
-    for _ in 0..GREETINGS {
+    for _ in 0..HEARTBEATS {
         let last = round_trip();
         eventually("another greeting is answered", || (round_trip() != last).then_some(()));
     }
-    assert_eq!(sites.map(|(site, other)| spent(site, other)), before);
+    assert_eq!(sites.map(|(site, other)| activity(site, other)), before);
 }

@@ -7,10 +7,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use super::node::{ADA, GRACE, Node, eventually};
-use super::old_server::{Place, Session};
+use super::old_server::{ImapAddr, Session};
 
 fn ada(node: &Node) -> Session {
-    Session::begin_as(&Place::Unix(node.path("run/imap")), ADA)
+    Session::login_as(&ImapAddr::Unix(node.path("run/imap")), ADA)
 }
 
 /// A session that has selected an INBOX with four messages.
@@ -19,27 +19,27 @@ fn with_mail(node: &Node) -> Session {
         node.save(ADA, "INBOX", &format!("Subject: {subject}\r\n\r\ntext\r\n"));
     }
     let mut client = ada(node);
-    client.ask("SELECT INBOX (CONDSTORE)");
+    client.request("SELECT INBOX (CONDSTORE)");
     client
 }
 
 /// Two sessions that have selected the same INBOX with four messages.
 fn two_sessions(node: &Node) -> (Session, Session) {
     let (first, mut second) = (with_mail(node), ada(node));
-    second.ask("SELECT INBOX");
+    second.request("SELECT INBOX");
     (first, second)
 }
 
 fn expunge(client: &mut Session, uid: u32) {
-    client.ask(&format!("UID STORE {uid} +FLAGS (\\Deleted)"));
-    client.ask("EXPUNGE");
+    client.request(&format!("UID STORE {uid} +FLAGS (\\Deleted)"));
+    client.request("EXPUNGE");
 }
 
 /// Waits until a session has the latest snapshot. Uses SEARCH, during which the server cannot send EXPUNGE
 /// responses.
 fn wait_until_matches(client: &mut Session, keys: &str, numbers: &str) {
     let wanted = format!("* SEARCH {numbers}\r\n");
-    eventually(keys, || client.ask(&format!("SEARCH {keys}")).contains(&wanted).then_some(()));
+    eventually(keys, || client.request(&format!("SEARCH {keys}")).contains(&wanted).then_some(()));
 }
 
 #[test]
@@ -59,7 +59,7 @@ fn a_client_that_keeps_talking_is_disconnected_at_the_login_timeout() {
 #[test]
 fn managesieve_names_the_notification_methods() {
     let node = Node::start();
-    assert!(node.talk("managesieve").hear("\r\nOK").contains("\r\n\"NOTIFY\" \"mailto\""));
+    assert!(node.connect("managesieve").read_until("\r\nOK").contains("\r\n\"NOTIFY\" \"mailto\""));
 }
 
 #[test]
@@ -68,9 +68,9 @@ fn the_largest_id_is_answered_before_login() {
     let value = "v".repeat(1024);
     for value in [format!("\"{value}\""), format!("{{1024+}}\r\n{value}")] {
         let fields: Vec<_> = (0..30).map(|number| format!("\"{number:030}\" {value}")).collect();
-        let mut client = node.talk("imap");
-        client.ask(&format!("tag ID ({})", fields.join(" ")), "\r\ntag ");
-        assert!(client.hear("\r\n").starts_with("OK "));
+        let mut client = node.connect("imap");
+        client.request(&format!("tag ID ({})", fields.join(" ")), "\r\ntag ");
+        assert!(client.read_until("\r\n").starts_with("OK "));
     }
 }
 
@@ -81,12 +81,12 @@ fn stray_spaces_are_ignored() {
     for command in
         ["CHECK ", "LSUB  \"\" % ", "UID FETCH 2 ( FLAGS  UID )", "APPEND INBOX  (\\Seen){1+}\r\nx "]
     {
-        client.ask(command);
+        client.request(command);
     }
 }
 
 #[test]
-fn search_reads_the_charsets_that_mail_is_read_in() {
+fn search_accepts_legacy_charsets() {
     let node = Node::start();
     with_mail(&node);
     for (charset, text, number) in [("windows-1252", &b"d\xe9j\xe0"[..], 3), ("KOI8-R", b"\xd0\xd2\xc9", 4)] {
@@ -106,7 +106,7 @@ fn search_takes_long_chains_of_or_in_every_spelling() {
     let mut client = with_mail(&node);
     for form in ["OR # FROM nobody", "(OR FROM nobody #)", "(OR (#) (TO nobody))"] {
         let keys = (0..700).fold("SUBJECT two".to_owned(), |keys, _| form.replace('#', &keys));
-        assert!(client.ask(&format!("SEARCH {keys}")).contains("* SEARCH 2\r\n"));
+        assert!(client.request(&format!("SEARCH {keys}")).contains("* SEARCH 2\r\n"));
     }
 }
 
@@ -114,20 +114,20 @@ fn search_takes_long_chains_of_or_in_every_spelling() {
 fn search_ignores_sequence_numbers_beyond_the_end() {
     let node = Node::start();
     let mut client = with_mail(&node);
-    assert!(client.ask("SEARCH 77").contains("* SEARCH\r\n"));
-    assert!(client.ask("UID SEARCH 3:77 UNSEEN").contains("* SEARCH 3 4\r\n"));
-    assert!(client.ask("SORT (REVERSE SIZE) UTF-8 4:9").contains("* SORT 4\r\n"));
-    assert!(client.try_ask("FETCH 3:77 FLAGS").unwrap_err().contains("x BAD "));
+    assert!(client.request("SEARCH 77").contains("* SEARCH\r\n"));
+    assert!(client.request("UID SEARCH 3:77 UNSEEN").contains("* SEARCH 3 4\r\n"));
+    assert!(client.request("SORT (REVERSE SIZE) UTF-8 4:9").contains("* SORT 4\r\n"));
+    assert!(client.try_request("FETCH 3:77 FLAGS").unwrap_err().contains("x BAD "));
 }
 
 #[test]
 fn a_list_pattern_need_not_be_a_valid_name() {
     let node = Node::start();
     let mut client = ada(&node);
-    client.ask("CREATE Q&-A");
-    assert!(client.ask("LIST \"\" Q&%").contains(" \"Q&-A\"\r\n"));
+    client.request("CREATE Q&-A");
+    assert!(client.request("LIST \"\" Q&%").contains(" \"Q&-A\"\r\n"));
     for command in ["LIST \"\" &*", "LSUB \"\" X&Y", "LIST Z& *"] {
-        assert!(client.ask(command).starts_with("x OK "), "{command}");
+        assert!(client.request(command).starts_with("x OK "), "{command}");
     }
 }
 
@@ -135,9 +135,10 @@ fn a_list_pattern_need_not_be_a_valid_name() {
 fn recursivematch_lists_a_parent_only_for_a_child_that_is_not_listed() {
     let node = Node::start();
     let mut client = ada(&node);
-    client.ask("CREATE Trips/Rome");
-    client.ask("SUBSCRIBE Trips/Rome");
-    let mut list = |pattern: &str| client.ask(&format!("LIST (SUBSCRIBED RECURSIVEMATCH) \"\" {pattern}"));
+    client.request("CREATE Trips/Rome");
+    client.request("SUBSCRIBE Trips/Rome");
+    let mut list =
+        |pattern: &str| client.request(&format!("LIST (SUBSCRIBED RECURSIVEMATCH) \"\" {pattern}"));
     let all = list("Tr*");
     assert!(all.contains("\"Trips/Rome\"") && !all.contains("CHILDINFO"), "{all}");
     assert!(list("Tr%").contains("\"Trips\" (\"CHILDINFO\""));
@@ -148,8 +149,8 @@ fn a_silent_store_succeeds_although_a_message_was_expunged() {
     let node = Node::start();
     let (mut client, mut other) = two_sessions(&node);
     expunge(&mut other, 2);
-    client.ask("STORE 1:4 +FLAGS.SILENT (\\Answered)");
-    assert!(client.try_ask("STORE 1:4 +FLAGS (\\Draft)").unwrap_err().contains("NO [EXPUNGEISSUED]"));
+    client.request("STORE 1:4 +FLAGS.SILENT (\\Answered)");
+    assert!(client.try_request("STORE 1:4 +FLAGS (\\Draft)").unwrap_err().contains("NO [EXPUNGEISSUED]"));
 }
 
 #[test]
@@ -158,12 +159,12 @@ fn an_expunged_message_is_not_shown_with_older_flags() {
         let node = Node::start();
         let (mut client, mut other) = two_sessions(&node);
         expunge(&mut other, 4);
-        other.ask("STORE 2 +FLAGS (\\Answered)");
+        other.request("STORE 2 +FLAGS (\\Answered)");
         wait_until_matches(&mut client, "ANSWERED", "2");
-        client.ask(&format!("FETCH 2 {items}"));
+        client.request(&format!("FETCH 2 {items}"));
         expunge(&mut other, 2);
         wait_until_matches(&mut client, "ALL", "1 3");
-        let fetched = client.try_ask(&format!("FETCH 1:4 {items}")).unwrap_or_else(|refused| refused);
+        let fetched = client.try_request(&format!("FETCH 1:4 {items}")).unwrap_or_else(|refused| refused);
         assert!(!fetched.contains("* 2 FETCH") && fetched.contains("[EXPUNGEISSUED]"), "{fetched}");
         assert!(fetched.contains("* 4 FETCH"), "nothing newer was told of this one: {fetched}");
     }
@@ -175,25 +176,25 @@ fn flags_names_a_keyword_before_fetch_shows_it() {
     let (mut client, mut other) = two_sessions(&node);
     expunge(&mut other, 4);
     for (keyword, items) in [("Red", "FLAGS"), ("Green", "(FLAGS ENVELOPE)"), ("Blue", "BODY[]")] {
-        other.ask(&format!("STORE 1 +FLAGS ({keyword})"));
+        other.request(&format!("STORE 1 +FLAGS ({keyword})"));
         wait_until_matches(&mut client, &format!("KEYWORD {keyword}"), "1");
-        let fetched = client.ask(&format!("FETCH 1 {items}"));
+        let fetched = client.request(&format!("FETCH 1 {items}"));
         let first = fetched.lines().find(|line| line.contains(keyword)).unwrap();
         assert!(first.starts_with("* FLAGS "), "{fetched}");
     }
 }
 
 #[test]
-fn uids_in_a_mailbox_are_told_only_to_users_who_may_read_it() {
+fn appenduid_and_copyuid_are_sent_only_to_users_with_read_access() {
     let node = Node::start();
-    let mut grace = Session::begin_with(&Place::Unix(node.path("run/imap")), GRACE, "hopper");
+    let mut grace = Session::login_with(&ImapAddr::Unix(node.path("run/imap")), GRACE, "hopper");
     for (mailbox, rights) in [("Drop", "liswt"), ("Open", "lriswte")] {
-        grace.ask(&format!("CREATE {mailbox}"));
-        grace.ask(&format!("SETACL {mailbox} {ADA} {rights}"));
+        grace.request(&format!("CREATE {mailbox}"));
+        grace.request(&format!("SETACL {mailbox} {ADA} {rights}"));
     }
     let [drop, open] = ["Drop", "Open"].map(|mailbox| format!("shared/{GRACE}/{mailbox}"));
     let mut client = with_mail(&node);
-    assert!(client.ask(&format!("COPY 1:2 {open}")).contains("[COPYUID "));
+    assert!(client.request(&format!("COPY 1:2 {open}")).contains("[COPYUID "));
     for command in [
         format!("APPEND {drop} {{1+}}\r\nx"),
         format!("COPY 1 {drop}"),
@@ -202,10 +203,10 @@ fn uids_in_a_mailbox_are_told_only_to_users_who_may_read_it() {
         format!("MOVE 1 {drop}"),
         format!("REPLACE 1 {drop} {{1+}}\r\nx"),
     ] {
-        let answer = client.ask(&command);
+        let answer = client.request(&command);
         assert!(!answer.contains("[APPENDUID ") && !answer.contains("[COPYUID "), "{command}: {answer}");
     }
-    assert!(grace.ask("STATUS Drop (MESSAGES)").contains("MESSAGES 5"));
+    assert!(grace.request("STATUS Drop (MESSAGES)").contains("MESSAGES 5"));
 }
 
 #[test]
@@ -216,13 +217,14 @@ fn list_shows_the_mailboxes_of_more_than_a_hundred_users() {
     let lines = users.iter().map(String::as_str).chain([ADA]).map(|user| format!("{user}:{{PLAIN}}secret\n"));
     std::fs::write(node.path("users"), lines.collect::<String>()).unwrap();
     for user in &users {
-        Session::begin_as(&Place::Unix(node.path("run/imap")), user).ask(&format!("SETACL INBOX {ADA} lr"));
+        Session::login_as(&ImapAddr::Unix(node.path("run/imap")), user)
+            .request(&format!("SETACL INBOX {ADA} lr"));
     }
     let mut client = ada(&node);
-    let mut count = |command: &str| client.ask(command).matches("\"shared/u").count();
+    let mut count = |command: &str| client.request(command).matches("\"shared/u").count();
     eventually("all are announced", || (count("LSUB \"\" shared/*") == USERS).then_some(()));
     assert_eq!(count("LIST \"\" shared/%/INBOX"), USERS);
     assert_eq!(count("LIST \"\" shared/%"), USERS);
-    let last = client.ask(&format!("LIST \"\" shared/{}/* RETURN (STATUS (MESSAGES))", users[USERS - 1]));
+    let last = client.request(&format!("LIST \"\" shared/{}/* RETURN (STATUS (MESSAGES))", users[USERS - 1]));
     assert!(last.contains("* STATUS "), "{last}");
 }

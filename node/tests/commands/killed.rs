@@ -8,14 +8,14 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-use super::former::{leave, messages};
+use super::former::{messages, unpack_sample};
 use super::node::{ADA, GRACE, Node, ROOST};
 
 /// Sample names, each with the directory name of its store.
 pub(crate) const STORES: [(&str, &str); 3] = [("maildir", "Maildir"), ("mdbox", "mdbox"), ("sdbox", "sdbox")];
 
 /// The result of a run without a kill, and the durations of its two commands.
-struct Undisturbed {
+struct UninterruptedRun {
     account: (Vec<Value>, Value),
     adoption: Duration,
     release: Duration,
@@ -60,9 +60,12 @@ fn timed(node: &Node, words: &[&str]) -> Duration {
 
 /// Adopts a sample and releases it into Grace's home, so that her account shows what Dovecot would receive.
 /// With `kills`, the node is killed at that fraction of each command's normal duration.
-fn there_and_back((sample, directory): (&str, &str), kills: Option<(&Undisturbed, f64)>) -> Undisturbed {
+fn adopt_and_release(
+    (sample, directory): (&str, &str),
+    kills: Option<(&UninterruptedRun, f64)>,
+) -> UninterruptedRun {
     let mut node = Node::start();
-    leave(sample, &node, "ada");
+    unpack_sample(sample, &node, "ada");
     let store = node.path("mail/example.org/ada").join(directory);
     let released = node.path("mail/example.org/grace").join(directory);
     let old = files(&store);
@@ -87,7 +90,7 @@ fn there_and_back((sample, directory): (&str, &str), kills: Option<(&Undisturbed
     let release = if files(&released).is_empty() { timed(&node, &release) } else { Duration::ZERO };
     assert_eq!(account(&node, ADA), adopted);
     assert_eq!(without_guids(account(&node, GRACE)), without_guids(adopted.clone()));
-    Undisturbed { account: adopted, adoption, release }
+    UninterruptedRun { account: adopted, adoption, release }
 }
 
 /// Removes the GUIDs, which a Maildir derives from its file names.
@@ -98,10 +101,10 @@ pub(crate) fn without_guids((messages, subscriptions): (Vec<Value>, Value)) -> (
 #[test]
 fn an_adoption_or_a_release_that_is_killed_is_repeated_with_the_same_result() {
     let rounds = u32::try_from(testkit::size("ROOST_STORE_KILL_ROUNDS", 3, 9)).unwrap();
-    let undisturbed = STORES.map(|store| there_and_back(store, None));
+    let undisturbed = STORES.map(|store| adopt_and_release(store, None));
     for (round, (store, undisturbed)) in (1..=rounds).zip(STORES.iter().zip(&undisturbed).cycle()) {
         let part = f64::from(round) / f64::from(rounds + 1);
         println!("round {round}: {}, killed after {part:.3} of the time", store.0);
-        assert_eq!(there_and_back(*store, Some((undisturbed, part))).account, undisturbed.account);
+        assert_eq!(adopt_and_release(*store, Some((undisturbed, part))).account, undisturbed.account);
     }
 }

@@ -11,7 +11,7 @@ const CUT_MESSAGES: usize = 200;
 
 fn wait_for(client: &mut Session, messages: usize) {
     eventually("its clients see all", || {
-        let shown = client.ask("STATUS INBOX (MESSAGES)");
+        let shown = client.request("STATUS INBOX (MESSAGES)");
         (number_after(&shown, "MESSAGES ") as usize == messages).then_some(())
     });
 }
@@ -24,8 +24,8 @@ fn deliver(site: &Node, number: usize) {
 #[test]
 fn the_other_site_is_less_than_a_second_behind_and_has_everything_soon_after_a_cut() {
     let Pair { a, b, _pki } = pair([("", ""), ("", "")]);
-    a.wait_for_other(true);
-    let mut client = Session::begin(&b.imap());
+    a.wait_for_peers(true);
+    let mut client = Session::login(&b.imap());
     // The first delivery creates the account at the peer, so it is not measured.
     deliver(&a, 0);
     wait_for(&mut client, 1);
@@ -42,7 +42,7 @@ fn the_other_site_is_less_than_a_second_behind_and_has_everything_soon_after_a_c
     testkit::time_limit("replication lag, 90th percentile", p90, Duration::from_secs(1));
 
     b.roost(&["replication", "pause", "a"]).ok();
-    a.wait_for_other(false);
+    a.wait_for_peers(false);
     let cut = Instant::now();
     (0..CUT_MESSAGES).for_each(|number| deliver(&a, 1000 + number));
     let cut = cut.elapsed();

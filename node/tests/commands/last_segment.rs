@@ -18,7 +18,7 @@ fn an_account_opens_from_its_checkpoint_with_one_log_line() {
         }
         node.start_again();
         assert_eq!(node.save(ADA, "INBOX", &format!("Subject: {uid}\n\ntext\n")), uid);
-        assert_eq!(node.count_of(ADA) as u64, uid);
+        assert_eq!(node.inbox_count(ADA) as u64, uid);
         node.stop();
         assert_eq!(node.log().matches("journal_garbled").count(), 1, "{}", node.log());
         node.start_again();

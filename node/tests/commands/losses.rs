@@ -17,7 +17,7 @@ fn copy(from: &Path, to: &Path) {
 }
 
 /// Replaces Ada's home with `other` while the node is stopped. Returns the new path of the replaced home.
-fn exchange(node: &mut Node, other: &Path, aside: &str) -> std::path::PathBuf {
+fn swap_home(node: &mut Node, other: &Path, aside: &str) -> std::path::PathBuf {
     node.stop();
     let (home, aside) = (node.path("mail/example.org/ada"), node.path(aside));
     std::fs::rename(&home, &aside).unwrap();
@@ -39,7 +39,7 @@ fn accept(node: &Node, how: &str) -> serde_json::Value {
 }
 
 #[test]
-fn an_account_that_lost_mail_is_offline_until_the_operator_goes_on_and_no_uid_is_given_twice() {
+fn an_account_that_lost_mail_is_offline_until_the_loss_is_accepted_and_reuses_no_uid() {
     let mut node = Node::start();
     for subject in ["one", "two"] {
         node.save(ADA, "INBOX", &message(subject));
@@ -51,7 +51,7 @@ fn an_account_that_lost_mail_is_offline_until_the_operator_goes_on_and_no_uid_is
     node.start_again();
     assert_eq!(node.save(ADA, "INBOX", &message("three")), 3);
 
-    let newest = exchange(&mut node, &old, "newest");
+    let newest = swap_home(&mut node, &old, "newest");
     node.roost(&["fetch", ADA, "uid", "all"]).fails(75);
     eventually("the log names the command", || {
         let log = node.log();
@@ -78,7 +78,7 @@ fn an_account_that_lost_mail_is_offline_until_the_operator_goes_on_and_no_uid_is
     assert!(hers.contains("nothing is missing"), "{hers}");
 
     // Swap the newer copy back in. It lacks the mail saved after the loss was accepted.
-    exchange(&mut node, &newest, "gone-on");
+    swap_home(&mut node, &newest, "gone-on");
     node.roost(&["fetch", ADA, "uid", "all"]).fails(75);
     accept(&node, "--yes");
     let subjects = ["one", "two", "three"].map(str::to_owned);
@@ -92,7 +92,7 @@ fn an_account_that_lost_mail_is_offline_until_the_operator_goes_on_and_no_uid_is
 }
 
 #[test]
-fn a_site_without_another_one_that_was_put_back_to_a_backup_gives_no_uid_again() {
+fn a_single_site_restored_from_a_backup_reuses_no_uid() {
     let mut node = Node::start();
     node.save(ADA, "INBOX", &message("one"));
     node.stop();

@@ -7,22 +7,22 @@ use std::path::Path;
 use nix::sys::signal::Signal;
 use serde_json::Value;
 
-use super::node::{ADA, Node, Talk, eventually};
+use super::node::{ADA, Node, SocketClient, eventually};
 use super::pair::{Pair, pair};
 
 const MESSAGES: usize = 300;
 
-fn login(node: &Node) -> Talk {
-    let mut client = node.talk("imap");
-    client.hear("* OK ");
-    client.ask(&format!("l LOGIN {ADA} secret"), "l OK ");
+fn login(node: &Node) -> SocketClient {
+    let mut client = node.connect("imap");
+    client.read_until("* OK ");
+    client.request(&format!("l LOGIN {ADA} secret"), "l OK ");
     client
 }
 
-fn append(client: &mut Talk, count: usize) {
+fn append(client: &mut SocketClient, count: usize) {
     for number in 1..=count {
         let message = format!("Subject: number {number}\r\n\r\nbody {number}\r\n");
-        client.ask(
+        client.request(
             &format!("a{number} APPEND INBOX {{{}+}}\r\n{message}", message.len()),
             &format!("a{number} OK "),
         );
@@ -54,21 +54,21 @@ fn remove_files(node: &Node) {
 }
 
 #[test]
-fn a_site_whose_message_files_vanish_has_them_again_from_the_other_and_no_client_notices() {
+fn missing_message_files_are_restored_from_the_peer_and_clients_see_no_expunge() {
     let Pair { a, b, _pki } = pair([("", ""), ("", "")]);
-    a.wait_for_other(true);
+    a.wait_for_peers(true);
     let mut client = login(&a);
     append(&mut client, MESSAGES);
     let before = eventually("both sites have all", || {
         let [at_a, at_b] = [&a, &b].map(|node| texts(node, "INBOX"));
         at_a.filter(|all| all.len() == MESSAGES && at_b.as_ref() == Some(all))
     });
-    client.ask("s SELECT INBOX", "s OK ");
+    client.request("s SELECT INBOX", "s OK ");
     remove_files(&a);
-    let mut heard = client.ask("n NOOP", "n OK ");
+    let mut heard = client.request("n NOOP", "n OK ");
     eventually("site a has them again", || (texts(&a, "INBOX")? == before).then_some(()));
     assert_eq!(texts(&b, "INBOX").unwrap(), before, "site b has removed nothing");
-    heard += &client.ask("o NOOP", "o OK ");
+    heard += &client.request("o NOOP", "o OK ");
     assert!(!heard.contains("EXPUNGE") && !heard.contains("VANISHED"), "{heard}");
     let log = a.log();
     let alarm = log.lines().find(|line| line.contains("ALARM: message files are gone")).unwrap();
@@ -76,7 +76,7 @@ fn a_site_whose_message_files_vanish_has_them_again_from_the_other_and_no_client
 }
 
 #[test]
-fn an_operator_says_that_hundreds_of_files_were_removed_on_purpose() {
+fn accept_loss_expunges_messages_whose_files_were_removed_in_bulk() {
     let node = Node::start();
     append(&mut login(&node), MESSAGES);
     remove_files(&node);
@@ -109,10 +109,10 @@ fn damage(directory: &Path, octets: &str) {
 
 /// Site a has a Maildir, site b an mdbox.
 #[test]
-fn verify_mends_damaged_messages_with_those_of_the_other_site() {
+fn verify_repairs_damaged_messages_from_the_peer() {
     let Pair { a, b, _pki } = pair([("", ""), ("", "")]);
-    a.wait_for_other(true);
-    b.wait_for_other(true);
+    a.wait_for_peers(true);
+    b.wait_for_peers(true);
     append(&mut login(&a), 3);
     let before = eventually("both sites have all", || {
         let [at_a, at_b] = [&a, &b].map(|node| texts(node, "INBOX"));
@@ -164,9 +164,9 @@ fn expunged_messages_are_listed_and_brought_back() {
     let node = Node::start_with(Path::new("mail"), &[hold, String::new(), String::new()]);
     let mut client = login(&node);
     append(&mut client, 120);
-    client.ask("s SELECT INBOX", "s OK ");
-    client.ask("d STORE 1:110 +FLAGS.SILENT (\\Deleted \\Flagged)", "d OK ");
-    client.ask("e EXPUNGE", "e OK ");
+    client.request("s SELECT INBOX", "s OK ");
+    client.request("d STORE 1:110 +FLAGS.SILENT (\\Deleted \\Flagged)", "d OK ");
+    client.request("e EXPUNGE", "e OK ");
     let told = |line: &str| line.contains("many messages were removed") && line.contains("110");
     eventually("the log tells it", || node.log().lines().any(told).then_some(()));
 
@@ -190,7 +190,7 @@ fn expunged_messages_are_listed_and_brought_back() {
 }
 
 #[test]
-fn who_keeps_no_expunged_messages_is_told_so() {
+fn undelete_names_the_setting_if_expunged_messages_are_not_retained() {
     let node = Node::start();
     let why = node.roost(&["undelete", ADA, "all"]).fails(68);
     assert!(why.contains("mail.hold_expunged"), "{why}");

@@ -7,7 +7,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::process::Command;
 
-use super::node::{ADA, Node, WITHIN, eventually, file};
+use super::node::{ADA, Node, TIMEOUT, eventually, write_file};
 
 const README: &str = include_str!("../../../README.md");
 const MASTER_CF: &str = "/usr/share/postfix/master.cf.dist";
@@ -44,7 +44,7 @@ impl Drop for Finally {
 /// Sends each line after the last reply, and returns the final reply.
 fn smtp(address: SocketAddr, lines: &[&str]) -> String {
     let mut stream = eventually("the MTA listens", || TcpStream::connect(address).ok());
-    stream.set_read_timeout(Some(WITHIN)).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     let mut replies = BufReader::new(stream.try_clone().unwrap()).lines().map(Result::unwrap);
     let mut reply = || replies.find(|line| line.as_bytes().get(3) != Some(&b'-')).unwrap_or_default();
     let mut last = reply();
@@ -57,7 +57,7 @@ fn smtp(address: SocketAddr, lines: &[&str]) -> String {
 }
 
 /// Checks every form of SMTP AUTH, and that a message arrives with its envelope sender.
-fn exercise(node: &Node, address: SocketAddr) {
+fn check_mta(node: &Node, address: SocketAddr) {
     let (plain, login) = (format!("AUTH PLAIN {PLAIN}"), format!("AUTH LOGIN {USER}"));
     for lines in
         [&[&*plain][..], &["AUTH PLAIN", PLAIN], &["AUTH LOGIN", USER, PASSWORD], &[&login, PASSWORD]]
@@ -71,7 +71,7 @@ fn exercise(node: &Node, address: SocketAddr) {
         &["MAIL FROM:<sender@example.net>", &to, "DATA", "Subject: by the MTA\r\n\r\nhello\r\n."],
     );
     assert!(reply.starts_with("250"), "{reply}");
-    eventually("the message arrives", || (node.count_of(ADA) == 1).then_some(()));
+    eventually("the message arrives", || (node.inbox_count(ADA) == 1).then_some(()));
     let sender = node.roost(&["fetch", ADA, "hdr.return-path", "all"]).ok();
     assert!(sender.contains("<sender@example.net>"), "{sender}");
     assert!(smtp(address, &["AUTH LOGIN", USER, "d3Jvbmc="]).starts_with("535"));
@@ -86,7 +86,7 @@ fn the_readmes_postfix_works_in_debians_chroot() {
     let [etc, queue, data] = ["etc", "queue", "data"].map(|name| node.path(name));
     [&etc, &queue].iter().for_each(|directory| std::fs::create_dir(directory).unwrap());
     let master = std::fs::read_to_string(MASTER_CF).unwrap();
-    file(&etc, "master.cf", &master.replacen("\nsmtp      inet", &format!("\n{address} inet"), 1));
+    write_file(&etc, "master.cf", &master.replacen("\nsmtp      inet", &format!("\n{address} inet"), 1));
     let own = format!(
         "compatibility_level = 3.6\nqueue_directory = {}\ndata_directory = {}\nmyhostname = mx.example.net\nmydestination =\nalias_maps =\n\
          inet_protocols = ipv4\nsmtpd_peername_lookup = no\nmaillog_file = {}/log\nmaillog_file_prefixes = /\n",
@@ -94,7 +94,7 @@ fn the_readmes_postfix_works_in_debians_chroot() {
         data.display(),
         etc.display(),
     );
-    file(&etc, "main.cf", &(own + block("/etc/postfix/main.cf")));
+    write_file(&etc, "main.cf", &(own + block("/etc/postfix/main.cf")));
     let postfix = |action: &str| {
         let mut command = Command::new("/usr/sbin/postfix");
         command.arg("-c").arg(&etc).arg(action);
@@ -106,7 +106,7 @@ fn the_readmes_postfix_works_in_debians_chroot() {
         &mut node,
         &block("roost.toml, for Postfix").replace("/var/spool/postfix", queue.to_str().unwrap()),
     );
-    exercise(&node, address);
+    check_mta(&node, address);
 }
 
 #[test]
@@ -123,12 +123,12 @@ fn the_readmes_exim_delivers_and_checks_passwords() {
     // namespace, as an alias of `mail`.
     let mail = nix::unistd::User::from_name("mail").unwrap().unwrap();
     let with = |path: &str, line: String| std::fs::read_to_string(path).unwrap() + &line;
-    file(
+    write_file(
         &at,
         "passwd",
         &with("/etc/passwd", format!("Debian-exim:x:{}:{}::/:/bin/false\n", mail.uid, mail.gid)),
     );
-    file(&at, "group", &with("/etc/group", format!("Debian-exim:x:{}:\n", mail.gid)));
+    write_file(&at, "group", &with("/etc/group", format!("Debian-exim:x:{}:\n", mail.gid)));
     let here = |block: &str| {
         block.replace("/run/roost", node.path("run").to_str().unwrap()).replace("Debian-exim", "mail")
     };
@@ -139,7 +139,7 @@ fn the_readmes_exim_delivers_and_checks_passwords() {
         address.port(),
     );
     let (config, sockets) = (own + &here(block("exim4.conf")), here(block("roost.toml, for Exim")));
-    file(&at, "exim4.conf", &config);
+    write_file(&at, "exim4.conf", &config);
     listen(&mut node, &sockets);
     let script = r#"mount --bind passwd /etc/passwd && mount --bind group /etc/group &&
         LD_LIBRARY_PATH=$(echo "$0"/usr/lib "$0"/usr/lib/*-gnu | tr ' ' :) exec "$0/usr/sbin/exim4" -C "$PWD/exim4.conf" -bd -oP "$PWD/pid""#;
@@ -147,5 +147,5 @@ fn the_readmes_exim_delivers_and_checks_passwords() {
     stop.args(["-c", "kill $(cat pid)"]).current_dir(&at);
     let _stop = Finally(stop);
     succeed(Command::new("unshare").args(["--mount", "sh", "-c", script]).arg(&unpacked).current_dir(&at));
-    exercise(&node, address);
+    check_mta(&node, address);
 }

@@ -9,7 +9,7 @@ use std::process::{Command, Stdio};
 use model::utf7::encode_utf7;
 
 use super::boxes;
-use super::node::{ADA, GRACE, Node, Talk, eventually};
+use super::node::{ADA, GRACE, Node, SocketClient, eventually};
 
 const MESSAGE: &str = "Subject: hello\n\nfirst line\nsecond line\n";
 const FILE: &str = "cur/1600000001.M1P1.mx:2,";
@@ -28,30 +28,30 @@ fn put(node: &Node, below: &str, bytes: impl AsRef<[u8]>) {
 }
 
 /// Makes the node's user the owner of the mail tree, and logs in as Ada.
-fn log_in(node: &Node) -> Talk {
+fn log_in(node: &Node) -> SocketClient {
     let (mail, owner) = (node.path("mail"), fs::metadata(node.path("mail")).unwrap());
     let owner = format!("{}:{}", owner.uid(), owner.gid());
     assert!(Command::new("chown").args(["-hR", &owner]).arg(mail).status().unwrap().success());
-    let mut client = node.talk("imap");
-    client.hear("\r\n");
+    let mut client = node.connect("imap");
+    client.read_until("\r\n");
     ask(&mut client, &format!("LOGIN {ADA} secret"));
     client
 }
 
 /// Returns the untagged responses of a command that must succeed.
 #[track_caller]
-fn ask(client: &mut Talk, command: &str) -> String {
+fn ask(client: &mut SocketClient, command: &str) -> String {
     let (untagged, result) = try_ask(client, command);
     assert!(result.starts_with("OK"), "{command}: {result}");
     untagged
 }
 
-fn try_ask(client: &mut Talk, command: &str) -> (String, String) {
-    (client.ask(&format!("tag# {command}"), "tag# "), client.hear("\r\n"))
+fn try_ask(client: &mut SocketClient, command: &str) -> (String, String) {
+    (client.request(&format!("tag# {command}"), "tag# "), client.read_until("\r\n"))
 }
 
 #[track_caller]
-fn expect(client: &mut Talk, command: &str, wanted: &str) {
+fn expect(client: &mut SocketClient, command: &str, wanted: &str) {
     let heard = ask(client, command);
     assert!(heard.contains(wanted), "{command}: no {wanted:?} in {heard}");
 }
@@ -71,17 +71,17 @@ fn wrong_sizes_in_file_names_do_not_change_what_clients_get() {
     put(&node, "cur/4.a,S=7000,W=7000:2,", gzip(MESSAGE));
     let mut client = log_in(&node);
     expect(&mut client, "EXAMINE INBOX", "* 4 EXISTS");
-    let mut pop3 = node.talk("pop3");
-    pop3.hear("\r\n");
-    pop3.ask(&format!("USER {ADA}"), "\r\n");
-    pop3.ask("PASS secret", "\r\n");
+    let mut pop3 = node.connect("pop3");
+    pop3.read_until("\r\n");
+    pop3.request(&format!("USER {ADA}"), "\r\n");
+    pop3.request("PASS secret", "\r\n");
     for number in 1..=4 {
         expect(
             &mut client,
             &format!("FETCH {number} BODY.PEEK[]"),
             &format!("{{{}}}\r\n{wire})", wire.len()),
         );
-        assert!(pop3.ask(&format!("RETR {number}"), "\r\n.\r\n").ends_with(&format!("{wire}.\r\n")));
+        assert!(pop3.request(&format!("RETR {number}"), "\r\n.\r\n").ends_with(&format!("{wire}.\r\n")));
     }
     node.roost(&["verify", ADA]).ok();
 }
@@ -182,7 +182,7 @@ fn request(kind: u32, fields: &[u32]) -> Vec<u8> {
 }
 
 #[test]
-fn requests_that_dovecot_had_only_logged_are_carried_out() {
+fn changes_that_dovecot_had_only_logged_are_applied() {
     const EXPUNGE: u32 = 0xcd91;
     const CHANGE_FLAGS: u32 = 4;
     const FLAGGED: u32 = 2;
@@ -280,12 +280,12 @@ fn ten_times_the_folders_take_about_ten_times_the_reads_to_adopt() {
 #[test]
 fn an_account_that_only_receives_mail_gets_checkpoints() {
     let node = Node::start();
-    let mut client = node.talk("lmtp");
-    client.hear("\r\n");
-    client.ask("LHLO mx", "250 ");
+    let mut client = node.connect("lmtp");
+    client.read_until("\r\n");
+    client.request("LHLO mx", "250 ");
     for number in 0..2100 {
-        client.ask(&format!("MAIL FROM:<mx@example.net>\r\nRCPT TO:<{ADA}>\r\nDATA"), "354 ");
-        client.ask(&format!("Subject: {number}\r\n\r\n."), "250 ");
+        client.request(&format!("MAIL FROM:<mx@example.net>\r\nRCPT TO:<{ADA}>\r\nDATA"), "354 ");
+        client.request(&format!("Subject: {number}\r\n\r\n."), "250 ");
     }
     let checkpoints = node.path("mail/example.org/ada/.roost/c");
     let has_files = |directory: &Path| fs::read_dir(directory).is_ok_and(|mut files| files.next().is_some());

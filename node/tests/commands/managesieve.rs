@@ -3,15 +3,15 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
-use super::node::{ADA, GRACE, Node, Talk, eventually};
+use super::node::{ADA, GRACE, Node, SocketClient, eventually};
 
 /// A logged-in ManageSieve client.
-pub(crate) struct Client(Talk);
+pub(crate) struct Client(SocketClient);
 
 impl Client {
     pub(crate) fn login(node: &Node, user: &str, password: &str) -> Self {
-        let mut client = Self(node.talk("managesieve"));
-        assert!(client.answer().contains("\"SIEVE\" \""));
+        let mut client = Self(node.connect("managesieve"));
+        assert!(client.read_response().contains("\"SIEVE\" \""));
         let proof = STANDARD.encode(format!("\0{user}\0{password}"));
         let answer = client.ask(&format!("AUTHENTICATE \"PLAIN\" \"{proof}\""));
         assert!(answer.starts_with("OK"), "{answer}");
@@ -19,10 +19,10 @@ impl Client {
     }
 
     /// Reads a response, up to and including its OK, NO or BYE line.
-    fn answer(&mut self) -> String {
+    fn read_response(&mut self) -> String {
         let mut answer = String::new();
         loop {
-            let line = self.0.hear("\r\n");
+            let line = self.0.read_until("\r\n");
             answer.push_str(&line);
             if ["OK", "NO", "BYE"].iter().any(|word| line.starts_with(word)) {
                 return answer;
@@ -31,12 +31,12 @@ impl Client {
     }
 
     pub(crate) fn ask(&mut self, command: &str) -> String {
-        self.0.say(command);
-        self.answer()
+        self.0.send_line(command);
+        self.read_response()
     }
 
     #[track_caller]
-    pub(crate) fn done(&mut self, command: &str) -> String {
+    pub(crate) fn request_ok(&mut self, command: &str) -> String {
         let answer = self.ask(command);
         let last = answer.lines().last().unwrap();
         assert!(last.starts_with("OK"), "{command}: {answer}");
@@ -45,19 +45,19 @@ impl Client {
 
     #[track_caller]
     pub(crate) fn put(&mut self, name: &str, text: &str) {
-        self.done(&format!("PUTSCRIPT \"{name}\" {{{}+}}\r\n{text}", text.len()));
+        self.request_ok(&format!("PUTSCRIPT \"{name}\" {{{}+}}\r\n{text}", text.len()));
     }
 
     /// Returns the script names. The active one is followed by ` ACTIVE`.
     pub(crate) fn list(&mut self) -> Vec<String> {
-        let answer = self.done("LISTSCRIPTS");
+        let answer = self.request_ok("LISTSCRIPTS");
         let names = answer.lines().filter(|line| line.starts_with('"'));
         names.map(|line| line.replace('"', "")).collect()
     }
 
     /// Returns the text of a single-line script.
     pub(crate) fn get(&mut self, name: &str) -> String {
-        let answer = self.done(&format!("GETSCRIPT \"{name}\""));
+        let answer = self.request_ok(&format!("GETSCRIPT \"{name}\""));
         answer.lines().next().unwrap().trim_matches('"').to_owned()
     }
 }
@@ -67,7 +67,7 @@ fn a_user_puts_scripts_and_the_operator_sees_them() {
     let node = Node::start();
     let mut client = Client::login(&node, ADA, "secret");
     client.put("main", "keep;");
-    client.done("SETACTIVE \"main\"");
+    client.request_ok("SETACTIVE \"main\"");
     assert_eq!(client.list(), ["main ACTIVE"]);
     let who = eventually("the session is shown", || {
         let who = node.roost(&["who", "--json"]).json();
@@ -80,7 +80,7 @@ fn a_user_puts_scripts_and_the_operator_sees_them() {
     assert!(stats.contains("PUTSCRIPT"), "{stats}");
     assert_eq!(Client::login(&node, GRACE, "hopper").list(), Vec::<String>::new());
     assert_eq!(node.roost(&["kick", ADA]).ok(), "1 session ended\n");
-    assert!(client.answer().starts_with("BYE (TRYLATER)"));
+    assert!(client.read_response().starts_with("BYE (TRYLATER)"));
 }
 
 #[test]

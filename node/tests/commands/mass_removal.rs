@@ -11,15 +11,15 @@ use model::user::UserName;
 use model::{AccountState, Dot, Op, Record, ReplicaId, SiteId};
 use nfs_compat::DiskFs;
 use rpc::PeerIdentity;
-use rpc::replication::{Line, Opening, PIECE_BYTES_MAX, Parcel, Receipt};
+use rpc::replication::{PIECE_BYTES_MAX, Receipt, ReplicationCall, ReplicationFrame, StreamOpening};
 use rpc::tls::{NodeTls, Pems};
 use serde_json::json;
 
-use super::clock::Clock;
+use super::clock::FakeWallClock;
 use super::dsync::{DATE, counts, letter};
 use super::node::{ADA, Node, eventually};
-use super::old_server::{Gate, Session, number_after};
-use super::pair::{addresses, more, pki};
+use super::old_server::{Session, TestProxy, number_after};
+use super::pair::{addresses, pki, site_config};
 
 const GUARDED: &str = "a peer site's state was not merged because it would remove local messages";
 const BURST: &str = "many messages were removed within five minutes";
@@ -27,27 +27,27 @@ const BURST: &str = "many messages were removed within five minutes";
 /// Selects an empty mailbox and fills it. The message count must be a power of two.
 fn fill(client: &mut Session, mailbox: &str, messages: u32) {
     client.append(mailbox, "", DATE, &letter(1));
-    client.ask(&format!("SELECT {mailbox}"));
-    (0..messages.ilog2()).for_each(|_| _ = client.ask(&format!("COPY 1:* {mailbox}")));
+    client.request(&format!("SELECT {mailbox}"));
+    (0..messages.ilog2()).for_each(|_| _ = client.request(&format!("COPY 1:* {mailbox}")));
 }
 
 /// Expunges the given number of messages from the start of the selected mailbox.
 fn expunge(client: &mut Session, messages: u32) {
-    client.ask(&format!("STORE 1:{messages} +FLAGS.SILENT (\\Deleted)"));
-    client.ask("EXPUNGE");
+    client.request(&format!("STORE 1:{messages} +FLAGS.SILENT (\\Deleted)"));
+    client.request("EXPUNGE");
 }
 
 /// Stores one message in INBOX and 128 in Papers. Returns a session with Papers selected.
 fn with_papers(node: &Node) -> Session {
-    let mut client = Session::begin(&node.imap());
+    let mut client = Session::login(&node.imap());
     client.append("INBOX", "", DATE, &letter(0));
-    client.ask("CREATE Papers");
+    client.request("CREATE Papers");
     fill(&mut client, "Papers", 128);
     client
 }
 
 fn papers(node: &Node) -> u32 {
-    number_after(&Session::begin(&node.imap()).ask("STATUS Papers (MESSAGES)"), "MESSAGES ")
+    number_after(&Session::login(&node.imap()).request("STATUS Papers (MESSAGES)"), "MESSAGES ")
 }
 
 /// Builds an account state that a bug could produce: it has seen all operations of this site, but holds only
@@ -62,8 +62,8 @@ fn without_papers(site: &Node) -> AccountState {
     let mut state = AccountState::new(account, third);
     let inbox = state.inbox();
     let mut last = None;
-    for shown in journal::Show::new(&fs, &directory, account).unwrap() {
-        let journal::Shown::Record(journal::Entry { record, .. }) = shown.unwrap() else { continue };
+    for shown in journal::JournalListing::new(&fs, &directory, account).unwrap() {
+        let journal::JournalItem::Record(journal::Entry { record, .. }) = shown.unwrap() else { continue };
         let digest = model::op::digest(record.dot, record.stamp, &encode_state(&record.op).unwrap());
         let is_lost = record.op.added().is_some_and(|added| added.mailbox != inbox);
         last = Some(record.stamp);
@@ -80,14 +80,14 @@ fn without_papers(site: &Node) -> AccountState {
 }
 
 /// Sends `state` to site b, which does not have the account yet, using site a's certificate.
-fn plant(state: &AccountState, pki: &Path, address_of_b: String) {
+fn inject_state(state: &AccountState, pki: &Path, address_of_b: String) {
     let [ca, certificate, key] =
         ["ca.pem", "a-1.pem", "a-1.key"].map(|name| std::fs::read_to_string(pki.join(name)).unwrap());
     let pems = Pems { ca: &ca, certificate: &certificate, key: &key };
     let tls = NodeTls::new(PeerIdentity { site: "a".into(), node: 1 }, pems).unwrap();
     let tls = tls.trusting("b", &ca).unwrap();
     let octets = encode_state(state).unwrap();
-    let opening = Opening {
+    let opening = StreamOpening {
         user: ADA.to_owned(),
         slot: 0,
         seen: Vec::new().into(),
@@ -95,15 +95,17 @@ fn plant(state: &AccountState, pki: &Path, address_of_b: String) {
         deleted_us: 0,
     };
     let send = async || {
-        let channel = rpc::peer::any_of(tls.clone(), "b", vec![address_of_b.clone()]);
-        let mut line = Line::open(channel, &opening).await.ok()?;
+        let channel = rpc::peer::site_channel(tls.clone(), "b", vec![address_of_b.clone()]);
+        let mut line = ReplicationCall::open(channel, &opening).await.ok()?;
         // A node that has just started may ask the sender to retry.
         matches!(line.receipt().await.ok()?, Receipt::Joined(_)).then_some(())?;
-        line.send(Parcel::State { octets: octets.len() as u64 }).await.unwrap();
+        line.send(ReplicationFrame::State { octets: octets.len() as u64 }).await.unwrap();
         for piece in octets.chunks(PIECE_BYTES_MAX) {
-            line.send(Parcel::Piece(piece.to_vec().into())).await.unwrap();
+            line.send(ReplicationFrame::Piece(piece.to_vec().into())).await.unwrap();
         }
-        line.send(Parcel::BatchEnd { shown: None, waited: Vec::new(), checks: false }).await.unwrap();
+        line.send(ReplicationFrame::BatchEnd { shown: None, waited: Vec::new(), checks: false })
+            .await
+            .unwrap();
         Some(line.receipt().await.unwrap())
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
@@ -112,14 +114,15 @@ fn plant(state: &AccountState, pki: &Path, address_of_b: String) {
 }
 
 #[test]
-fn what_another_site_lacks_without_a_removal_stays_until_an_operator_says_that_it_is_right() {
+fn a_mass_removal_inferred_from_a_peer_waits_for_operator_confirmation() {
     let (pki, addresses) = (pki(&["a", "b"]), addresses::<2>());
-    let start = |own| Node::start_with(Path::new("mail"), &more(pki.path(), own, &addresses, ("", "")));
+    let start =
+        |own| Node::start_with(Path::new("mail"), &site_config(pki.path(), own, &addresses, ("", "")));
     let a = start(0);
     a.roost(&["replication", "pause", "b"]).ok();
     with_papers(&a);
     let b = start(1);
-    plant(&without_papers(&a), pki.path(), addresses[1].to_string());
+    inject_state(&without_papers(&a), pki.path(), addresses[1].to_string());
     a.roost(&["replication", "resume", "b"]).ok();
 
     let alarm = a.wait_for_alarm(GUARDED, 1);
@@ -131,7 +134,7 @@ fn what_another_site_lacks_without_a_removal_stays_until_an_operator_says_that_i
         b.roost(&["replication", "status"]).ok().contains("128 messages would be removed").then_some(())
     });
 
-    a.wait_for_other(true);
+    a.wait_for_peers(true);
     let dsync = |words: &[&str]| a.roost(&[&["dsync"], words, &["--with", "b", ADA]].concat());
     let would = "site b would remove 128 of 128 messages in Papers, and does not know who did\n";
     let plan = dsync(&["plan"]).ok();
@@ -161,10 +164,10 @@ fn what_another_site_lacks_without_a_removal_stays_until_an_operator_says_that_i
 }
 
 #[test]
-fn what_a_source_has_no_more_stays_until_an_operator_says_that_it_is_right() {
+fn a_mass_removal_at_a_dsync_source_waits_for_operator_confirmation() {
     let (old, node) = (Node::start(), Node::start());
     let mut there = with_papers(&old);
-    let gate = Gate::to(old.imap());
+    let gate = TestProxy::to(old.imap());
     assert_eq!(counts(&node.dsync("sync", &gate, &["--json"]).json()), [129, 0, 0]);
     expunge(&mut there, 101);
     for what in ["sync", "mirror"] {
@@ -179,10 +182,10 @@ fn what_a_source_has_no_more_stays_until_an_operator_says_that_it_is_right() {
 }
 
 #[test]
-fn a_mail_program_that_expunges_more_than_a_tenth_of_an_account_is_told_of_once() {
+fn expunging_more_than_a_tenth_of_an_account_raises_one_alarm() {
     let node = Node::start();
-    let mut client = Session::begin(&node.imap());
-    client.ask("CREATE Papers");
+    let mut client = Session::login(&node.imap());
+    client.request("CREATE Papers");
     fill(&mut client, "Papers", 128);
     fill(&mut client, "INBOX", 1024);
     for messages in [110, 5] {
@@ -197,19 +200,23 @@ fn a_mail_program_that_expunges_more_than_a_tenth_of_an_account_is_told_of_once(
 }
 
 #[test]
-fn nobody_is_woken_by_pop3_by_the_trash_or_by_a_hundred_messages_in_five_minutes() {
+fn pop3_deletions_emptying_trash_and_100_expunges_in_five_minutes_raise_no_alarm() {
     let mut node = Node::start();
-    let Some(clock) = Clock::of(&mut node) else { return };
-    let mut client = Session::begin(&node.imap());
+    let Some(clock) = FakeWallClock::attach(&mut node) else { return };
+    let mut client = Session::login(&node.imap());
     fill(&mut client, "INBOX", 128);
-    let mut pop3 = node.talk("pop3");
-    pop3.hear("+OK");
+    let mut pop3 = node.connect("pop3");
+    pop3.read_until("+OK");
     let login = [format!("USER {ADA}"), "PASS secret".to_owned()];
     let deletions = (1..=128).map(|number| format!("DELE {number}"));
-    login.into_iter().chain(deletions).chain(["QUIT".to_owned()]).for_each(|line| _ = pop3.ask(&line, "+OK"));
-    assert_eq!(node.count_of(ADA), 0);
+    login
+        .into_iter()
+        .chain(deletions)
+        .chain(["QUIT".to_owned()])
+        .for_each(|line| _ = pop3.request(&line, "+OK"));
+    assert_eq!(node.inbox_count(ADA), 0);
 
-    client.ask("CREATE Bin (USE (\\Trash))");
+    client.request("CREATE Bin (USE (\\Trash))");
     fill(&mut client, "Bin", 128);
     expunge(&mut client, 128);
 

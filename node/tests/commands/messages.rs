@@ -7,15 +7,15 @@ const LETTER: &str = "From: Grace <grace@example.org>\r\nSubject: =?utf-8?q?Gr=C
                       Date: Tue, 24 Nov 2026 04:40:00 +0100\r\n\r\nfirst line\r\nsecond line";
 
 #[test]
-fn pop3_fetch_and_dump_call_a_message_by_the_same_name() {
+fn pop3_fetch_and_dump_report_the_same_uidl() {
     let node = Node::start();
     let uid = node.save(ADA, "INBOX", LETTER);
-    let mut pop3 = node.talk("pop3");
-    pop3.hear("+OK");
-    pop3.ask(&format!("USER {ADA}"), "+OK");
-    pop3.ask("PASS secret", "+OK");
-    pop3.ask("UIDL 1", "+OK 1 ");
-    let name = pop3.hear("\r\n").trim_end().to_owned();
+    let mut pop3 = node.connect("pop3");
+    pop3.read_until("+OK");
+    pop3.request(&format!("USER {ADA}"), "+OK");
+    pop3.request("PASS secret", "+OK");
+    pop3.request("UIDL 1", "+OK 1 ");
+    let name = pop3.read_until("\r\n").trim_end().to_owned();
     assert!(name.ends_with(&format!(".{uid}")), "as quirks.pop3_uidl_format says: {name}");
     assert_eq!(node.roost(&["fetch", ADA, "pop3.uidl", "all"]).ok(), format!("pop3.uidl: {name}\n"));
     assert_eq!(node.roost(&["dump", ADA]).json()["pop3_uidl_inbox"], serde_json::json!([name]));
@@ -60,7 +60,7 @@ fn fields_are_printed_as_doveadm_prints_them() {
 }
 
 #[test]
-fn queries_are_imaps_keys_and_mailboxes() {
+fn queries_accept_imap_search_keys_and_mailbox_patterns() {
     let node = Node::start();
     node.roost(&["mailbox", "create", ADA, "Sent Items"]).ok();
     node.save(ADA, "INBOX", LETTER);
@@ -138,27 +138,27 @@ fn saving_streams_and_says_what_it_stored() {
 }
 
 #[test]
-fn what_comes_in_by_lmtp_is_seen_by_imap_and_by_commands() {
+fn an_lmtp_delivery_is_visible_to_imap_and_to_commands() {
     let node = Node::start();
-    let mut lmtp = node.talk("lmtp");
-    lmtp.hear("220 ");
-    lmtp.hear("\r\n");
-    lmtp.ask("LHLO test", "250 ");
-    lmtp.hear("\r\n");
-    lmtp.ask("MAIL FROM:<grace@example.org>", "250 ");
-    lmtp.ask(&format!("RCPT TO:<{ADA}>"), "250 ");
-    lmtp.ask("DATA", "354 ");
-    lmtp.ask(&format!("{LETTER}\r\n."), "250 ");
+    let mut lmtp = node.connect("lmtp");
+    lmtp.read_until("220 ");
+    lmtp.read_until("\r\n");
+    lmtp.request("LHLO test", "250 ");
+    lmtp.read_until("\r\n");
+    lmtp.request("MAIL FROM:<grace@example.org>", "250 ");
+    lmtp.request(&format!("RCPT TO:<{ADA}>"), "250 ");
+    lmtp.request("DATA", "354 ");
+    lmtp.request(&format!("{LETTER}\r\n."), "250 ");
     let fetched = node.roost(&["fetch", ADA, "hdr.from body", "all"]).ok();
     assert!(fetched.contains("hdr.from: Grace <grace@example.org>\n"), "{fetched}");
-    let mut imap = node.talk("imap");
-    imap.hear("* OK");
-    imap.ask(&format!("a LOGIN {ADA} secret"), "a OK");
-    imap.ask("b SELECT INBOX", "b OK");
-    let answer = imap.ask("c FETCH 1 BODY[]", "c OK");
+    let mut imap = node.connect("imap");
+    imap.read_until("* OK");
+    imap.request(&format!("a LOGIN {ADA} secret"), "a OK");
+    imap.request("b SELECT INBOX", "b OK");
+    let answer = imap.request("c FETCH 1 BODY[]", "c OK");
     assert!(answer.contains("second line"), "{answer}");
     // The session is notified of a change made by an admin command.
     node.roost(&["flags", "add", ADA, "Urgent", "all"]).ok();
-    let answer = imap.ask("d NOOP", "d OK");
+    let answer = imap.request("d NOOP", "d OK");
     assert!(answer.contains("Urgent"), "{answer}");
 }

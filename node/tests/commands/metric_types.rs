@@ -33,7 +33,7 @@ fn witness_totals_are_counters_and_their_durations_a_histogram() {
     let nodes = Nodes::start(1);
     nodes.save(1, &user(0), "Subject: x\r\n\r\nx\r\n");
     let page = eventually("a batch is committed", || {
-        (1..=3).map(|id| nodes.page(id, "/metrics")).find(|page| value(page, "witness_batches") > 0.0)
+        (1..=3).map(|id| nodes.http_get(id, "/metrics")).find(|page| value(page, "witness_batches") > 0.0)
     });
     for (counter, gauge) in [
         ("witness_committed_batches", "witness_batches"),
@@ -54,10 +54,10 @@ fn witness_totals_are_counters_and_their_durations_a_histogram() {
 #[test]
 fn a_sessions_bytes_and_command_latencies_are_counted() {
     let node = start();
-    let mut session = Session::begin(&node.imap());
-    session.ask("NOOP");
+    let mut session = Session::login(&node.imap());
+    session.request("NOOP");
     // A command is counted before the next one is read.
-    session.ask("NOOP");
+    session.request("NOOP");
     let page = metrics(&node);
     let of_imap = |series: &str| value(&page, &format!("{series}{{protocol=\"imap\"}}"));
     let sent = format!("x LOGIN {ADA} secret\r\nx NOOP\r\nx NOOP\r\n");

@@ -2,42 +2,42 @@
 
 use std::os::unix::fs::MetadataExt as _;
 
-use super::node::{Talk, eventually};
+use super::node::{SocketClient, eventually};
 use super::nodes::{Nodes, user};
 
 const CLIENTS: usize = 2;
 
-fn idle(nodes: &Nodes, id: usize, user: &str) -> Talk {
-    let mut client = nodes.talk(id, "imap").unwrap();
-    client.ask(&format!("a LOGIN {user} secret"), "a OK ");
-    client.ask("b SELECT INBOX", "b OK ");
-    client.ask("c IDLE", "+ ");
+fn idle(nodes: &Nodes, id: usize, user: &str) -> SocketClient {
+    let mut client = nodes.connect(id, "imap").unwrap();
+    client.request(&format!("a LOGIN {user} secret"), "a OK ");
+    client.request("b SELECT INBOX", "b OK ");
+    client.request("c IDLE", "+ ");
     client
 }
 
 /// Delivers at node `id`, and checks that each client gets exactly one EXISTS.
-fn deliver(nodes: &Nodes, id: usize, user: &str, count: usize, clients: &mut [Talk]) {
-    let mut mta = nodes.talk(id, "lmtp").unwrap();
-    mta.ask("LHLO x", "250 ");
-    mta.ask("MAIL FROM:<>", "250 2.1.0");
-    mta.ask(&format!("RCPT TO:<{user}>"), "250 2.1.5");
-    mta.ask("DATA", "354 ");
-    mta.ask(&format!("Subject: {count}\r\n\r\nhello\r\n."), "Saved\r\n");
+fn deliver(nodes: &Nodes, id: usize, user: &str, count: usize, clients: &mut [SocketClient]) {
+    let mut mta = nodes.connect(id, "lmtp").unwrap();
+    mta.request("LHLO x", "250 ");
+    mta.request("MAIL FROM:<>", "250 2.1.0");
+    mta.request(&format!("RCPT TO:<{user}>"), "250 2.1.5");
+    mta.request("DATA", "354 ");
+    mta.request(&format!("Subject: {count}\r\n\r\nhello\r\n."), "Saved\r\n");
     for client in clients {
-        let told = client.hear(&format!("* {count} EXISTS\r\n"));
+        let told = client.read_until(&format!("* {count} EXISTS\r\n"));
         assert_eq!(told.matches("EXISTS").count(), 1, "{told}");
     }
 }
 
 #[test]
-fn idle_clients_hear_of_the_next_delivery_after_their_account_has_moved() {
+fn idle_clients_are_notified_of_deliveries_after_their_account_has_moved() {
     let nodes = Nodes::start(1);
     let ada = user(0);
     nodes.save(1, &ada, "Subject: first\r\n\r\nbody\r\n");
     let owner = nodes.owner(1, &ada);
     let others: Vec<usize> = (1..=3).filter(|id| *id != owner).collect();
     // One client is connected to the owner, and one to another node.
-    let mut clients: [Talk; CLIENTS] = [owner, others[0]].map(|id| idle(&nodes, id, &ada));
+    let mut clients: [SocketClient; CLIENTS] = [owner, others[0]].map(|id| idle(&nodes, id, &ada));
     let mut count = 1;
     for to in [others[1], others[0], owner, others[1]] {
         let moved = nodes.roost(owner, &["cluster", "move", &ada, &to.to_string(), "--json"]).json();
@@ -48,8 +48,8 @@ fn idle_clients_hear_of_the_next_delivery_after_their_account_has_moved() {
         }
     }
     for client in &mut clients {
-        client.ask("DONE", "c OK ");
-        client.ask("d LOGOUT", "d OK ");
+        client.request("DONE", "c OK ");
+        client.request("d LOGOUT", "d OK ");
     }
 }
 
@@ -66,8 +66,8 @@ fn an_idle_client_lives_through_the_restart_of_all_nodes_but_its_own() {
             count += 1;
             deliver(&nodes, at, &ada, count, &mut clients);
         }
-        nodes.begin(id);
-        nodes.ready(id);
+        nodes.launch(id);
+        nodes.wait_ready(id);
         count += 1;
         deliver(&nodes, id, &ada, count, &mut clients);
     }
@@ -75,7 +75,7 @@ fn an_idle_client_lives_through_the_restart_of_all_nodes_but_its_own() {
 
 /// A new owner would start the search for the missing records again, so every move would delay the alarm.
 #[test]
-fn an_account_whose_last_changes_are_looked_for_on_the_volume_is_not_moved() {
+fn an_account_waiting_for_missing_journal_records_is_not_moved() {
     let mut nodes = Nodes::start(1);
     let ada = user(0);
     nodes.save(1, &ada, "Subject: first\r\n\r\nbody\r\n");
@@ -84,8 +84,8 @@ fn an_account_whose_last_changes_are_looked_for_on_the_volume_is_not_moved() {
     let segment = std::fs::read_dir(journal).unwrap().map(|entry| entry.unwrap().path()).max().unwrap();
     let whole = std::fs::read(&segment).unwrap();
     std::fs::write(&segment, &whole[..whole.len() / 2]).unwrap();
-    (1..=3).for_each(|id| nodes.begin(id));
-    (1..=3).for_each(|id| nodes.ready(id));
+    (1..=3).for_each(|id| nodes.launch(id));
+    (1..=3).for_each(|id| nodes.wait_ready(id));
 
     nodes.roost_once(1, &["fetch", &ada, "uid", "all"]).fails(75);
     let owner = nodes.owner(1, &ada);
@@ -107,34 +107,34 @@ fn an_account_whose_last_changes_are_looked_for_on_the_volume_is_not_moved() {
 
 #[test]
 #[ignore = "soak: fills a large account first"]
-fn a_node_that_gets_a_large_account_has_little_of_its_index_when_a_mailbox_is_selected() {
+fn a_new_owner_loads_only_part_of_a_large_index_to_select_a_mailbox() {
     const THOUSANDS: usize = 10;
     let (mut nodes, ada) = (Nodes::prepare(3, 3, 1), user(0));
     (1..=3).for_each(|id| nodes.edit(id, "[mail]\n", "[mail]\nformat = \"mdbox\"\n"));
-    (1..=3).for_each(|id| nodes.begin(id));
-    (1..=3).for_each(|id| nodes.ready(id));
+    (1..=3).for_each(|id| nodes.launch(id));
+    (1..=3).for_each(|id| nodes.wait_ready(id));
     nodes.save(1, &ada, "Subject: first\r\n\r\n");
     let owner = nodes.owner(1, &ada);
-    let mut client = nodes.talk(owner, "imap").unwrap();
-    client.ask(&format!("a LOGIN {ada} secret"), "a OK ");
+    let mut client = nodes.connect(owner, "imap").unwrap();
+    client.request(&format!("a LOGIN {ada} secret"), "a OK ");
     for thousand in 0..THOUSANDS {
         let all: String =
             (0..1000).map(|one| format!(" {{18+}}\r\nSubject: {thousand:02}{one:03}\r\n\r\n")).collect();
-        client.ask(&format!("b APPEND INBOX{all}"), "b OK ");
+        client.request(&format!("b APPEND INBOX{all}"), "b OK ");
     }
-    client.ask("c LOGOUT", "c OK ");
+    client.request("c LOGOUT", "c OK ");
     let to = owner % 3 + 1;
     nodes.roost(owner, &["cluster", "move", &ada, &to.to_string()]).ok();
-    let mut client = nodes.talk(to, "imap").unwrap();
-    client.ask(
+    let mut client = nodes.connect(to, "imap").unwrap();
+    client.request(
         &format!("a LOGIN {ada} secret\r\nb EXAMINE INBOX"),
         &format!("* {} EXISTS", THOUSANDS * 1000 + 1),
     );
-    client.hear("b OK ");
+    client.read_until("b OK ");
     let mut files = std::fs::read_dir(nodes.path(&format!("a{to}/state/cache"))).unwrap().map(Result::unwrap);
     let pages = files.find(|file| file.path().extension().is_some_and(|end| end == "pages")).unwrap();
     let pages = pages.metadata().unwrap();
     assert!(pages.blocks() * 512 < pages.len() / 3, "{pages:?}");
-    client.ask("c UID FETCH 5002 (BODY[])", "Subject: 05000");
+    client.request("c UID FETCH 5002 (BODY[])", "Subject: 05000");
     nodes.roost(to, &["verify", &ada]).ok();
 }

@@ -12,40 +12,43 @@ fn node() -> Node {
 }
 
 #[test]
-fn an_mta_asks_for_several_clients_at_once() {
+fn an_mta_can_interleave_authentication_requests() {
     let node = node();
-    let mut mta = node.talk("sasl");
-    let greeting = mta.hear("DONE\n");
+    let mut mta = node.connect("sasl");
+    let greeting = mta.read_until("DONE\n");
     assert!(
         greeting.starts_with("VERSION\t1\t") && greeting.contains("\nMECH\tPLAIN\tplaintext\n"),
         "{greeting}"
     );
-    mta.say("VERSION\t1\t1\nCPID\t4711");
+    mta.send_line("VERSION\t1\t1\nCPID\t4711");
     // Request 2 arrives while request 1 is still waiting for its credentials.
-    mta.ask("AUTH\t1\tPLAIN\tservice=smtp\tnologin\trip=127.0.0.1\tsecured", "CONT\t1\t\n");
+    mta.request("AUTH\t1\tPLAIN\tservice=smtp\tnologin\trip=127.0.0.1\tsecured", "CONT\t1\t\n");
     // \0ada@example.org\0secret
     let right = "AGFkYUBleGFtcGxlLm9yZwBzZWNyZXQ=";
-    mta.ask(&format!("AUTH\t2\tPLAIN\tservice=smtp\tsecured\tresp={right}"), &format!("OK\t2\tuser={ADA}"));
-    mta.ask(&format!("CONT\t1\t{right}"), &format!("OK\t1\tuser={ADA}"));
+    mta.request(
+        &format!("AUTH\t2\tPLAIN\tservice=smtp\tsecured\tresp={right}"),
+        &format!("OK\t2\tuser={ADA}"),
+    );
+    mta.request(&format!("CONT\t1\t{right}"), &format!("OK\t1\tuser={ADA}"));
     // \0ada@example.org\0wrong
-    mta.ask("AUTH\t3\tPLAIN\tservice=smtp\tsecured\tresp=AGFkYUBleGFtcGxlLm9yZwB3cm9uZw==", "FAIL\t3");
-    mta.ask("AUTH\t4\tNOSUCH\tservice=smtp", "FAIL\t4");
+    mta.request("AUTH\t3\tPLAIN\tservice=smtp\tsecured\tresp=AGFkYUBleGFtcGxlLm9yZwB3cm9uZw==", "FAIL\t3");
+    mta.request("AUTH\t4\tNOSUCH\tservice=smtp", "FAIL\t4");
     assert!(!node.log().contains("secret"));
 }
 
 #[test]
 fn exims_empty_response_field_is_no_initial_response() {
     let node = node();
-    let mut mta = node.talk("sasl");
-    mta.hear("DONE\n");
-    mta.say("VERSION\t1\t0\nCPID\t99");
-    let begun = mta.ask("AUTH\t1\tPLAIN\tservice=smtp\tsecured\tnologin\tresp=", "\n");
+    let mut mta = node.connect("sasl");
+    mta.read_until("DONE\n");
+    mta.send_line("VERSION\t1\t0\nCPID\t99");
+    let begun = mta.request("AUTH\t1\tPLAIN\tservice=smtp\tsecured\tnologin\tresp=", "\n");
     assert_eq!(begun, "CONT\t1\t\n");
     // \0grace@example.org\0hopper
-    assert!(mta.ask("CONT\t1\tAGdyYWNlQGV4YW1wbGUub3JnAGhvcHBlcg==", "\n").starts_with("OK\t1\t"));
-    assert!(mta.ask("AUTH\t2\tLOGIN\tservice=smtp\tsecured\tresp=", "\n").starts_with("CONT\t2\t"));
-    assert!(mta.ask("CONT\t2\tZ3JhY2VAZXhhbXBsZS5vcmc=", "\n").starts_with("CONT\t2\t"));
-    assert!(mta.ask("CONT\t2\taG9wcGVy", "\n").starts_with("OK\t2\t"));
+    assert!(mta.request("CONT\t1\tAGdyYWNlQGV4YW1wbGUub3JnAGhvcHBlcg==", "\n").starts_with("OK\t1\t"));
+    assert!(mta.request("AUTH\t2\tLOGIN\tservice=smtp\tsecured\tresp=", "\n").starts_with("CONT\t2\t"));
+    assert!(mta.request("CONT\t2\tZ3JhY2VAZXhhbXBsZS5vcmc=", "\n").starts_with("CONT\t2\t"));
+    assert!(mta.request("CONT\t2\taG9wcGVy", "\n").starts_with("OK\t2\t"));
 }
 
 #[test]

@@ -15,16 +15,16 @@ use tempfile::TempDir;
 pub(crate) const ROOST: &str = env!("CARGO_BIN_EXE_roost");
 pub(crate) const ADA: &str = "ada@example.org";
 pub(crate) const GRACE: &str = "grace@example.org";
-pub(crate) const WITHIN: Duration = Duration::from_secs(60);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Polls until the callback returns a value. Panics after `WITHIN`.
+/// Polls until the callback returns a value. Panics after `TIMEOUT`.
 pub(crate) fn eventually<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
     let start = Instant::now();
     loop {
         if let Some(found) = look() {
             return found;
         }
-        assert!(start.elapsed() < WITHIN, "{what}: not within {WITHIN:?}");
+        assert!(start.elapsed() < TIMEOUT, "{what}: not within {TIMEOUT:?}");
         // Most conditions spawn a process, so back off during a long wait and leave the CPUs to the nodes.
         std::thread::sleep(
             (start.elapsed() / 4).clamp(Duration::from_millis(10), Duration::from_millis(250)),
@@ -33,7 +33,7 @@ pub(crate) fn eventually<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> 
 }
 
 /// Runs `roost` with these arguments and this standard input.
-pub(crate) fn run(words: &[&str], input: &[u8]) -> Ran {
+pub(crate) fn run(words: &[&str], input: &[u8]) -> CliOutput {
     let mut child = Command::new(ROOST)
         .args(words)
         .env_remove("ROOST_CONFIG")
@@ -44,17 +44,17 @@ pub(crate) fn run(words: &[&str], input: &[u8]) -> Ran {
         .unwrap();
     // A command that reads no input may have exited already.
     let _ = child.stdin.take().unwrap().write_all(input);
-    Ran::from(child.wait_with_output().unwrap())
+    CliOutput::from(child.wait_with_output().unwrap())
 }
 
 #[derive(Debug)]
-pub(crate) struct Ran {
+pub(crate) struct CliOutput {
     pub(crate) code: i32,
     pub(crate) stdout: String,
     pub(crate) stderr: String,
 }
 
-impl From<Output> for Ran {
+impl From<Output> for CliOutput {
     fn from(output: Output) -> Self {
         Self {
             code: output.status.code().expect("no signal ended it"),
@@ -64,7 +64,7 @@ impl From<Output> for Ran {
     }
 }
 
-impl Ran {
+impl CliOutput {
     /// Checks that the command succeeded, and returns its standard output.
     #[track_caller]
     pub(crate) fn ok(self) -> String {
@@ -129,11 +129,11 @@ impl Node {
 
     /// Restarts a stopped node with an empty log, and waits until it is ready.
     pub(crate) fn start_again(&mut self) {
-        self.start_again_in(&[]);
+        self.start_again_with_env(&[]);
     }
 
     /// Like `start_again`, with extra environment variables.
-    pub(crate) fn start_again_in(&mut self, environment: &[(&str, &str)]) {
+    pub(crate) fn start_again_with_env(&mut self, environment: &[(&str, &str)]) {
         self.child = Self::serve(self.directory.path(), environment);
         self.wait_until_ready();
     }
@@ -248,11 +248,11 @@ impl Node {
     }
 
     /// Runs a command that talks to this node.
-    pub(crate) fn roost(&self, words: &[&str]) -> Ran {
+    pub(crate) fn roost(&self, words: &[&str]) -> CliOutput {
         self.roost_with(words, b"")
     }
 
-    pub(crate) fn roost_with(&self, words: &[&str], input: &[u8]) -> Ran {
+    pub(crate) fn roost_with(&self, words: &[&str], input: &[u8]) -> CliOutput {
         let socket = self.path("run/admin");
         let mut all = vec!["--socket", socket.to_str().unwrap()];
         all.extend(words);
@@ -267,10 +267,10 @@ impl Node {
     }
 
     /// Connects to the node's UNIX socket for this protocol.
-    pub(crate) fn talk(&self, protocol: &str) -> Talk {
+    pub(crate) fn connect(&self, protocol: &str) -> SocketClient {
         let stream = UnixStream::connect(self.path("run").join(protocol)).unwrap();
-        stream.set_read_timeout(Some(WITHIN)).unwrap();
-        Talk::new(stream)
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+        SocketClient::new(stream)
     }
 
     /// Kills the process with SIGKILL.
@@ -296,7 +296,7 @@ impl Node {
 impl Drop for Node {
     fn drop(&mut self) {
         drop(self.child.stdin.take());
-        let deadline = Instant::now() + WITHIN;
+        let deadline = Instant::now() + TIMEOUT;
         while matches!(self.child.try_wait(), Ok(None)) && Instant::now() < deadline {
             std::thread::sleep(Duration::from_millis(10));
         }
@@ -308,23 +308,23 @@ impl Drop for Node {
     }
 }
 
-pub(crate) struct Talk {
+pub(crate) struct SocketClient {
     stream: UnixStream,
     heard: String,
 }
 
-impl Talk {
+impl SocketClient {
     pub(crate) fn new(stream: UnixStream) -> Self {
         Self { stream, heard: String::new() }
     }
 
-    pub(crate) fn say(&mut self, line: &str) {
+    pub(crate) fn send_line(&mut self, line: &str) {
         self.stream.write_all(format!("{line}\r\n").as_bytes()).unwrap();
     }
 
     /// Reads until `wanted` appears, and returns everything up to and including it.
     #[track_caller]
-    pub(crate) fn hear(&mut self, wanted: &str) -> String {
+    pub(crate) fn read_until(&mut self, wanted: &str) -> String {
         let mut bytes = [0; 4096];
         loop {
             if let Some(at) = self.heard.find(wanted) {
@@ -339,13 +339,13 @@ impl Talk {
     }
 
     #[track_caller]
-    pub(crate) fn ask(&mut self, line: &str, wanted: &str) -> String {
-        self.say(line);
-        self.hear(wanted)
+    pub(crate) fn request(&mut self, line: &str, wanted: &str) -> String {
+        self.send_line(line);
+        self.read_until(wanted)
     }
 }
 
-pub(crate) fn file(directory: &Path, name: &str, text: &str) -> String {
+pub(crate) fn write_file(directory: &Path, name: &str, text: &str) -> String {
     let path = directory.join(name);
     std::fs::write(&path, text).unwrap();
     path.to_str().unwrap().to_owned()

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use super::node::{ROOST, Ran, Talk, WITHIN, eventually, run};
+use super::node::{CliOutput, ROOST, SocketClient, TIMEOUT, eventually, run};
 
 pub(crate) const LEASE: Duration = Duration::from_secs(5);
 
@@ -61,8 +61,8 @@ impl Nodes {
     pub(crate) fn start_with_groups(users: usize, groups: u16) -> Self {
         let mut nodes = Self::prepare(3, 3, users);
         (1..=3).for_each(|id| nodes.edit(id, "[cluster]\n", &format!("[cluster]\ngroups = {groups}\n")));
-        (1..=3).for_each(|id| nodes.begin(id));
-        (1..=3).for_each(|id| nodes.ready(id));
+        (1..=3).for_each(|id| nodes.launch(id));
+        (1..=3).for_each(|id| nodes.wait_ready(id));
         nodes
     }
 
@@ -144,7 +144,7 @@ impl Nodes {
     }
 
     /// Starts a node's process without waiting until it is ready.
-    pub(crate) fn begin(&mut self, id: usize) {
+    pub(crate) fn launch(&mut self, id: usize) {
         let log = std::fs::File::create(self.node(id).join("log")).unwrap();
         let child = Command::new(ROOST)
             .args(["serve", "--until-stdin-ends", "--config"])
@@ -158,7 +158,7 @@ impl Nodes {
     }
 
     #[track_caller]
-    pub(crate) fn ready(&mut self, id: usize) {
+    pub(crate) fn wait_ready(&mut self, id: usize) {
         eventually(&format!("node {id} is ready"), || {
             let ended = self.running[id - 1].as_mut().unwrap().try_wait().unwrap();
             assert!(ended.is_none(), "node {id} ended: {ended:?}\n{}", self.log(id));
@@ -180,8 +180,8 @@ impl Nodes {
 
     /// Runs a command on a node, retrying after temporary failures. On a busy machine there can briefly be no
     /// leader, or an account can be moving.
-    pub(crate) fn roost(&self, id: usize, words: &[&str]) -> Ran {
-        let deadline = Instant::now() + WITHIN;
+    pub(crate) fn roost(&self, id: usize, words: &[&str]) -> CliOutput {
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             let ran = self.roost_once(id, words);
             if ran.code != 75 || Instant::now() > deadline {
@@ -191,11 +191,11 @@ impl Nodes {
         }
     }
 
-    pub(crate) fn roost_once(&self, id: usize, words: &[&str]) -> Ran {
+    pub(crate) fn roost_once(&self, id: usize, words: &[&str]) -> CliOutput {
         self.roost_with(id, words, b"")
     }
 
-    pub(crate) fn roost_with(&self, id: usize, words: &[&str], input: &[u8]) -> Ran {
+    pub(crate) fn roost_with(&self, id: usize, words: &[&str], input: &[u8]) -> CliOutput {
         let socket = self.node(id).join("run/admin");
         run(&[&["--socket", socket.to_str().unwrap()], words].concat(), input)
     }
@@ -232,14 +232,14 @@ impl Nodes {
     }
 
     /// Connects to a node's UNIX socket. Returns `None` if the connection fails.
-    pub(crate) fn talk(&self, id: usize, protocol: &str) -> Option<Talk> {
+    pub(crate) fn connect(&self, id: usize, protocol: &str) -> Option<SocketClient> {
         let stream = UnixStream::connect(self.node(id).join("run").join(protocol)).ok()?;
-        stream.set_read_timeout(Some(WITHIN)).unwrap();
-        Some(Talk::new(stream))
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+        Some(SocketClient::new(stream))
     }
 
     /// Fetches a path from `admin_http`, and returns the response with its status line.
-    pub(crate) fn page(&self, id: usize, path: &str) -> String {
+    pub(crate) fn http_get(&self, id: usize, path: &str) -> String {
         use std::io::{Read as _, Write as _};
         let log = self.log(id);
         let line = log.lines().find(|line| line.contains("protocol=admin_http")).unwrap();

@@ -27,7 +27,7 @@ const CONFLICTS: &str = "roost_replication_conflicts_total";
 #[test]
 fn a_message_removed_at_one_site_and_moved_at_the_other_can_be_explained() {
     let Pair { a, mut b, _pki } = pair([("", ""), ("", "")]);
-    a.wait_for_other(true);
+    a.wait_for_peers(true);
     assert!(a.deliver_to(ADA, "one").starts_with("250 "));
     a.roost(&["mailbox", "create", ADA, "Work"]).ok();
     // A change made after receiving the peer's change is not a conflict.
@@ -58,7 +58,7 @@ fn a_message_removed_at_one_site_and_moved_at_the_other_can_be_explained() {
     assert!(both[0]["site"].is_string(), "{both:?}");
 
     b.roost(&["replication", "pause", "a"]).ok();
-    a.wait_for_other(false);
+    a.wait_for_peers(false);
     a.roost(&["move", ADA, "Work", "mailbox", "INBOX", "uid", "1"]).ok();
     b.roost(&["expunge", ADA, "mailbox", "INBOX", "uid", "1"]).ok();
     let why = b.roost(&["explain", ADA, guid]).ok();

@@ -16,7 +16,7 @@ use model::utf7::decode_utf7;
 use nix::unistd::User;
 use tempfile::TempDir;
 
-use super::node::{ADA, GRACE, Ran, WITHIN, eventually};
+use super::node::{ADA, CliOutput, GRACE, TIMEOUT, eventually};
 use super::nodes::user as user_of_site;
 
 const DOVECOT: &str = "/usr/sbin/dovecot";
@@ -189,12 +189,12 @@ impl Dovecot {
         if nix::unistd::geteuid().is_root() {
             command.uid(uid).gid(gid);
         }
-        let ran = Ran::from(command.output().unwrap());
+        let ran = CliOutput::from(command.output().unwrap());
         assert_eq!(ran.code, 0, "{ran:?}");
     }
 
-    pub(crate) fn at(&self) -> Place {
-        Place::Tcp(self.address)
+    pub(crate) fn imap(&self) -> ImapAddr {
+        ImapAddr::Tcp(self.address)
     }
 
     pub(crate) fn path(&self, name: &str) -> PathBuf {
@@ -216,58 +216,58 @@ impl Drop for Dovecot {
 
 /// The address of an IMAP server.
 #[derive(Clone, Debug)]
-pub(crate) enum Place {
+pub(crate) enum ImapAddr {
     Tcp(SocketAddr),
     Unix(PathBuf),
 }
 
-pub(crate) trait Wire: Read + Write + Send {
-    fn another(&self) -> Box<dyn Wire>;
-    fn end(&self);
+pub(crate) trait DuplexSocket: Read + Write + Send {
+    fn duplicate(&self) -> Box<dyn DuplexSocket>;
+    fn disconnect(&self);
 }
 
-impl Wire for TcpStream {
-    fn another(&self) -> Box<dyn Wire> {
+impl DuplexSocket for TcpStream {
+    fn duplicate(&self) -> Box<dyn DuplexSocket> {
         Box::new(self.try_clone().unwrap())
     }
 
-    fn end(&self) {
+    fn disconnect(&self) {
         // The connection may be closed already.
         let _ = self.shutdown(std::net::Shutdown::Both);
     }
 }
 
-impl Wire for UnixStream {
-    fn another(&self) -> Box<dyn Wire> {
+impl DuplexSocket for UnixStream {
+    fn duplicate(&self) -> Box<dyn DuplexSocket> {
         Box::new(self.try_clone().unwrap())
     }
 
-    fn end(&self) {
+    fn disconnect(&self) {
         // The connection may be closed already.
         let _ = self.shutdown(std::net::Shutdown::Both);
     }
 }
 
-impl Place {
-    fn connect(&self) -> Box<dyn Wire> {
+impl ImapAddr {
+    fn connect(&self) -> Box<dyn DuplexSocket> {
         match self {
             Self::Tcp(address) => {
                 let stream = TcpStream::connect(address).unwrap();
-                stream.set_read_timeout(Some(WITHIN)).unwrap();
+                stream.set_read_timeout(Some(TIMEOUT)).unwrap();
                 Box::new(stream)
             }
             Self::Unix(path) => {
                 let stream = UnixStream::connect(path).unwrap();
-                stream.set_read_timeout(Some(WITHIN)).unwrap();
+                stream.set_read_timeout(Some(TIMEOUT)).unwrap();
                 Box::new(stream)
             }
         }
     }
 }
 
-/// What a `Gate` does when it reaches its byte limit.
+/// What a `TestProxy` does when it reaches its byte limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Then {
+pub(crate) enum AtByteLimit {
     /// Close the current connection.
     Cut,
     /// Stop forwarding until the limit is lifted.
@@ -275,7 +275,7 @@ pub(crate) enum Then {
 }
 
 /// A TCP proxy on loopback that counts a server's output, and can stall or cut it.
-pub(crate) struct Gate {
+pub(crate) struct TestProxy {
     pub(crate) port: u16,
     state: Arc<State>,
 }
@@ -284,12 +284,12 @@ pub(crate) struct Gate {
 struct State {
     /// Number of bytes received from the server.
     passed: AtomicU64,
-    limit: Mutex<Option<(u64, Then)>>,
+    limit: Mutex<Option<(u64, AtByteLimit)>>,
     opened: Condvar,
 }
 
-impl Gate {
-    pub(crate) fn to(place: Place) -> Self {
+impl TestProxy {
+    pub(crate) fn to(place: ImapAddr) -> Self {
         let listener = TcpListener::bind(("127.0.0.1", 0)).unwrap();
         let port = listener.local_addr().unwrap().port();
         let state = Arc::new(State::default());
@@ -297,15 +297,15 @@ impl Gate {
         std::thread::spawn(move || {
             for client in listener.incoming() {
                 let (client, server) = (client.unwrap(), place.connect());
-                let (mut up, mut down) = (server.another(), client.another());
+                let (mut up, mut down) = (server.duplicate(), client.duplicate());
                 let (mut from_client, mut from_server) = (client, server);
                 std::thread::spawn(move || {
                     // An error only means that the connection was cut.
                     let _ = std::io::copy(&mut from_client, &mut up);
-                    up.end();
+                    up.disconnect();
                 });
                 let state = Arc::clone(&state);
-                std::thread::spawn(move || state.pass(&mut *from_server, &mut *down));
+                std::thread::spawn(move || state.forward(&mut *from_server, &mut *down));
             }
         });
         Self { port, state: kept }
@@ -316,32 +316,32 @@ impl Gate {
     }
 
     /// Returns the number of bytes that the server has sent through the proxy.
-    pub(crate) fn passed(&self) -> u64 {
+    pub(crate) fn server_bytes(&self) -> u64 {
         self.state.passed.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn after(&self, octets: u64, then: Then) {
-        *self.state.limit.lock().unwrap() = Some((self.passed() + octets, then));
+    pub(crate) fn after(&self, octets: u64, then: AtByteLimit) {
+        *self.state.limit.lock().unwrap() = Some((self.server_bytes() + octets, then));
     }
 
-    pub(crate) fn open(&self) {
+    pub(crate) fn resume(&self) {
         *self.state.limit.lock().unwrap() = None;
         self.state.opened.notify_all();
     }
 }
 
 impl State {
-    fn pass(&self, from: &mut dyn Wire, to: &mut dyn Wire) {
+    fn forward(&self, from: &mut dyn DuplexSocket, to: &mut dyn DuplexSocket) {
         let mut bytes = [0; 4096];
         while let Ok(count @ 1..) = from.read(&mut bytes) {
             let passed = self.passed.fetch_add(count as u64, Ordering::Relaxed);
             let mut limit = self.limit.lock().unwrap();
             match *limit {
-                Some((most, Then::Cut)) if passed > most => {
+                Some((most, AtByteLimit::Cut)) if passed > most => {
                     *limit = None;
                     break;
                 }
-                Some((most, Then::Hold)) if passed > most => {
+                Some((most, AtByteLimit::Hold)) if passed > most => {
                     drop(self.opened.wait_while(limit, |limit| limit.is_some()).unwrap());
                 }
                 Some(_) | None => drop(limit),
@@ -350,36 +350,36 @@ impl State {
                 break;
             }
         }
-        from.end();
-        to.end();
+        from.disconnect();
+        to.disconnect();
     }
 }
 
 /// A logged-in IMAP client session.
 pub(crate) struct Session {
-    wire: Box<dyn Wire>,
+    wire: Box<dyn DuplexSocket>,
     heard: Vec<u8>,
 }
 
 impl Session {
-    pub(crate) fn begin(place: &Place) -> Self {
-        Self::begin_as(place, ADA)
+    pub(crate) fn login(place: &ImapAddr) -> Self {
+        Self::login_as(place, ADA)
     }
 
-    pub(crate) fn begin_as(place: &Place, user: &str) -> Self {
-        Self::begin_with(place, user, "secret")
+    pub(crate) fn login_as(place: &ImapAddr, user: &str) -> Self {
+        Self::login_with(place, user, "secret")
     }
 
-    pub(crate) fn begin_with(place: &Place, user: &str, password: &str) -> Self {
+    pub(crate) fn login_with(place: &ImapAddr, user: &str, password: &str) -> Self {
         let mut session = Self { wire: place.connect(), heard: Vec::new() };
-        session.hear("* OK").unwrap();
-        session.ask(&format!("LOGIN {user} {password}"));
+        session.read_until("* OK").unwrap();
+        session.request(&format!("LOGIN {user} {password}"));
         session
     }
 
     /// Reads to the end of a line that starts with `wanted`. If the server disconnects first, the error
     /// contains what it sent.
-    fn hear(&mut self, wanted: &str) -> Result<String, String> {
+    fn read_until(&mut self, wanted: &str) -> Result<String, String> {
         let mut bytes = [0; 65536];
         loop {
             let text = String::from_utf8_lossy(&self.heard).into_owned();
@@ -403,23 +403,23 @@ impl Session {
 
     /// Sends a command and returns the whole response. Panics unless the status is OK.
     #[track_caller]
-    pub(crate) fn ask(&mut self, command: &str) -> String {
-        self.try_ask(command).unwrap_or_else(|why| panic!("{why}"))
+    pub(crate) fn request(&mut self, command: &str) -> String {
+        self.try_request(command).unwrap_or_else(|why| panic!("{why}"))
     }
 
     /// Sends a command and returns the whole response, or an error if it is refused or the server
     /// disconnects.
-    pub(crate) fn try_ask(&mut self, command: &str) -> Result<String, String> {
+    pub(crate) fn try_request(&mut self, command: &str) -> Result<String, String> {
         // Ignore a write error: a server that has disconnected sent its reason first, and that is read below.
         let _ = self.wire.write_all(format!("x {command}\r\n").as_bytes());
-        let heard = self.hear("x ")?;
+        let heard = self.read_until("x ")?;
         let last = heard.lines().last().unwrap_or_default();
         if last.starts_with("x OK") { Ok(heard) } else { Err(format!("{command}: {heard}")) }
     }
 
     pub(crate) fn append(&mut self, mailbox: &str, flags: &str, date: &str, message: &str) {
         let length = message.len();
-        self.ask(&format!("APPEND {mailbox} ({flags}) \"{date}\" {{{length}+}}\r\n{message}"));
+        self.request(&format!("APPEND {mailbox} ({flags}) \"{date}\" {{{length}+}}\r\n{message}"));
     }
 }
 
@@ -452,24 +452,24 @@ pub(crate) fn between<'a>(text: &'a str, before: &str, after: &str) -> &'a str {
 }
 
 /// Reads Ada's whole account over IMAP. Mailboxes are keyed by the names that Roost gives them.
-pub(crate) fn account(place: &Place) -> BTreeMap<String, Mailbox> {
-    let mut session = Session::begin(place);
-    let listed = session.ask("LIST \"\" \"*\"");
+pub(crate) fn account(place: &ImapAddr) -> BTreeMap<String, Mailbox> {
+    let mut session = Session::login(place);
+    let listed = session.request("LIST \"\" \"*\"");
     let mut account = BTreeMap::new();
     for line in listed.lines().filter(|line| line.starts_with("* LIST") && !line.contains("\\Noselect")) {
         let rest = &line[line.find(") \"").unwrap() + 6..];
         let wire = rest.trim().trim_matches('"');
         let name =
             decode_utf7(wire.strip_prefix("INBOX.").unwrap_or(wire).replace('.', "/").as_bytes()).unwrap();
-        let status = session.ask(&format!("STATUS \"{wire}\" (UIDVALIDITY UIDNEXT MESSAGES)"));
-        session.ask(&format!("EXAMINE \"{wire}\""));
+        let status = session.request(&format!("STATUS \"{wire}\" (UIDVALIDITY UIDNEXT MESSAGES)"));
+        session.request(&format!("EXAMINE \"{wire}\""));
         let mut messages = BTreeMap::new();
         if number_after(&status, "MESSAGES ") > 0 {
-            let uids = session.ask("UID SEARCH ALL");
+            let uids = session.request("UID SEARCH ALL");
             let uids =
                 uids.lines().find_map(|line| line.strip_prefix("* SEARCH ")).unwrap().trim().to_owned();
             for uid in uids.split(' ').map(|uid| uid.parse::<u32>().unwrap()) {
-                let told = session.ask(&format!("UID FETCH {uid} (FLAGS INTERNALDATE SAVEDATE)"));
+                let told = session.request(&format!("UID FETCH {uid} (FLAGS INTERNALDATE SAVEDATE)"));
                 let flags = between(&told, "FLAGS (", ")").split_whitespace();
                 let mut flags: Vec<_> = flags.filter(|flag| *flag != "\\Recent").map(str::to_owned).collect();
                 flags.sort();
@@ -478,7 +478,7 @@ pub(crate) fn account(place: &Place) -> BTreeMap<String, Mailbox> {
                     DateTime::parse(text.as_bytes()).unwrap().unix_s()
                 };
                 let (date, saved) = (date("INTERNALDATE"), date("SAVEDATE"));
-                let told = session.ask(&format!("UID FETCH {uid} BODY.PEEK[]"));
+                let told = session.request(&format!("UID FETCH {uid} BODY.PEEK[]"));
                 let length = number_after(&told, "BODY[] {") as usize;
                 let start = told.find("}\r\n").unwrap() + 3;
                 let text = told[start..start + length].to_owned();

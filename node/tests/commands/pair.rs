@@ -11,7 +11,7 @@ use nix::sys::signal::Signal;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use super::node::{ADA, GRACE, Node, Talk, eventually, run};
+use super::node::{ADA, GRACE, Node, SocketClient, eventually, run};
 
 pub(crate) struct Pair {
     pub(crate) a: Node,
@@ -25,16 +25,17 @@ pub(crate) fn pair([of_a, of_b]: [(&str, &str); 2]) -> Pair {
     let pki = pki(&["a", "b"]);
     let addresses = addresses::<2>();
     let mail = Path::new("mail");
-    let a = Node::start_with(mail, &more(pki.path(), 0, &addresses, of_a));
-    let b = Node::start_with(mail, &more(pki.path(), 1, &addresses, of_b));
+    let a = Node::start_with(mail, &site_config(pki.path(), 0, &addresses, of_a));
+    let b = Node::start_with(mail, &site_config(pki.path(), 1, &addresses, of_b));
     Pair { a, b, _pki: pki }
 }
 
 /// Starts three fully connected sites.
-pub(crate) fn three() -> ([Node; 3], TempDir) {
+pub(crate) fn three_sites() -> ([Node; 3], TempDir) {
     let pki = pki(&["a", "b", "c"]);
     let addresses = addresses::<3>();
-    let start = |own| Node::start_with(Path::new("mail"), &more(pki.path(), own, &addresses, ("", "")));
+    let start =
+        |own| Node::start_with(Path::new("mail"), &site_config(pki.path(), own, &addresses, ("", "")));
     ([0, 1, 2].map(start), pki)
 }
 
@@ -62,7 +63,7 @@ pub(crate) fn pki(sites: &[&str]) -> TempDir {
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
 
-pub(crate) fn more(
+pub(crate) fn site_config(
     pki: &Path,
     own: usize,
     addresses: &[SocketAddr],
@@ -75,7 +76,7 @@ pub(crate) fn more(
          key = \"{pki}/{name}-1.key\"\n[replication]\nslot = {own}\n{role}"
     );
     for (slot, address) in addresses.iter().enumerate().filter(|(slot, _)| *slot != own) {
-        rest.push_str(&other_site(slot, *address, mode));
+        rest.push_str(&peer_config(slot, *address, mode));
     }
     // Site a uses Maildir and the others mdbox, so that replication crosses formats.
     let mail = if own == 0 { "" } else { "format = \"mdbox\"\n" };
@@ -83,7 +84,7 @@ pub(crate) fn more(
 }
 
 /// Returns the `[[replication.site]]` entry for a peer, to append to a configuration.
-pub(crate) fn other_site(slot: usize, address: SocketAddr, mode: &str) -> String {
+pub(crate) fn peer_config(slot: usize, address: SocketAddr, mode: &str) -> String {
     let name = NAMES[slot];
     format!("[[replication.site]]\nname = \"{name}\"\nslot = {slot}\npeers = [\"{address}\"]\n{mode}")
 }
@@ -95,33 +96,33 @@ impl Node {
 
     /// Delivers a message over LMTP, and returns the final reply or the refusal of RCPT.
     pub(crate) fn deliver_to(&self, user: &str, queue_id: &str) -> String {
-        let mut mta = self.talk("lmtp");
-        mta.hear("\r\n");
-        mta.ask("LHLO x", "250 ");
-        mta.hear("\r\n");
-        mta.ask("MAIL FROM:<>", "\r\n");
-        let recipient = mta.ask(&format!("RCPT TO:<{user}>"), "\r\n");
+        let mut mta = self.connect("lmtp");
+        mta.read_until("\r\n");
+        mta.request("LHLO x", "250 ");
+        mta.read_until("\r\n");
+        mta.request("MAIL FROM:<>", "\r\n");
+        let recipient = mta.request(&format!("RCPT TO:<{user}>"), "\r\n");
         if !recipient.starts_with("250 ") {
             return recipient;
         }
-        mta.ask("DATA", "\r\n");
+        mta.request("DATA", "\r\n");
         let message = format!("Received: by mx id {queue_id}\r\nSubject: {queue_id}\r\n\r\nhello\r\n.");
-        mta.ask(&message, "\r\n")
+        mta.request(&message, "\r\n")
     }
 
-    fn login(&self) -> Talk {
-        let mut client = self.talk("imap");
-        client.hear("* OK ");
-        client.ask(&format!("a LOGIN {ADA} secret"), "a ");
+    fn login(&self) -> SocketClient {
+        let mut client = self.connect("imap");
+        client.read_until("* OK ");
+        client.request(&format!("a LOGIN {ADA} secret"), "a ");
         client
     }
 
-    pub(crate) fn other_site(&self) -> Value {
+    pub(crate) fn peer_status(&self) -> Value {
         self.roost(&["replication", "status", "--json"]).json()[0]["sites"][0].clone()
     }
 
     /// Waits until all peer sites are reported as up, or all as down.
-    pub(crate) fn wait_for_other(&self, up: bool) {
+    pub(crate) fn wait_for_peers(&self, up: bool) {
         eventually("the other site comes or goes", || {
             let status = self.roost(&["replication", "status", "--json"]).json();
             status[0]["sites"].as_array()?.iter().all(|site| site["up"] == up).then_some(())
@@ -129,10 +130,10 @@ impl Node {
     }
 
     fn count(&self) -> usize {
-        self.count_of(ADA)
+        self.inbox_count(ADA)
     }
 
-    pub(crate) fn count_of(&self, user: &str) -> usize {
+    pub(crate) fn inbox_count(&self, user: &str) -> usize {
         let found = self.roost(&["fetch", "--json", user, "uid", "mailbox", "INBOX"]).json();
         found.as_array().unwrap().len()
     }
@@ -144,7 +145,7 @@ fn three_sites_have_the_same_mail_though_two_of_them_never_reach_each_other() {
     let ([a, b, c], [nobody]) = (addresses::<3>(), addresses::<1>());
     let seen = [[a, b, nobody], [a, b, c], [nobody, b, c]];
     let start =
-        |own: usize| Node::start_with(Path::new("mail"), &more(pki.path(), own, &seen[own], ("", "")));
+        |own: usize| Node::start_with(Path::new("mail"), &site_config(pki.path(), own, &seen[own], ("", "")));
     let sites = [0, 1, 2].map(start);
     for (site, queue_id) in sites.iter().zip(["one", "two", "three"]) {
         assert!(site.deliver(queue_id).starts_with("250 "));
@@ -162,8 +163,8 @@ fn three_sites_have_the_same_mail_though_two_of_them_never_reach_each_other() {
 /// Both peers receive the message from its origin, and neither relays the body to the other.
 #[test]
 fn among_three_sites_a_message_goes_over_each_link_once() {
-    let (sites, _pki) = three();
-    sites.iter().for_each(|site| site.wait_for_other(true));
+    let (sites, _pki) = three_sites();
+    sites.iter().for_each(|site| site.wait_for_peers(true));
     // A heartbeat reply says which sites its sender can reach. Wait for two, because the first may already
     // have been in flight.
     for (site, other) in [(&sites[1], "site=c"), (&sites[2], "site=b")] {
@@ -199,7 +200,8 @@ fn among_three_sites_a_message_goes_over_each_link_once() {
 fn nothing_is_taken_from_a_site_that_is_not_configured() {
     let pki = pki(&["a", "b", "c"]);
     let [a, b, c] = addresses::<3>();
-    let start = |own, seen: &[_]| Node::start_with(Path::new("mail"), &more(pki.path(), own, seen, ("", "")));
+    let start =
+        |own, seen: &[_]| Node::start_with(Path::new("mail"), &site_config(pki.path(), own, seen, ("", "")));
     let (known, stranger) = (start(0, &[a, b]), start(2, &[a, b, c]));
     assert!(stranger.deliver("foreign").starts_with("250 "));
     let refused = "the certificate is for node 1 of site c, and no CA of that site is configured here";
@@ -218,49 +220,49 @@ fn deliver_to_both(node: &Node, queue_id: &str) {
 }
 
 #[test]
-fn a_message_is_acknowledged_when_the_other_site_has_it_and_refused_while_that_does_not_answer() {
+fn semi_require_acknowledges_once_the_peer_has_a_message_and_refuses_while_it_is_down() {
     let Pair { a, mut b, _pki } = pair([("", "mode = \"semi-require\"\n"), ("", "")]);
-    a.wait_for_other(true);
+    a.wait_for_peers(true);
     for (number, queue_id) in (1..).zip(["one", "two", "three"]) {
         deliver_to_both(&a, queue_id);
         assert_eq!(b.count(), number, "it is there when it is acknowledged, not soon after");
     }
     b.kill();
-    a.wait_for_other(false);
+    a.wait_for_peers(false);
     let said = a.deliver("four");
     assert!(said.starts_with("451 "), "{said}");
     let mut client = a.login();
-    client.hear("OK ");
-    client.ask("b APPEND INBOX {2+}\r\nhi", "b NO [UNAVAILABLE]");
-    client.ask("c SELECT INBOX", "* 3 EXISTS");
-    client.ask("d STORE 1 +FLAGS (\\Seen)", "d OK ");
+    client.read_until("OK ");
+    client.request("b APPEND INBOX {2+}\r\nhi", "b NO [UNAVAILABLE]");
+    client.request("c SELECT INBOX", "* 3 EXISTS");
+    client.request("d STORE 1 +FLAGS (\\Seen)", "d OK ");
     b.start_again();
-    a.wait_for_other(true);
+    a.wait_for_peers(true);
     deliver_to_both(&a, "four");
     assert_eq!((a.count(), b.count()), (4, 4));
 }
 
 #[test]
-fn some_users_have_their_mail_at_both_sites_or_not_at_all() {
+fn semi_require_can_be_set_for_individual_users() {
     let ada = "[[replication.accounts]]\nusers = [\"ada@*\"]\nmode = \"semi-require\"\n";
     let Pair { a, mut b, _pki } = pair([("", ada), ("", "")]);
-    a.wait_for_other(true);
+    a.wait_for_peers(true);
     deliver_to_both(&a, "one");
     assert_eq!(b.count(), 1);
     b.kill();
-    a.wait_for_other(false);
+    a.wait_for_peers(false);
     assert!(a.deliver("two").starts_with("451 "));
     assert!(a.deliver_to(GRACE, "two").starts_with("250 "), "others wait for nobody");
 }
 
 #[test]
-fn a_site_that_is_only_preferred_to_have_a_message_holds_nothing_up_while_it_is_away() {
+fn semi_prefer_does_not_wait_for_a_peer_that_is_down() {
     let Pair { a, mut b, _pki } = pair([("", "mode = \"semi-prefer\"\n"), ("", "")]);
-    a.wait_for_other(true);
+    a.wait_for_peers(true);
     assert!(a.deliver("one").starts_with("250 "));
     eventually("site b has it", || (b.count() == 1).then_some(()));
     b.kill();
-    a.wait_for_other(false);
+    a.wait_for_peers(false);
     let took = ["two", "three", "four"].map(|queue_id| {
         let begun = Instant::now();
         assert!(a.deliver(queue_id).starts_with("250 "));
@@ -273,9 +275,9 @@ fn a_site_that_is_only_preferred_to_have_a_message_holds_nothing_up_while_it_is_
 }
 
 #[test]
-fn a_standby_in_the_first_slot_numbers_nobodys_mail() {
+fn a_standby_in_the_first_slot_is_not_the_uid_home() {
     let Pair { a, b, _pki } = pair([("standby = true\n", ""), ("", "mode = \"standby\"\n")]);
-    b.wait_for_other(true);
+    b.wait_for_peers(true);
     assert!(b.deliver("one").starts_with("250 "));
     eventually("the standby has it", || (a.count() == 1).then_some(()));
     let home =
@@ -284,11 +286,13 @@ fn a_standby_in_the_first_slot_numbers_nobodys_mail() {
 }
 
 #[test]
-fn a_site_that_is_only_preferred_to_have_a_message_and_hangs_holds_it_up_for_two_seconds() {
+fn semi_prefer_waits_two_seconds_for_a_hung_peer() {
     let Pair { a, b, _pki } = pair([("", "mode = \"semi-prefer\"\n"), ("", "")]);
-    a.wait_for_other(true);
+    a.wait_for_peers(true);
     assert!(a.deliver("one").starts_with("250 "));
-    eventually("site b keeps up", || (b.count() == 1 && a.other_site()["behind"][0].is_null()).then_some(()));
+    eventually("site b keeps up", || {
+        (b.count() == 1 && a.peer_status()["behind"][0].is_null()).then_some(())
+    });
     let begun = Instant::now();
     b.signal(Signal::SIGSTOP);
     let said = a.deliver("two");
@@ -301,27 +305,27 @@ fn a_site_that_is_only_preferred_to_have_a_message_and_hangs_holds_it_up_for_two
 }
 
 #[test]
-fn a_site_that_was_paused_stays_so_when_nodes_are_started_again() {
+fn a_replication_pause_survives_a_restart() {
     let Pair { a, mut b, _pki } = pair([("", ""), ("", "")]);
-    a.wait_for_other(true);
+    a.wait_for_peers(true);
     b.roost(&["replication", "pause", "a"]).ok();
     b.stop();
     b.start_again();
-    a.wait_for_other(false);
+    a.wait_for_peers(false);
     assert!(a.deliver("one").starts_with("250 "));
-    assert_eq!(b.other_site()["up"], false);
+    assert_eq!(b.peer_status()["up"], false);
     assert_eq!(b.count(), 0);
     b.roost(&["replication", "resume", "a"]).ok();
     eventually("it goes on", || (b.count() == 1).then_some(()));
 }
 
 #[test]
-fn a_standby_serves_nobody_until_it_is_promoted_and_has_everything_then() {
+fn a_standby_refuses_clients_until_promoted_and_then_has_all_mail() {
     let Pair { mut a, mut b, _pki } = pair([("", "mode = \"standby\"\n"), ("standby = true\n", "")]);
-    a.wait_for_other(true);
+    a.wait_for_peers(true);
     assert!(a.deliver("one").starts_with("250 "));
     eventually("the standby has it", || (b.count() == 1).then_some(()));
-    b.login().hear("NO [UNAVAILABLE]");
+    b.login().read_until("NO [UNAVAILABLE]");
     assert!(b.deliver("two").starts_with("451 "), "the MTA goes elsewhere, or tries again");
     assert!(b.roost(&["replication", "promote", "a"]).fails(64).contains("run this at a node of site a"));
     assert!(a.roost(&["replication", "promote", "a"]).fails(64).contains("is not a standby"));
@@ -329,13 +333,13 @@ fn a_standby_serves_nobody_until_it_is_promoted_and_has_everything_then() {
     a.kill();
     let would = b.roost(&["replication", "promote", "b", "--dry-run"]).ok();
     assert!(would.contains("site b would serve users"), "{would}");
-    b.login().hear("NO [UNAVAILABLE]");
+    b.login().read_until("NO [UNAVAILABLE]");
     b.roost(&["replication", "promote", "b"]).ok();
     let mut client = b.login();
-    client.hear("OK ");
+    client.read_until("OK ");
     // The message may still be waiting for the peer to assign its UID.
     eventually("its session goes on", || {
-        client.ask("b SELECT INBOX", "b OK ").contains("* 1 EXISTS").then_some(())
+        client.request("b SELECT INBOX", "b OK ").contains("* 1 EXISTS").then_some(())
     });
     assert!(b.deliver("three").starts_with("250 "));
     b.stop();
@@ -345,20 +349,20 @@ fn a_standby_serves_nobody_until_it_is_promoted_and_has_everything_then() {
     a.start_again();
     eventually("what came meanwhile is at the site that was away", || (a.count() == 3).then_some(()));
     let mut client = b.login();
-    client.hear("OK ");
+    client.read_until("OK ");
     b.roost(&["replication", "demote", "b"]).ok();
-    client.hear("* BYE ");
-    b.login().hear("NO [UNAVAILABLE]");
+    client.read_until("* BYE ");
+    b.login().read_until("NO [UNAVAILABLE]");
     assert!(a.deliver("five").starts_with("250 "));
     eventually("the standby follows again", || (b.count() == 4).then_some(()));
 }
 
 #[test]
-fn what_a_demotion_would_do_is_told_and_not_done() {
+fn a_dry_run_of_demote_changes_nothing() {
     let Pair { a: _a, b, _pki } = pair([("", "mode = \"standby\"\n"), ("standby = true\n", "")]);
     b.roost(&["replication", "promote", "b"]).ok();
     let mut client = b.login();
-    client.hear("OK ");
+    client.read_until("OK ");
     let demote = ["replication", "demote", "b", "--dry-run"];
     let would = b.roost(&demote).ok();
     assert!(would.contains("site b would serve nobody, and end the sessions that it has"), "{would}");
@@ -367,29 +371,29 @@ fn what_a_demotion_would_do_is_told_and_not_done() {
     assert!(b.deliver("one").starts_with("250 "));
     // The message may still be waiting for the peer to assign its UID.
     eventually("its session goes on", || {
-        client.ask("b SELECT INBOX", "b OK ").contains("* 1 EXISTS").then_some(())
+        client.request("b SELECT INBOX", "b OK ").contains("* 1 EXISTS").then_some(())
     });
-    b.login().hear("OK ");
+    b.login().read_until("OK ");
 }
 
 #[test]
 fn an_account_that_one_site_cannot_open_holds_up_no_other() {
     let Pair { a, b, _pki } = pair([("", ""), ("", "")]);
-    a.wait_for_other(true);
+    a.wait_for_peers(true);
     assert!(a.deliver_to(GRACE, "one").starts_with("250 "));
-    eventually("both have it", || (b.count_of(GRACE) == 1).then_some(()));
+    eventually("both have it", || (b.inbox_count(GRACE) == 1).then_some(()));
     let home = b.path("mail/example.org/ada");
     std::fs::write(&home, "no directory").unwrap();
     assert!(a.deliver("stuck").starts_with("250 "));
     eventually("site b refuses it", || {
-        let behind = a.other_site()["behind"][0].clone();
+        let behind = a.peer_status()["behind"][0].clone();
         (behind["user"] == ADA && behind["why"].is_string()).then_some(())
     });
     let parked = |node: &Node| node.metric("roost_replication_accounts_parked", "site=b");
     let is_told = |node: &Node| node.log().matches("an account is parked: ").count();
     eventually("an operator hears of it", || (is_told(&a) == 1 && parked(&a) == 1.0).then_some(()));
     assert!(a.deliver_to(GRACE, "two").starts_with("250 "));
-    eventually("the other account goes on", || (b.count_of(GRACE) == 2).then_some(()));
+    eventually("the other account goes on", || (b.inbox_count(GRACE) == 2).then_some(()));
     std::fs::remove_file(home).unwrap();
     a.roost(&["replication", "retry", ADA]).ok();
     eventually("and this one, once it is mended", || (b.count() == 1).then_some(()));
@@ -399,9 +403,9 @@ fn an_account_that_one_site_cannot_open_holds_up_no_other() {
 }
 
 #[test]
-fn a_site_that_has_lost_everything_gets_everything_and_no_message_is_lost() {
+fn a_wiped_site_is_refilled_from_its_peer_without_losing_mail() {
     let Pair { mut a, b, _pki } = pair([("", ""), ("", "")]);
-    a.wait_for_other(true);
+    a.wait_for_peers(true);
     for queue_id in ["one", "two", "three"] {
         assert!(a.deliver(queue_id).starts_with("250 "));
     }

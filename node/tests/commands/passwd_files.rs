@@ -13,11 +13,11 @@ fn node() -> Node {
 
 /// True if the user can log in over IMAP.
 fn admits(node: &Node, user: &str, password: &str) -> bool {
-    let mut client = node.talk("imap");
-    client.hear("\r\n");
-    client.say(&format!("a LOGIN {{{}+}}\r\n{user} {password}", user.len()));
-    client.hear("a ");
-    client.hear("\r\n").starts_with("OK")
+    let mut client = node.connect("imap");
+    client.read_until("\r\n");
+    client.send_line(&format!("a LOGIN {{{}+}}\r\n{user} {password}", user.len()));
+    client.read_until("a ");
+    client.read_until("\r\n").starts_with("OK")
 }
 
 /// Writes a Maildir with one message, as a previous server would have left it.
@@ -27,14 +27,14 @@ fn maildir(node: &Node, path: &str, subject: &str) {
     std::fs::write(root.join("cur/1600000000.M7P7.old:2,S"), format!("Subject: {subject}\n\nkept\n"))
         .unwrap();
     std::fs::write(root.join("dovecot-uidlist"), "3 V1600000001 N8\n7 :1600000000.M7P7.old\n").unwrap();
-    give(&mail, &mail);
+    chown_like(&mail, &mail);
 }
 
 /// Recursively gives `path` the same owner as `like`.
-fn give(path: &Path, like: &Path) {
+fn chown_like(path: &Path, like: &Path) {
     let owner = std::fs::metadata(like).unwrap();
     let _ = std::os::unix::fs::chown(path, Some(owner.uid()), Some(owner.gid()));
-    std::fs::read_dir(path).into_iter().flatten().flatten().for_each(|entry| give(&entry.path(), like));
+    std::fs::read_dir(path).into_iter().flatten().flatten().for_each(|entry| chown_like(&entry.path(), like));
 }
 
 #[test]
@@ -116,7 +116,7 @@ fn fields_that_restrict_logins_are_obeyed_or_refuse_the_login() {
 }
 
 #[test]
-fn the_way_a_file_was_saved_makes_no_difference() {
+fn byte_order_marks_whitespace_and_line_endings_are_tolerated() {
     let node = node();
     let hash = "{SHA256-CRYPT}$5$saltstring$C3o4O1TC6aRHF4FI.QSZMXtHbaj2gSXr4sUc/3NcUi.";
     let files: [Vec<u8>; 6] = [
@@ -191,7 +191,10 @@ fn international_names_are_found_in_every_spelling() {
         assert!(admits(&node, name, "pw"), "{name}");
         node.save(name, "INBOX", "Subject: x\r\n\r\n");
     }
-    assert_eq!([node.count_of("eva@xn--bcher-kva.example"), node.count_of("jörg@bücher.example")], [4, 1]);
+    assert_eq!(
+        [node.inbox_count("eva@xn--bcher-kva.example"), node.inbox_count("jörg@bücher.example")],
+        [4, 1]
+    );
 }
 
 #[test]
@@ -214,7 +217,7 @@ fn the_fields_user_home_and_mail_are_followed() {
 }
 
 #[test]
-fn an_account_that_began_empty_beside_its_mail_is_warned_of_and_can_begin_again() {
+fn an_empty_account_created_beside_a_store_logs_a_warning_and_can_still_adopt_it() {
     let mut node = node();
     maildir(&node, "example.org/ada", "old mail");
     let mail = node.path("mail").display().to_string();
@@ -226,18 +229,18 @@ fn an_account_that_began_empty_beside_its_mail_is_warned_of_and_can_begin_again(
     assert_eq!(node.save(ADA, "INBOX", "Subject: new\r\n\r\n"), 8, "the old server's UIDs go on");
     node.stop();
     node.start_again();
-    assert_eq!(node.count_of(ADA), 2);
+    assert_eq!(node.inbox_count(ADA), 2);
 }
 
 #[test]
 fn a_removed_user_can_be_kicked() {
     let node = Node::start();
-    let mut client = node.talk("imap");
-    client.ask(&format!("a LOGIN {ADA} secret"), "a OK");
-    client.ask("b NOOP", "b OK");
+    let mut client = node.connect("imap");
+    client.request(&format!("a LOGIN {ADA} secret"), "a OK");
+    client.request("b NOOP", "b OK");
     node.set_users(format!("{GRACE}:{{PLAIN}}hopper\n"));
     assert_eq!(node.roost(&["kick", "Ada@Example.org", "--json"]).json()["kicked"], 1);
-    client.hear("* BYE");
+    client.read_until("* BYE");
     node.roost(&["kick", "nobody@example.org"]).fails(67);
 }
 

@@ -7,9 +7,9 @@ use std::process::Command;
 use nix::sys::signal::Signal;
 
 use super::node::{ADA, Node, eventually};
-use super::pair::{Pair, pair, three};
+use super::pair::{Pair, pair, three_sites};
 
-const ALL: [&str; 2] = ["mail", "state"];
+const DIRECTORIES: [&str; 2] = ["mail", "state"];
 
 /// Copies a tree, preserving ownership, links and sparse files.
 fn copy(from: &Path, to: &Path) {
@@ -18,11 +18,11 @@ fn copy(from: &Path, to: &Path) {
 }
 
 fn back_up(node: &Node) {
-    ALL.iter().for_each(|name| copy(&node.path(name), &node.path(&format!("{name}.backup"))));
+    DIRECTORIES.iter().for_each(|name| copy(&node.path(name), &node.path(&format!("{name}.backup"))));
 }
 
-fn put_back(node: &Node) {
-    for name in ALL {
+fn restore(node: &Node) {
+    for name in DIRECTORIES {
         std::fs::remove_dir_all(node.path(name)).unwrap();
         std::fs::rename(node.path(&format!("{name}.backup")), node.path(name)).unwrap();
     }
@@ -39,24 +39,24 @@ pub(crate) fn inbox(node: &Node) -> Vec<(u64, String)> {
 }
 
 /// Returns a pair whose site a is stopped and restored to a backup with one message. Site b has two more.
-fn with_a_backup(settings: &str) -> Pair {
-    let mut pair = with_more_than_its_backup(settings);
+fn restored_pair(settings: &str) -> Pair {
+    let mut pair = pair_ahead_of_backup(settings);
     pair.a.kill();
-    put_back(&pair.a);
+    restore(&pair.a);
     pair
 }
 
 /// Backs up site a with one message, and then replicates two more. `settings` is added to its
 /// `[replication]`.
-fn with_more_than_its_backup(settings: &str) -> Pair {
+fn pair_ahead_of_backup(settings: &str) -> Pair {
     let Pair { mut a, b, _pki } = pair([(settings, ""), ("", "")]);
-    a.wait_for_other(true);
+    a.wait_for_peers(true);
     assert!(a.deliver_to(ADA, "one").starts_with("250 "));
     eventually("both have it", || (inbox(&b).len() == 1).then_some(()));
     a.stop();
     back_up(&a);
     a.start_again();
-    a.wait_for_other(true);
+    a.wait_for_peers(true);
     for queue_id in ["two", "three"] {
         assert!(a.deliver_to(ADA, queue_id).starts_with("250 "));
     }
@@ -74,10 +74,10 @@ fn wait_for_all(a: &Node, b: &Node, wanted: &[&str]) -> Vec<(u64, String)> {
 }
 
 #[test]
-fn a_site_that_was_put_back_to_a_backup_gives_no_number_again_that_the_other_site_knows() {
-    let Pair { mut a, b, _pki } = with_a_backup("");
+fn a_restored_site_reuses_no_uid_that_its_peer_knows() {
+    let Pair { mut a, b, _pki } = restored_pair("");
     a.start_again();
-    a.wait_for_other(true);
+    a.wait_for_peers(true);
     assert!(a.deliver_to(ADA, "four").starts_with("250 "));
     let all = wait_for_all(&a, &b, &["four", "one", "three", "two"]);
     let kept = [(1, "one"), (2, "two"), (3, "three")].map(|(uid, subject)| (uid, subject.to_owned()));
@@ -86,27 +86,26 @@ fn a_site_that_was_put_back_to_a_backup_gives_no_number_again_that_the_other_sit
 
 /// Regression test: site b kept trusting acknowledgements from a stream that no longer existed.
 #[test]
-fn a_site_that_is_back_from_its_backup_before_the_other_has_missed_it_is_given_what_it_forgot() {
-    let Pair { mut a, b, _pki } = with_more_than_its_backup("");
+fn a_site_restored_before_its_peer_notices_the_outage_gets_the_lost_mail_back() {
+    let Pair { mut a, b, _pki } = pair_ahead_of_backup("");
     eventually("site b has nothing to send", || {
         let status = b.roost(&["replication", "status", "--json", ADA]).json();
         status[0]["sites"][0]["behind"][0].is_null().then_some(())
     });
     b.signal(Signal::SIGSTOP);
     a.kill();
-    put_back(&a);
+    restore(&a);
     a.start_again();
     b.signal(Signal::SIGCONT);
     wait_for_all(&a, &b, &["one", "three", "two"]);
 }
 
 #[test]
-fn mail_that_a_site_took_after_it_was_put_back_and_before_it_met_the_other_is_at_both_under_numbers_of_its_own()
- {
-    let Pair { mut a, b, _pki } = with_a_backup("");
+fn mail_accepted_by_a_restored_site_before_it_reconnects_gets_unused_uids() {
+    let Pair { mut a, b, _pki } = restored_pair("");
     b.roost(&["replication", "pause", "a"]).ok();
     a.start_again();
-    a.wait_for_other(false);
+    a.wait_for_peers(false);
     for queue_id in ["four", "five"] {
         assert!(a.deliver_to(ADA, queue_id).starts_with("250 "));
     }
@@ -120,11 +119,11 @@ fn mail_that_a_site_took_after_it_was_put_back_and_before_it_met_the_other_is_at
 }
 
 #[test]
-fn with_strict_uids_mail_is_taken_and_not_shown_until_the_other_site_has_said_what_it_knows() {
-    let Pair { mut a, b, _pki } = with_a_backup("strict_uids = true\n");
+fn strict_uids_hides_new_mail_until_the_peer_has_reported_its_state() {
+    let Pair { mut a, b, _pki } = restored_pair("strict_uids = true\n");
     b.roost(&["replication", "pause", "a"]).ok();
     a.start_again();
-    a.wait_for_other(false);
+    a.wait_for_peers(false);
     assert!(a.deliver_to(ADA, "four").starts_with("250 "));
     assert_eq!(inbox(&a), [(1, "one".to_owned())]);
     assert!(a.wait_for_alarm("new mail is not shown until the peer sites have reported", 1).contains(ADA));
@@ -135,19 +134,19 @@ fn with_strict_uids_mail_is_taken_and_not_shown_until_the_other_site_has_said_wh
 }
 
 #[test]
-fn a_site_that_was_put_back_does_not_go_by_the_word_of_one_that_lagged_while_a_third_is_away() {
-    let ([mut a, mut b, mut c], _pki) = three();
+fn a_restored_site_does_not_rely_on_a_lagging_peer_while_a_third_site_is_down() {
+    let ([mut a, mut b, mut c], _pki) = three_sites();
     let have = |sites: &[&Node], count| {
         eventually("they have it", || sites.iter().all(|site| inbox(site).len() == count).then_some(()));
     };
-    a.wait_for_other(true);
+    a.wait_for_peers(true);
     assert!(a.deliver_to(ADA, "one").starts_with("250 "));
     have(&[&b, &c], 1);
     a.stop();
     back_up(&a);
     a.start_again();
     // Both peers confirm that they have nothing newer, so site a continues its UID sequence.
-    a.wait_for_other(true);
+    a.wait_for_peers(true);
     a.roost(&["dsync", "sync", ADA, "--with", "b"]).ok();
     a.roost(&["dsync", "sync", ADA, "--with", "c"]).ok();
     eventually("both have told site a what they have seen", || {
@@ -161,10 +160,10 @@ fn a_site_that_was_put_back_does_not_go_by_the_word_of_one_that_lagged_while_a_t
     assert_eq!(known[1].0, 2);
     c.stop();
     a.kill();
-    put_back(&a);
+    restore(&a);
     b.start_again();
     a.start_again();
-    eventually("site b answers", || (a.other_site()["up"] == true).then_some(()));
+    eventually("site b answers", || (a.peer_status()["up"] == true).then_some(()));
     a.roost(&["dsync", "sync", ADA, "--with", "b"]).ok();
     assert!(a.deliver_to(ADA, "three").starts_with("250 "));
     let new = inbox(&a).remove(1);
@@ -174,14 +173,13 @@ fn a_site_that_was_put_back_does_not_go_by_the_word_of_one_that_lagged_while_a_t
 }
 
 #[test]
-fn numbers_that_no_other_site_has_heard_of_are_not_given_again_once_the_operator_has_said_that_it_was_put_back()
- {
-    let Pair { mut a, b, _pki } = with_more_than_its_backup("");
+fn account_restored_prevents_reuse_of_uids_that_no_peer_has_seen() {
+    let Pair { mut a, b, _pki } = pair_ahead_of_backup("");
     b.roost(&["replication", "pause", "a"]).ok();
     assert!(a.deliver_to(ADA, "only here").starts_with("250 "));
     let shown = inbox(&a).remove(3);
     a.kill();
-    put_back(&a);
+    restore(&a);
     a.start_again();
     a.roost(&["account", "restored", "--all"]).ok();
     b.roost(&["replication", "resume", "a"]).ok();

@@ -7,32 +7,32 @@ use serde_json::json;
 use super::node::{ADA, GRACE, Node};
 
 /// Rewrites the passwd-file with these extra fields for Ada.
-fn of_ada(node: &Node, fields: &str) {
+fn set_ada_fields(node: &Node, fields: &str) {
     let users = format!("{ADA}:{{PLAIN}}secret::::::{fields}\n{GRACE}:{{PLAIN}}hopper::::::\n");
     std::fs::write(node.path("users"), users).unwrap();
 }
 
 #[test]
-fn the_user_database_limits_a_user_as_dovecots_does() {
+fn dovecot_quota_rules_in_the_user_database_are_enforced() {
     let node = Node::start();
     let get = |user| node.roost(&["quota", "get", user, "--json"]).json();
     assert_eq!(get(ADA)["storage"], json!({ "used": 0, "limit": null, "percent": null }));
-    let mut client = node.talk("imap");
-    client.hear("* OK ");
-    client.ask(&format!("a LOGIN {ADA} secret"), "a OK ");
+    let mut client = node.connect("imap");
+    client.read_until("* OK ");
+    client.request(&format!("a LOGIN {ADA} secret"), "a OK ");
 
-    of_ada(&node, "userdb_quota_rule=*:storage=1M:messages=2 userdb_quota_rule2=Trash:messages=+1");
+    set_ada_fields(&node, "userdb_quota_rule=*:storage=1M:messages=2 userdb_quota_rule2=Trash:messages=+1");
     for (queue_id, answer) in [("1", "250 "), ("2", "250 "), ("3", "552 5.2.2 ")] {
         let said = node.deliver_to(ADA, queue_id);
         assert!(said.starts_with(answer), "{said}");
     }
     // The limit also applies to a session that logged in before it was set.
-    let told = client.ask("b GETQUOTAROOT INBOX", "b OK ");
+    let told = client.request("b GETQUOTAROOT INBOX", "b OK ");
     assert!(told.contains("* QUOTAROOT \"INBOX\" \"User quota\"\r\n"), "{told}");
     assert!(told.contains("* QUOTA \"User quota\" (STORAGE 1 1024 MESSAGE 2 2)\r\n"), "{told}");
-    client.ask("c CREATE Trash", "c OK ");
-    client.ask("d APPEND INBOX {1+}\r\nx", "d NO [OVERQUOTA]");
-    client.ask("e APPEND Trash {1+}\r\nx", "e OK ");
+    client.request("c CREATE Trash", "c OK ");
+    client.request("d APPEND INBOX {1+}\r\nx", "d NO [OVERQUOTA]");
+    client.request("e APPEND Trash {1+}\r\nx", "e OK ");
 
     assert_eq!(get(ADA)["messages"], json!({ "used": 3, "limit": 2, "percent": 150 }));
     let all = node.roost(&["quota", "recalc", "-A"]).ok();
@@ -41,12 +41,12 @@ fn the_user_database_limits_a_user_as_dovecots_does() {
 }
 
 #[test]
-fn a_garbled_rule_is_told_once_and_keeps_nobody_out() {
+fn an_invalid_quota_rule_is_logged_once_and_blocks_nothing() {
     let node = Node::start();
-    of_ada(&node, "quota_rule=*:storage=lots");
-    let mut client = node.talk("imap");
-    client.hear("* OK ");
-    client.ask(&format!("a LOGIN {ADA} secret"), "a OK ");
+    set_ada_fields(&node, "quota_rule=*:storage=lots");
+    let mut client = node.connect("imap");
+    client.read_until("* OK ");
+    client.request(&format!("a LOGIN {ADA} secret"), "a OK ");
     for queue_id in ["1", "2"] {
         assert!(node.deliver_to(ADA, queue_id).starts_with("250 "));
     }
@@ -54,7 +54,7 @@ fn a_garbled_rule_is_told_once_and_keeps_nobody_out() {
 }
 
 #[test]
-fn nobody_hears_that_a_message_does_not_fit_which_is_there() {
+fn a_delivery_succeeds_if_only_its_second_copy_exceeds_the_quota() {
     let node = Node::start_with(
         Path::new("mail"),
         &[String::new(), String::new(), "[quota]\nmessages = 1\n".to_owned()],
@@ -68,7 +68,7 @@ fn nobody_hears_that_a_message_does_not_fit_which_is_there() {
 }
 
 #[test]
-fn the_operator_can_have_mtas_keep_what_does_not_fit() {
+fn full_tempfail_defers_mail_that_exceeds_the_quota() {
     let quota = "[quota]\nmessages = 1\nfull_tempfail = true\n".to_owned();
     let node = Node::start_with(Path::new("mail"), &[String::new(), String::new(), quota]);
     assert!(node.deliver_to(ADA, "1").starts_with("250 "));

@@ -7,7 +7,7 @@ use super::nodes::{Nodes, user};
 
 const USERS: usize = 4;
 
-fn rebuild(nodes: &Nodes, id: usize) -> super::node::Ran {
+fn rebuild(nodes: &Nodes, id: usize) -> super::node::CliOutput {
     let config = nodes.path(&format!("a{id}/roost.toml"));
     run(&["cluster", "rebuild", "--config", config.to_str().unwrap()], b"")
 }
@@ -30,7 +30,7 @@ fn a_site_that_lost_every_state_dir_is_rebuilt_and_all_mail_is_there_under_its_u
 
 #[test]
 #[ignore = "soak: founds and rebuilds several Raft groups, which takes a minute"]
-fn a_site_whose_accounts_are_shared_by_several_groups_is_rebuilt_also_with_another_number_of_them() {
+fn a_site_can_be_rebuilt_with_a_different_number_of_raft_groups() {
     lose_and_rebuild(4, 3);
 }
 
@@ -59,7 +59,7 @@ fn lose_and_rebuild(groups: u16, groups_then: u16) {
         nodes.edit(id, &format!("groups = {groups}"), &format!("groups = {groups_then}"));
     }
     // A node that starts without its state logs what to do. While it runs, a rebuild is refused.
-    nodes.begin(2);
+    nodes.launch(2);
     eventually("node 2 says what to do", || nodes.log(2).contains("roost cluster rebuild").then_some(()));
     let refused = rebuild(&nodes, 1).fails(70);
     assert!(refused.contains("node 2 is running"), "{refused}");
@@ -79,8 +79,8 @@ fn lose_and_rebuild(groups: u16, groups_then: u16) {
     assert!(skipped.contains("skipped") && skipped.contains("mail/example.org/user3"), "{skipped}");
     assert!(skipped.contains("incarnation 2"), "{skipped}");
 
-    (1..=3).for_each(|id| nodes.begin(id));
-    (1..=3).for_each(|id| nodes.ready(id));
+    (1..=3).for_each(|id| nodes.launch(id));
+    (1..=3).for_each(|id| nodes.wait_ready(id));
     for id in 1..=3 {
         for (number, before) in before.iter().enumerate().take(USERS - 1) {
             assert_eq!(mail_of(&nodes, id, number), *before, "user {number} at node {id}");

@@ -8,7 +8,7 @@ use std::process::Command;
 
 use serde_json::{Value, json};
 
-use super::former::{messages, with};
+use super::former::{messages, with_sample};
 use super::node::{ADA, GRACE, Node};
 
 const DOVEADM: &str = "/usr/bin/doveadm";
@@ -21,12 +21,12 @@ const MESSAGE_FIELDS: &str = "mailbox uid guid flags modseq date.received.unixti
 const MAILBOX_FIELDS: &str = "messages unseen recent uidnext uidvalidity highestmodseq guid";
 
 /// Runs `doveadm` directly on a released store, without a server.
-pub(crate) struct Dovecot {
+pub(crate) struct OfflineDoveadm {
     config: PathBuf,
     store: PathBuf,
 }
 
-impl Dovecot {
+impl OfflineDoveadm {
     /// Returns `None` and reports a skipped test if Dovecot is not installed. With `ROOST_TESTS=require`,
     /// that is a failure.
     pub(crate) fn over(format: &str, store: &Path) -> Option<Self> {
@@ -87,7 +87,7 @@ impl Dovecot {
     }
 
     /// Returns a mailbox's ACL entries, each as an identifier followed by its rights.
-    fn access(&self, mailbox: &str) -> Vec<String> {
+    fn acl(&self, mailbox: &str) -> Vec<String> {
         let with_lists = ["-o", "mail_plugins=acl", "-o", "plugin/acl=vfile", "-f", "json"];
         let rows = self.run(&[&with_lists[..], &["acl", "get", mailbox]].concat());
         let rows: Vec<Value> = serde_json::from_str(&rows).unwrap();
@@ -151,7 +151,7 @@ pub(crate) fn without(keys: &[&str], mut rows: Vec<Value>) -> Vec<Value> {
 }
 
 #[track_caller]
-pub(crate) fn same(theirs: &[Value], ours: &[Value]) {
+pub(crate) fn assert_same_rows(theirs: &[Value], ours: &[Value]) {
     for (theirs, ours) in theirs.iter().zip(ours) {
         assert_eq!(theirs, ours);
     }
@@ -167,7 +167,7 @@ fn release(node: &Node, format: &str) -> PathBuf {
 
 /// Adopts a Dovecot sample, and adds messages, copies, flags and ACL entries. Returns the node and its dump.
 fn account(sample: &str) -> (Node, Value) {
-    let (node, _) = with(sample);
+    let (node, _) = with_sample(sample);
     node.roost(&["mailbox", "create", ADA, "Entwürfe/R&D/neu", "-s"]).ok();
     for _ in 0..2 {
         node.save(ADA, "Entwürfe/R&D/neu", MESSAGE);
@@ -176,13 +176,13 @@ fn account(sample: &str) -> (Node, Value) {
     for (who, rights) in [("anyone", &["lookup"][..]), ("user=bob", &["read", "write", "-write"])] {
         node.roost(&[&["acl", "set", ADA, "INBOX", who], rights].concat()).ok();
     }
-    let mut client = node.talk("imap");
-    client.hear("* OK ");
-    client.ask(&format!("a LOGIN {ADA} secret"), "a OK ");
-    client.ask("b SELECT INBOX", "b OK ");
-    client.ask("c STORE 1:* +FLAGS (\\Flagged $Neu)", "c OK ");
-    client.ask("d COPY 1:* \"Entw&APw-rfe/R&-D/neu\"", "d OK ");
-    client.ask("e LOGOUT", "e OK ");
+    let mut client = node.connect("imap");
+    client.read_until("* OK ");
+    client.request(&format!("a LOGIN {ADA} secret"), "a OK ");
+    client.request("b SELECT INBOX", "b OK ");
+    client.request("c STORE 1:* +FLAGS (\\Flagged $Neu)", "c OK ");
+    client.request("d COPY 1:* \"Entw&APw-rfe/R&-D/neu\"", "d OK ");
+    client.request("e LOGOUT", "e OK ");
     let dump = node.roost(&["dump", ADA]).json();
     (node, dump)
 }
@@ -194,34 +194,34 @@ fn dovecot_shows_a_released_account_as_roost_did() {
         let (mailboxes, all) = expected(&dump);
         for format in FORMATS {
             let store = release(&node, format);
-            let Some(dovecot) = Dovecot::over(format, &store) else { return };
-            same(&dovecot.mailboxes(), &mailboxes);
-            same(&dovecot.messages(), &all);
+            let Some(dovecot) = OfflineDoveadm::over(format, &store) else { return };
+            assert_same_rows(&dovecot.mailboxes(), &mailboxes);
+            assert_same_rows(&dovecot.messages(), &all);
             let mut subscriptions: Vec<_> = dump["subscriptions"].as_array().unwrap().iter().collect();
             subscriptions.sort_by_key(|name| name.as_str());
             assert_eq!(json!(dovecot.subscriptions()), json!(subscriptions));
             assert_eq!(
-                dovecot.access("INBOX"),
+                dovecot.acl("INBOX"),
                 [
                     "anyone lookup",
                     "owner admin create delete expunge insert lookup post read write write-deleted write-seen",
                     "user=bob@example.org lookup read write -write",
                 ]
             );
-            assert_eq!(dovecot.access("Entwürfe/R&D/neu"), [""; 0]);
+            assert_eq!(dovecot.acl("Entwürfe/R&D/neu"), [""; 0]);
             let text = dovecot.run(&["fetch", "text", "mailbox", "Entwürfe/R&D/neu", "uid", "1"]);
             assert!(text.replace('\r', "").contains("Subject: of late\n\nbody\n"), "{text}");
             // A repair finds only what the indexes already list, but gives every message a new mod-sequence.
             dovecot.run(&["force-resync", "*"]);
             let unknown = ["modseq"];
-            same(&without(&unknown, dovecot.messages()), &without(&unknown, all.clone()));
+            assert_same_rows(&without(&unknown, dovecot.messages()), &without(&unknown, all.clone()));
         }
         assert_eq!(node.roost(&["dump", ADA]).json(), dump, "the account stays as it was");
     }
 }
 
 #[test]
-fn roost_takes_in_what_it_released() {
+fn roost_adopts_what_it_released() {
     for (format, name) in FORMATS.into_iter().zip(STORES) {
         let (node, dump) = account("mdbox-migrated");
         let store = release(&node, format);
@@ -231,7 +231,7 @@ fn roost_takes_in_what_it_released() {
         std::os::unix::fs::chown(&home, Some(owner.uid()), Some(owner.gid())).unwrap();
         std::fs::rename(&store, home.join(name)).unwrap();
         let again = node.roost(&["dump", GRACE]).json();
-        same(&messages(&again), &messages(&dump));
+        assert_same_rows(&messages(&again), &messages(&dump));
         assert_eq!(again["subscriptions"], dump["subscriptions"]);
         for (who, may) in [("bob", "lookup read\n"), ("ada", "lookup\n")] {
             assert_eq!(node.roost(&["acl", "rights", GRACE, "INBOX", who]).ok(), may);
@@ -241,7 +241,7 @@ fn roost_takes_in_what_it_released() {
 }
 
 /// Moves a store into Ada's home under `name`, and returns the node.
-pub(crate) fn taken_in(node: Node, store: &Path, name: &str) -> Node {
+pub(crate) fn with_store(node: Node, store: &Path, name: &str) -> Node {
     let home = node.path("mail/example.org/ada");
     std::fs::create_dir_all(&home).unwrap();
     let owner = std::fs::metadata(store).unwrap();
@@ -253,28 +253,28 @@ pub(crate) fn taken_in(node: Node, store: &Path, name: &str) -> Node {
 }
 
 #[test]
-fn an_account_goes_there_and_back_twice_and_its_clients_notice_nothing() {
+fn an_account_is_unchanged_by_two_cycles_of_release_and_adoption() {
     for (format, name) in FORMATS.into_iter().zip(STORES) {
         let (mut node, _) = account("mdbox-migrated");
         for round in ["once", "twice"] {
             let store = release(&node, format);
-            let Some(dovecot) = Dovecot::over(format, &store) else { return };
+            let Some(dovecot) = OfflineDoveadm::over(format, &store) else { return };
             // Change the account while Dovecot has it.
             let folder = format!("There {round}");
             dovecot.run(&["mailbox", "create", &folder]);
             dovecot.run(&["copy", &folder, "mailbox", "INBOX", "all"]);
             dovecot.run(&["flags", "add", "\\Answered", "mailbox", "INBOX", "all"]);
             let (mailboxes, messages) = (dovecot.mailboxes(), dovecot.messages());
-            node = taken_in(Node::start(), &store, name);
+            node = with_store(Node::start(), &store, name);
             let (ours, all) = expected(&node.roost(&["dump", ADA]).json());
-            same(&mailboxes, &ours);
-            same(&messages, &all);
+            assert_same_rows(&mailboxes, &ours);
+            assert_same_rows(&messages, &all);
         }
     }
 }
 
 #[test]
-fn nothing_is_written_over() {
+fn release_overwrites_nothing() {
     let node = Node::start();
     node.save(ADA, "INBOX", MESSAGE);
     let ask = |dir: &Path| node.roost(&["release", ADA, "--to", "mdbox", dir.to_str().unwrap()]);
@@ -289,7 +289,7 @@ fn nothing_is_written_over() {
 }
 
 #[test]
-fn a_release_that_fails_leaves_a_directory_that_says_so() {
+fn a_failed_release_leaves_a_marker_file() {
     let node = Node::start();
     node.save(ADA, "INBOX", MESSAGE);
     let inbox = node.path("mail/example.org/ada/Maildir");
@@ -310,7 +310,7 @@ fn a_release_that_fails_leaves_a_directory_that_says_so() {
 
 #[test]
 fn messages_whose_files_are_gone_are_named_and_the_rest_is_released() {
-    let (node, _) = with("mdbox");
+    let (node, _) = with_sample("mdbox");
     node.save(ADA, "INBOX", MESSAGE);
     let dump = node.roost(&["dump", ADA]).json();
     let storage = node.path("mail/example.org/ada/mdbox/storage");
@@ -323,12 +323,12 @@ fn messages_whose_files_are_gone_are_named_and_the_rest_is_released() {
     let lost: usize = said.split_once("the files of ").unwrap().1.split(' ').next().unwrap().parse().unwrap();
     assert!(lost > 50 && said.contains("Archive, UID 1\n") && said.contains("and more"), "{said}");
     assert!(!store.join("roost-release-unfinished").exists());
-    let Some(dovecot) = Dovecot::over("mdbox", &store) else { return };
+    let Some(dovecot) = OfflineDoveadm::over("mdbox", &store) else { return };
     assert_eq!(dovecot.messages().len() + lost, expected(&dump).1.len());
 }
 
 #[test]
-fn names_with_a_dot_are_released_as_directories_in_each_other() {
+fn names_with_a_dot_are_released_in_the_fs_layout() {
     let (node, dump) = account("maildir-fs-layout");
     let store = node.path("run/back");
     let said = node.roost(&["release", ADA, "--to", "maildir", store.to_str().unwrap()]).ok();
@@ -338,17 +338,17 @@ fn names_with_a_dot_are_released_as_directories_in_each_other() {
     let said =
         node.roost(&["release", ADA, "--to", "maildir", node.path("run/other").to_str().unwrap()]).fails(65);
     assert!(said.contains("Sent/cur") && said.contains("rename it"), "{said}");
-    let Some(dovecot) = Dovecot::at(&location, &store) else { return };
+    let Some(dovecot) = OfflineDoveadm::at(&location, &store) else { return };
     let (mailboxes, all) = expected(&dump);
-    same(&dovecot.mailboxes(), &mailboxes);
-    same(&dovecot.messages(), &all);
-    let again = taken_in(Node::start(), &store, "Maildir").roost(&["dump", ADA]).json();
-    same(&messages(&again), &messages(&dump));
+    assert_same_rows(&dovecot.mailboxes(), &mailboxes);
+    assert_same_rows(&dovecot.messages(), &all);
+    let again = with_store(Node::start(), &store, "Maildir").roost(&["dump", ADA]).json();
+    assert_same_rows(&messages(&again), &messages(&dump));
 }
 
 #[test]
-fn a_released_file_keeps_letters_of_other_programs_and_no_size_that_is_wrong() {
-    let (node, _) = with("maildir-zlib");
+fn released_file_names_keep_unknown_flag_letters_and_drop_wrong_sizes() {
+    let (node, _) = with_sample("maildir-zlib");
     let cur = node.path("mail/example.org/ada/Maildir/cur");
     for name in ["1.true,S=26,W=26:2,PSZ", "2.wrong,S=9:2,P", "3.wrong,S=26,W=99:2,S"] {
         std::fs::write(cur.join(name), MESSAGE).unwrap();
@@ -359,7 +359,7 @@ fn a_released_file_keeps_letters_of_other_programs_and_no_size_that_is_wrong() {
     for end in ["1.true,S=26,W=26:2,PSZ", "released,S=26,W=26:2,P", "released,S=26,W=26:2,S"] {
         assert!(names.iter().any(|name| name.ends_with(end)), "{end} among {names:?}");
     }
-    let Some(dovecot) = Dovecot::over("maildir", &store) else { return };
+    let Some(dovecot) = OfflineDoveadm::over("maildir", &store) else { return };
     assert_eq!(dovecot.run(&["fetch", "text", "ALL"]).matches("Subject: of late").count(), 3);
 }
 

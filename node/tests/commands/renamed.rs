@@ -16,9 +16,9 @@ fn inbox(node: &Node, user: &str) -> serde_json::Value {
 }
 
 #[test]
-fn who_is_renamed_keeps_his_mail_at_both_sites_and_who_gets_the_name_does_not_see_it() {
+fn a_renamed_user_keeps_the_mail_at_both_sites_and_a_new_user_of_the_old_name_cannot_see_it() {
     let Pair { a, mut b, _pki } = pair([("", ""), ("", "")]);
-    a.wait_for_other(true);
+    a.wait_for_peers(true);
     for queue_id in ["one", "two"] {
         assert!(a.deliver_to(ADA, queue_id).starts_with("250 "));
     }
@@ -26,17 +26,17 @@ fn who_is_renamed_keeps_his_mail_at_both_sites_and_who_gets_the_name_does_not_se
         let [of_a, of_b] = [&a, &b].map(|site| inbox(site, ADA));
         (of_a == of_b && of_a.as_array().unwrap().len() == 2).then_some(of_a)
     });
-    let mut client = a.talk("imap");
-    client.hear("* OK ");
-    client.ask(&format!("a LOGIN {ADA} secret"), "a OK ");
+    let mut client = a.connect("imap");
+    client.read_until("* OK ");
+    client.request(&format!("a LOGIN {ADA} secret"), "a OK ");
 
     let renamed = format!("{LOVELACE}:{{PLAIN}}secret::::::userdb_account={ADA}");
     users(&[&a, &b], &[&renamed]);
     assert_eq!(inbox(&a, LOVELACE), before);
     assert_eq!(inbox(&b, LOVELACE), before);
-    client.hear("* BYE");
+    client.read_until("* BYE");
     assert!(b.deliver_to(LOVELACE, "three").starts_with("250 "));
-    eventually("it is at the other site", || (a.count_of(LOVELACE) == 3).then_some(()));
+    eventually("it is at the other site", || (a.inbox_count(LOVELACE) == 3).then_some(()));
     assert!(a.deliver_to(ADA, "four").starts_with("550 "), "nobody is called so");
 
     // A new user gets the old name.
@@ -45,10 +45,10 @@ fn who_is_renamed_keeps_his_mail_at_both_sites_and_who_gets_the_name_does_not_se
     assert!(a.deliver_to(ADA, "four").starts_with("451 "), "it is not clear whose it is");
     assert!(a.roost(&["fetch", ADA, "uid", "all"]).fails(75).contains("give one of them userdb_account"));
     users(&[&a, &b], &[&renamed, &format!("{new}userdb_account=ada.2@example.org")]);
-    assert_eq!(a.count_of(ADA), 0);
+    assert_eq!(a.inbox_count(ADA), 0);
     assert!(a.deliver_to(ADA, "five").starts_with("250 "));
-    eventually("the new account is at both sites", || (b.count_of(ADA) == 1).then_some(()));
-    assert_eq!((a.count_of(LOVELACE), b.count_of(LOVELACE)), (3, 3));
+    eventually("the new account is at both sites", || (b.inbox_count(ADA) == 1).then_some(()));
+    assert_eq!((a.inbox_count(LOVELACE), b.inbox_count(LOVELACE)), (3, 3));
 
     // Both sites must map a user to the same account.
     users(

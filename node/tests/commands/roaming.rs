@@ -1,14 +1,14 @@
 //! A QRESYNC client that switches between sites.
 
 use super::node::{ADA, Node, eventually};
-use super::old_server::{Place, Session, between, number_after};
-use super::pair::{Pair, pair, three};
+use super::old_server::{ImapAddr, Session, between, number_after};
+use super::pair::{Pair, pair, three_sites};
 
 const MESSAGES: usize = 30;
 
 fn session(site: &Node) -> Session {
-    let mut session = Session::begin_as(&Place::Unix(site.path("run/imap")), ADA);
-    session.ask("ENABLE QRESYNC");
+    let mut session = Session::login_as(&ImapAddr::Unix(site.path("run/imap")), ADA);
+    session.request("ENABLE QRESYNC");
     session
 }
 
@@ -17,19 +17,19 @@ fn highest_modseq(said: &str) -> u64 {
 }
 
 #[test]
-fn a_small_change_costs_a_small_answer_at_the_other_site_and_highestmodseq_never_falls() {
+fn qresync_at_the_peer_site_returns_few_changes_and_highestmodseq_never_falls() {
     let Pair { a, b, _pki } = pair([("", ""), ("", "")]);
-    go_round(&[&a, &b]);
+    visit_sites(&[&a, &b]);
 }
 
 #[test]
-fn the_same_goes_for_a_client_that_goes_round_three_sites() {
-    let ([a, b, c], _pki) = three();
-    go_round(&[&a, &b, &c]);
+fn qresync_stays_incremental_across_three_sites() {
+    let ([a, b, c], _pki) = three_sites();
+    visit_sites(&[&a, &b, &c]);
 }
 
-fn go_round(sites: &[&Node]) {
-    sites.iter().for_each(|site| site.wait_for_other(true));
+fn visit_sites(sites: &[&Node]) {
+    sites.iter().for_each(|site| site.wait_for_peers(true));
     for number in 0..MESSAGES {
         let site = sites[number % sites.len()];
         assert!(site.deliver_to(ADA, &format!("m{number}")).starts_with("250 "));
@@ -37,24 +37,24 @@ fn go_round(sites: &[&Node]) {
     let all = format!("* {MESSAGES} EXISTS");
     for site in sites {
         eventually("all sites have it all", || {
-            session(site).ask("SELECT INBOX").contains(&all).then_some(())
+            session(site).request("SELECT INBOX").contains(&all).then_some(())
         });
     }
-    let said = session(sites[0]).ask("SELECT INBOX (CONDSTORE)");
+    let said = session(sites[0]).request("SELECT INBOX (CONDSTORE)");
     let (uid_validity, mut told) = (number_after(&said, "[UIDVALIDITY "), highest_modseq(&said));
     for round in 0..6 {
         let [from, to] = [round, round + 1].map(|at| sites[at % sites.len()]);
         // The client makes one change at the site that it leaves. Another session makes one at the next site.
         let mut before = session(from);
-        before.ask(&format!("SELECT INBOX (QRESYNC ({uid_validity} {told}))"));
-        before.ask(&format!("UID STORE {} +FLAGS (\\Flagged)", round + 1));
-        told = highest_modseq(&before.ask("SELECT INBOX"));
+        before.request(&format!("SELECT INBOX (QRESYNC ({uid_validity} {told}))"));
+        before.request(&format!("UID STORE {} +FLAGS (\\Flagged)", round + 1));
+        told = highest_modseq(&before.request("SELECT INBOX"));
         let mut other = session(to);
-        other.ask("SELECT INBOX");
-        other.ask(&format!("UID STORE {} +FLAGS (\\Deleted)", round + 11));
-        other.ask("EXPUNGE");
+        other.request("SELECT INBOX");
+        other.request(&format!("UID STORE {} +FLAGS (\\Deleted)", round + 11));
+        other.request("EXPUNGE");
         let said = eventually("it is told little", || {
-            let said = session(to).ask(&format!("SELECT INBOX (QRESYNC ({uid_validity} {told}))"));
+            let said = session(to).request(&format!("SELECT INBOX (QRESYNC ({uid_validity} {told}))"));
             assert!(highest_modseq(&said) >= told, "{told}, then {said}");
             (said.matches(" FETCH (").count() <= 3).then_some(said)
         });

@@ -7,13 +7,13 @@ use std::path::{Path, PathBuf};
 use std::sync::mpsc;
 use std::time::Instant;
 
-use super::node::{ADA, GRACE, Node, Ran, WITHIN, eventually};
+use super::node::{ADA, CliOutput, GRACE, Node, TIMEOUT, eventually};
 use super::old_server::Session;
 use super::pair::{Pair, pair};
 use super::put_back::inbox;
 
 /// Minimum number of messages acknowledged before the site is lost.
-const BEFORE: usize = 30;
+const ACKED_BEFORE_LOSS: usize = 30;
 
 /// Returns the commands in a section of the runbook, in order. They are the indented lines that start with
 /// `roost`.
@@ -27,15 +27,15 @@ fn commands(section: &str) -> Vec<Vec<String>> {
     typed.map(|words| words.split_whitespace().map(str::to_owned).collect()).collect()
 }
 
-fn run(node: &Node, words: &[String]) -> Ran {
+fn run(node: &Node, words: &[String]) -> CliOutput {
     node.roost(&words.iter().map(String::as_str).collect::<Vec<_>>())
 }
 
 /// Delivers a message and returns whether it was acknowledged. An error means that the node died first, so
 /// the outcome is unknown.
-fn hand_over(lmtp: &Path, queue_id: &str) -> io::Result<bool> {
+fn try_deliver(lmtp: &Path, queue_id: &str) -> io::Result<bool> {
     let stream = UnixStream::connect(lmtp)?;
-    stream.set_read_timeout(Some(WITHIN))?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
     let mut mta = BufReader::new(stream);
     let mut ask = |said: &str| -> io::Result<String> {
         mta.get_mut().write_all(said.as_bytes())?;
@@ -64,7 +64,7 @@ fn keep_delivering(lmtp: PathBuf) -> mpsc::Receiver<String> {
     std::thread::spawn(move || {
         for number in 0.. {
             let queue_id = format!("before-{number}");
-            match hand_over(&lmtp, &queue_id) {
+            match try_deliver(&lmtp, &queue_id) {
                 Ok(true) if told.send(queue_id).is_ok() => {}
                 // The refusal may be temporary, so try the next message.
                 Ok(false) => {}
@@ -91,20 +91,20 @@ fn count_of(node: &Node, user: &str) -> usize {
 
 /// Writes directly to standard error, bypassing the test harness, so that RPO and RTO are logged for a
 /// passing test too.
-fn tell(figures: &str) {
+fn print_uncaptured(figures: &str) {
     io::stderr().write_all(figures.as_bytes()).unwrap();
 }
 
 #[test]
-fn a_site_that_burnt_down_is_replaced_and_comes_back_as_the_runbook_says_and_nothing_acknowledged_is_lost() {
+fn failover_and_failback_by_the_runbook_lose_no_acknowledged_mail() {
     let Pair { mut a, b, _pki } = pair([("", "mode = \"semi-require\"\n"), ("standby = true\n", "")]);
-    a.wait_for_other(true);
-    b.wait_for_other(true);
+    a.wait_for_peers(true);
+    b.wait_for_peers(true);
     // Grace's account stays idle until the end of the test.
     assert!(a.deliver_to(GRACE, "quiet").starts_with("250 "));
     let delivering = keep_delivering(a.path("run/lmtp"));
-    let mut acknowledged: Vec<String> = delivering.iter().take(BEFORE).collect();
-    assert_eq!(acknowledged.len(), BEFORE, "site a takes mail: {}", a.log());
+    let mut acknowledged: Vec<String> = delivering.iter().take(ACKED_BEFORE_LOSS).collect();
+    assert_eq!(acknowledged.len(), ACKED_BEFORE_LOSS, "site a takes mail: {}", a.log());
 
     // Destroy site a while deliveries are in progress.
     let fire = Instant::now();
@@ -116,11 +116,11 @@ fn a_site_that_burnt_down_is_replaced_and_comes_back_as_the_runbook_says_and_not
     assert_eq!(gone.len(), 2, "a dry run, and the promotion: {gone:?}");
     gone.iter().for_each(|words| drop(run(&b, words).ok()));
     eventually("site b takes mail", || b.deliver_to(ADA, "after-0").starts_with("250 ").then_some(()));
-    Session::begin(&b.imap());
+    Session::login(&b.imap());
     let rto = fire.elapsed();
     let lost = missing(&acknowledged, &b);
     let all = acknowledged.len();
-    tell(&format!(
+    print_uncaptured(&format!(
         "a site burnt down: RPO {} of {all} acknowledged messages; RTO {:.2} s from the fire to the first delivery and login\n",
         lost.len(),
         rto.as_secs_f64()
@@ -131,15 +131,15 @@ fn a_site_that_burnt_down_is_replaced_and_comes_back_as_the_runbook_says_and_not
     // while.
     assert!(b.deliver_to(ADA, "after-1").starts_with("250 "));
     acknowledged.extend(["after-0", "after-1"].map(str::to_owned));
-    let mut client = Session::begin(&b.imap());
+    let mut client = Session::login(&b.imap());
     eventually("clients of site b see everything", || {
-        client.ask("STATUS INBOX (MESSAGES)");
+        client.request("STATUS INBOX (MESSAGES)");
         missing(&acknowledged, &b).is_empty().then_some(())
     });
     let known = inbox(&b);
 
     a.start_again();
-    b.wait_for_other(true);
+    b.wait_for_peers(true);
     let back = commands("Site a is back");
     let [fill, stand_by] = &back[..] else { panic!("filling it, and standing by: {back:?}") };
     // Retry while the sites cannot be compared yet, as an operator would.
@@ -154,11 +154,11 @@ fn a_site_that_burnt_down_is_replaced_and_comes_back_as_the_runbook_says_and_not
     assert_eq!(count_of(&a, GRACE), 1, "also what nobody has touched since");
 
     run(&b, stand_by).ok();
-    let mut client = b.talk("imap");
-    client.hear("* OK ");
-    client.ask(&format!("a LOGIN {ADA} secret"), "a NO [UNAVAILABLE]");
-    a.wait_for_other(true);
+    let mut client = b.connect("imap");
+    client.read_until("* OK ");
+    client.request(&format!("a LOGIN {ADA} secret"), "a NO [UNAVAILABLE]");
+    a.wait_for_peers(true);
     assert!(a.deliver_to(ADA, "at-home-again").starts_with("250 "));
-    Session::begin(&a.imap());
+    Session::login(&a.imap());
     eventually("site b follows again", || subjects(&b).contains(&"at-home-again".to_owned()).then_some(()));
 }

@@ -6,10 +6,10 @@ use std::net::{TcpListener, TcpStream};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use super::dsync::DATE;
-use super::old_server::{Gate, Place};
+use super::old_server::{ImapAddr, TestProxy};
 
-pub(crate) struct Scripted {
-    pub(crate) gate: Gate,
+pub(crate) struct ScriptedImapServer {
+    pub(crate) gate: TestProxy,
     script: Arc<Mutex<Script>>,
 }
 
@@ -37,11 +37,11 @@ pub(crate) struct Folder {
     pub(crate) messages: BTreeMap<u32, u32>,
 }
 
-impl Scripted {
+impl ScriptedImapServer {
     /// Starts a server with these folders and message numbers. UIDs start at 1.
     pub(crate) fn start(folders: &[(&str, &[u32])]) -> Self {
         let listener = TcpListener::bind(("127.0.0.1", 0)).unwrap();
-        let gate = Gate::to(Place::Tcp(listener.local_addr().unwrap()));
+        let gate = TestProxy::to(ImapAddr::Tcp(listener.local_addr().unwrap()));
         let script = Arc::new(Mutex::new(Script { namespace: r#"(("" "/")) NIL NIL"#, ..Script::default() }));
         let server = Self { gate, script: Arc::clone(&script) };
         folders.iter().for_each(|(name, messages)| server.create(name, messages));

@@ -6,10 +6,10 @@ use super::node::{ADA, Node, eventually};
 fn a_session_is_listed_and_can_be_ended() {
     let node = Node::start();
     assert_eq!(node.roost(&["who", "--json"]).ok(), "[]\n");
-    let mut imap = node.talk("imap");
-    imap.hear("* OK");
-    imap.ask(&format!("a LOGIN {ADA} secret"), "a OK");
-    imap.ask("b SELECT INBOX", "b OK");
+    let mut imap = node.connect("imap");
+    imap.read_until("* OK");
+    imap.request(&format!("a LOGIN {ADA} secret"), "a OK");
+    imap.request("b SELECT INBOX", "b OK");
     let who = eventually("selected", || {
         let who = node.roost(&["who", "--json", "ada*"]).json();
         (who[0]["mailbox"] == "INBOX").then(|| who[0].clone())
@@ -18,13 +18,13 @@ fn a_session_is_listed_and_can_be_ended() {
     assert!(node.roost(&["who"]).ok().lines().nth(1).unwrap().contains(ADA));
     assert_eq!(node.roost(&["who", "--json", "grace*"]).ok(), "[]\n");
     assert_eq!(node.roost(&["kick", ADA]).ok(), "1 session ended\n");
-    imap.hear("* BYE");
+    imap.read_until("* BYE");
     eventually("gone", || (node.roost(&["who", "--json"]).ok() == "[]\n").then_some(()));
     assert_eq!(node.roost(&["kick", ADA, "--json"]).json()["kicked"], 0);
 }
 
 #[test]
-fn a_login_can_be_tried() {
+fn auth_test_checks_a_password() {
     let node = Node::start();
     assert!(node.roost(&["auth", "test", ADA, "secret"]).ok().contains("may log in"));
     assert_eq!(node.roost(&["auth", "test", "ADA@Example.org", "secret", "--json"]).json()["user"], ADA);
@@ -49,7 +49,7 @@ fn stats_are_readable() {
 }
 
 #[test]
-fn a_node_whose_parent_is_gone_stops_in_order() {
+fn a_node_stops_cleanly_when_its_standard_input_closes() {
     let mut node = Node::start();
     assert_eq!(node.stop().code(), Some(0), "{}", node.log());
     assert!(node.log().contains("stopped"));

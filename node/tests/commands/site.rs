@@ -59,7 +59,7 @@ fn shown(demo: &Demo, node: usize) -> Vec<(u32, String)> {
 }
 
 #[test]
-fn every_node_shows_the_same_mail_and_a_killed_owner_costs_none_of_it() {
+fn every_node_shows_the_same_mail_and_killing_the_owner_loses_none() {
     let demo = Demo::start(&[]);
     for node in NODES {
         deliver(&demo, node, &format!("before-{node}"));
@@ -88,7 +88,7 @@ fn every_node_shows_the_same_mail_and_a_killed_owner_costs_none_of_it() {
 }
 
 /// Reads until `wanted` appears or the connection ends.
-fn hear(stream: &mut std::net::TcpStream, wanted: &str) -> String {
+fn read_until(stream: &mut std::net::TcpStream, wanted: &str) -> String {
     let (mut heard, mut bytes) = (String::new(), [0; 4096]);
     while !heard.contains(wanted) {
         match stream.read(&mut bytes) {
@@ -100,14 +100,14 @@ fn hear(stream: &mut std::net::TcpStream, wanted: &str) -> String {
 }
 
 #[test]
-fn an_owner_that_stood_still_shows_nothing_old_when_it_goes_on() {
+fn a_paused_owner_serves_no_stale_data_when_it_resumes() {
     let demo = Demo::start(&[]);
     deliver(&demo, 0, "before");
     let (user, password) = demo.login(0);
     let (owner, others) = owner(&demo);
     let mut session = demo.connect_to(owner, "imap");
     session.write_all(format!("a LOGIN {user} {password}\r\nb SELECT INBOX\r\n").as_bytes()).unwrap();
-    assert!(hear(&mut session, "b OK ").contains("b OK "));
+    assert!(read_until(&mut session, "b OK ").contains("b OK "));
     let process = Pid::from_raw(i32::try_from(demo.pid(owner)).unwrap());
     kill(process, Signal::SIGSTOP).unwrap();
     // This delivery blocks until another node has taken over.
@@ -116,7 +116,7 @@ fn an_owner_that_stood_still_shows_nothing_old_when_it_goes_on() {
     let count = shown(&demo, others[1]).len();
     session.write_all(b"c FETCH 1:* UID\r\nd NOOP\r\n").unwrap();
     kill(process, Signal::SIGCONT).unwrap();
-    let heard = hear(&mut session, "d OK ");
+    let heard = read_until(&mut session, "d OK ");
     if let Some((answer, _)) = heard.split_once("c OK ") {
         // The session continued at the new owner. The response must show the current state, without a
         // read-only alert.

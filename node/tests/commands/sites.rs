@@ -12,13 +12,13 @@ use super::demo::{Demo, converse};
 use super::node::{ADA, GRACE, eventually, run};
 
 /// Zero-based site and node indexes of a demo node.
-type At = (usize, usize);
-const A1: At = (0, 0);
-const A2: At = (0, 1);
-const B1: At = (1, 0);
+type DemoNodeIndex = (usize, usize);
+const A1: DemoNodeIndex = (0, 0);
+const A2: DemoNodeIndex = (0, 1);
+const B1: DemoNodeIndex = (1, 0);
 
 impl Demo {
-    fn deliver(&self, at: At, user: &str, subject: &str) {
+    fn deliver(&self, at: DemoNodeIndex, user: &str, subject: &str) {
         let lines = [
             "LHLO x",
             "MAIL FROM:<>",
@@ -31,15 +31,15 @@ impl Demo {
         assert!(said.lines().filter(|line| line.starts_with("250 2.")).count() >= 2, "{said}");
     }
 
-    fn connect_at(&self, (site, node): At, protocol: &str) -> TcpStream {
-        let address = self.at((site, node), protocol);
+    fn connect_at(&self, (site, node): DemoNodeIndex, protocol: &str) -> TcpStream {
+        let address = self.field((site, node), protocol);
         let stream = TcpStream::connect(address.as_str().unwrap()).unwrap();
         stream.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
         stream
     }
 
     /// Returns the UID, flags and subject of each message in the user's INBOX at that node.
-    fn inbox(&self, at: At, user: &str) -> Vec<(u64, String, String)> {
+    fn inbox(&self, at: DemoNodeIndex, user: &str) -> Vec<(u64, String, String)> {
         let fetched = self.roost(at, &["fetch", "--json", user, "uid flags hdr.subject", "mailbox", "INBOX"]);
         let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
         let each = fetched.as_array().unwrap().iter().map(|message| {
@@ -49,8 +49,8 @@ impl Demo {
         each.collect()
     }
 
-    fn roost(&self, at: At, words: &[&str]) -> Value {
-        let config = self.at(at, "config");
+    fn roost(&self, at: DemoNodeIndex, words: &[&str]) -> Value {
+        let config = self.field(at, "config");
         let mut all = vec!["--config", config.as_str().unwrap()];
         all.extend(words);
         run(&all, b"").json()
@@ -64,7 +64,7 @@ impl Demo {
     }
 
     /// Waits until both sites show the same INBOX with the given number of messages, and returns it.
-    fn agree(&self, user: &str, messages: usize) -> Vec<(u64, String, String)> {
+    fn converge(&self, user: &str, messages: usize) -> Vec<(u64, String, String)> {
         eventually("both sites show the same", || {
             let (a, b) = (self.inbox(A1, user), self.inbox(B1, user));
             (a == b && a.len() == messages).then_some(a)
@@ -79,12 +79,12 @@ fn subjects(inbox: &[(u64, String, String)]) -> Vec<&str> {
 }
 
 #[test]
-fn mail_flags_and_removals_of_either_site_are_at_both_under_the_same_numbers() {
+fn mail_flags_and_expunges_replicate_both_ways_with_the_same_uids() {
     let demo = Demo::start(&[]);
-    let before = demo.agree(GRACE, 3).len();
+    let before = demo.converge(GRACE, 3).len();
     demo.deliver(B1, GRACE, "from b");
     demo.deliver(A2, GRACE, "from a");
-    let both = demo.agree(GRACE, before + 2);
+    let both = demo.converge(GRACE, before + 2);
     let uids: Vec<_> = both.iter().map(|(uid, ..)| *uid).collect();
     assert_eq!(uids, [1, 2, 3, 4, 5], "nobody was renumbered");
     demo.roost(B1, &["flags", "add", "--json", GRACE, "\\Flagged", "uid", "1"]);
@@ -96,10 +96,10 @@ fn mail_flags_and_removals_of_either_site_are_at_both_under_the_same_numbers() {
 }
 
 #[test]
-fn a_client_in_idle_at_one_site_hears_of_mail_that_came_at_the_other() {
+fn an_idle_client_is_notified_of_mail_delivered_at_the_peer_site() {
     use std::io::{BufRead, BufReader, Write};
     let demo = Demo::start(&[]);
-    demo.agree(ADA, 1);
+    demo.converge(ADA, 1);
     let (user, password) = demo.login(0);
     let mut stream = demo.connect_at(B1, "imap");
     write!(stream, "a LOGIN {user} {password}\r\nb SELECT INBOX\r\nc IDLE\r\n").unwrap();
@@ -113,9 +113,9 @@ fn a_client_in_idle_at_one_site_hears_of_mail_that_came_at_the_other() {
 }
 
 #[test]
-fn while_sites_cannot_see_each_other_both_take_mail_and_become_the_same_afterwards() {
+fn partitioned_sites_both_accept_mail_and_converge_afterwards() {
     let demo = Demo::start(&[]);
-    demo.agree(ADA, 1);
+    demo.converge(ADA, 1);
     demo.roost(B1, &["replication", "pause", "--json", "a"]);
     eventually("site a notices", || {
         let status = demo.roost(A1, &["replication", "status", "--json"]);
@@ -149,7 +149,7 @@ fn while_sites_cannot_see_each_other_both_take_mail_and_become_the_same_afterwar
     let at_a = demo.inbox(A1, ADA);
     demo.roost(B1, &["replication", "resume", "--json", "a"]);
     let healed = Instant::now();
-    let both = demo.agree(ADA, 7);
+    let both = demo.converge(ADA, 7);
     println!("the same again after {:?}", healed.elapsed());
     let uids: std::collections::BTreeSet<_> = both.iter().map(|(uid, ..)| uid).collect();
     assert_eq!(uids.len(), both.len(), "no number stands for two messages");
@@ -161,9 +161,9 @@ fn while_sites_cannot_see_each_other_both_take_mail_and_become_the_same_afterwar
 }
 
 #[test]
-fn what_a_node_had_not_sent_when_it_died_is_sent_by_its_successor() {
+fn a_dead_owners_unsent_changes_are_sent_by_its_successor() {
     let demo = Demo::start(&[]);
-    demo.agree(ADA, 1);
+    demo.converge(ADA, 1);
     demo.roost(B1, &["replication", "pause", "--json", "a"]);
     demo.deliver(A1, ADA, "stranded");
     kill(demo.owner(ADA).1, Signal::SIGKILL).unwrap();
@@ -176,9 +176,9 @@ fn what_a_node_had_not_sent_when_it_died_is_sent_by_its_successor() {
 /// Regression test (seed 1107, mdbox): the stale owner kept retrying, parked the account, and reported the
 /// peer as behind forever.
 #[test]
-fn a_node_that_lost_an_account_while_it_stood_still_leaves_its_news_to_the_successor() {
+fn an_owner_fenced_while_paused_leaves_replication_to_its_successor() {
     let demo = Demo::start(&[]);
-    demo.agree(ADA, 1);
+    demo.converge(ADA, 1);
     demo.roost(B1, &["replication", "pause", "--json", "a"]);
     demo.deliver(A1, ADA, "stranded");
     let (owner, process) = demo.owner(ADA);
@@ -187,7 +187,7 @@ fn a_node_that_lost_an_account_while_it_stood_still_leaves_its_news_to_the_succe
     demo.deliver((0, (owner + 1) % 3), ADA, "meanwhile");
     kill(process, Signal::SIGCONT).unwrap();
     demo.roost(B1, &["replication", "resume", "--json", "a"]);
-    demo.agree(ADA, 3);
+    demo.converge(ADA, 3);
     eventually("no node says that site b lacks something", || {
         let status = demo.roost(A1, &["replication", "status", "--json", ADA]);
         let nodes = status.as_array().unwrap();
@@ -199,12 +199,12 @@ fn a_node_that_lost_an_account_while_it_stood_still_leaves_its_news_to_the_succe
 
 /// The home site, which assigns the mailbox's UIDs, is up but cannot open this one account.
 #[test]
-fn new_mail_is_shown_at_a_site_though_the_other_has_trouble_with_the_account() {
+fn new_mail_becomes_visible_although_the_home_site_cannot_open_the_account() {
     let parent = tempfile::tempdir().unwrap();
     std::fs::set_permissions(parent.path(), std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
     let directory = parent.path().join("demo");
     let demo = Demo::start(&["--dir", directory.to_str().unwrap()]);
-    let before = demo.agree(GRACE, 3).len();
+    let before = demo.converge(GRACE, 3).len();
     kill(demo.owner(GRACE).1, Signal::SIGKILL).unwrap();
     let journal = directory.join("a/mail/example.org/grace/.roost/j");
     std::fs::rename(&journal, journal.with_extension("away")).unwrap();
@@ -224,16 +224,16 @@ fn new_mail_is_shown_at_a_site_though_the_other_has_trouble_with_the_account() {
 /// sites.
 #[test]
 #[ignore = "soak: makes thousands of changes"]
-fn a_site_that_no_journal_reaches_any_more_is_sent_what_differs() {
+fn a_peer_behind_the_retained_journal_is_sent_only_the_differences() {
     let parent = tempfile::tempdir().unwrap();
     std::fs::set_permissions(parent.path(), std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
     let directory = parent.path().join("demo");
     let demo = Demo::start(&["--dir", directory.to_str().unwrap()]);
-    let before = demo.agree(GRACE, 3).len();
+    let before = demo.converge(GRACE, 3).len();
     for number in 0..20 {
         demo.deliver(A1, GRACE, &format!("old {number}"));
     }
-    demo.agree(GRACE, before + 20);
+    demo.converge(GRACE, before + 20);
     demo.roost(B1, &["replication", "pause", "--json", "a"]);
     demo.deliver(A1, GRACE, "missed");
     demo.roost(A1, &["expunge", "--json", GRACE, "uid", "5"]);
@@ -255,7 +255,7 @@ fn a_site_that_no_journal_reaches_any_more_is_sent_what_differs() {
     assert!(!segments.is_empty(), "the new owner has no segment of its own");
     segments.iter().for_each(|segment| std::fs::remove_file(segment).unwrap());
     demo.roost(B1, &["replication", "resume", "--json", "a"]);
-    let both = demo.agree(GRACE, before + 21);
+    let both = demo.converge(GRACE, before + 21);
     let new = ["after the move", "missed", "missed by a"];
     assert!(new.iter().all(|subject| subjects(&both).contains(subject)), "{both:?}");
     let logs = (1..=3).map(|node| std::fs::read_to_string(directory.join(format!("a{node}/log"))).unwrap());

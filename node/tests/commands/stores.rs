@@ -8,13 +8,13 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use serde_json::Value;
 
 use super::dsync::{DATE, counts, fill, letter};
-use super::former::with;
-use super::node::{ADA, GRACE, Node, Ran, eventually};
-use super::old_server::{Gate, Session};
+use super::former::with_sample;
+use super::node::{ADA, CliOutput, GRACE, Node, eventually};
+use super::old_server::{Session, TestProxy};
 
 impl Node {
     /// Runs `roost dsync` with a local path as the source.
-    fn take(&self, what: &str, path: &Path, user: &str, more: &[&str]) -> Ran {
+    fn dsync_path(&self, what: &str, path: &Path, user: &str, more: &[&str]) -> CliOutput {
         let words = ["dsync", what, "--remember-as", "old", "--json", "--with", path.to_str().unwrap(), user];
         self.roost(&[&words[..], more].concat())
     }
@@ -35,42 +35,42 @@ fn saved(store: &Value) -> BTreeMap<(String, u64), i64> {
 
 /// The save date matters because it determines when mail in the trash expires.
 #[test]
-fn messages_keep_the_date_at_which_they_were_saved_whether_a_store_or_a_server_tells_it() {
-    let (old, expected) = with("mdbox");
+fn save_dates_are_imported_from_both_stores_and_servers() {
+    let (old, expected) = with_sample("mdbox");
     let (node, expected) = (Node::start(), saved(&expected));
     assert!(expected.len() > 50, "{expected:?}");
-    node.take("sync", &old.path("mail/example.org/ada/mdbox"), GRACE, &[]).ok();
+    node.dsync_path("sync", &old.path("mail/example.org/ada/mdbox"), GRACE, &[]).ok();
     assert_eq!(saved(&node.roost(&["dump", GRACE]).json()), expected, "the store's index has it");
-    node.dsync("sync", &Gate::to(old.imap()), &[]).ok();
+    node.dsync("sync", &TestProxy::to(old.imap()), &[]).ok();
     assert_eq!(saved(&node.roost(&["dump", ADA]).json()), expected, "SAVEDATE (RFC 8514) tells it");
 }
 
 /// Returns the ctimes of all files below a directory, in UNIX seconds.
-fn changed(directory: &Path) -> BTreeSet<i64> {
+fn ctimes(directory: &Path) -> BTreeSet<i64> {
     let entries = std::fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
     entries
         .flat_map(
-            |path| if path.is_dir() { changed(&path) } else { [path.metadata().unwrap().ctime()].into() },
+            |path| if path.is_dir() { ctimes(&path) } else { [path.metadata().unwrap().ctime()].into() },
         )
         .collect()
 }
 
 #[test]
-fn a_maildir_says_when_messages_were_saved_by_when_their_files_changed_as_dovecot_has_it() {
-    let (old, _) = with("maildir");
+fn maildir_save_dates_come_from_ctime_as_in_dovecot() {
+    let (old, _) = with_sample("maildir");
     let (node, maildir) = (Node::start(), old.path("mail/example.org/ada/Maildir"));
-    let changed = changed(&maildir);
+    let changed = ctimes(&maildir);
     eventually("time has passed", || {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs();
         (now > changed.last().unwrap().cast_unsigned() + 1).then_some(())
     });
-    node.take("sync", &maildir, ADA, &[]).ok();
+    node.dsync_path("sync", &maildir, ADA, &[]).ok();
     let saved = saved(&node.roost(&["dump", ADA]).json());
     assert!(!saved.is_empty() && saved.values().all(|date| changed.contains(date)), "{saved:?}: {changed:?}");
 }
 
 #[test]
-fn an_account_moves_out_of_the_tree_of_another_roost_that_is_dead_or_at_work() {
+fn an_account_is_imported_from_the_tree_of_a_crashed_or_running_roost() {
     for format in ["mdbox", "maildir"] {
         let mail = [format!("format = \"{format}\"\n"), String::new(), String::new()];
         let mut old = Node::start_with(Path::new("mail"), &mail);
@@ -79,26 +79,26 @@ fn an_account_moves_out_of_the_tree_of_another_roost_that_is_dead_or_at_work() {
         // UIDs and flags must be read from the journal. The store files lack them, or have not been updated
         // yet.
         old.kill();
-        assert_eq!(counts(&node.take("sync", &home, ADA, &[]).json()), [4, 0, 0], "{format}");
+        assert_eq!(counts(&node.dsync_path("sync", &home, ADA, &[]).json()), [4, 0, 0], "{format}");
         assert_eq!(node.account(), there, "{format}");
-        assert_eq!(counts(&node.take("sync", &home, ADA, &[]).json()), [0, 0, 0], "{format}");
+        assert_eq!(counts(&node.dsync_path("sync", &home, ADA, &[]).json()), [0, 0, 0], "{format}");
 
         old.start_again();
-        let mut session = Session::begin(&old.imap());
+        let mut session = Session::login(&old.imap());
         session.append("INBOX", "", DATE, &letter(5));
-        session.ask("SELECT INBOX");
-        session.ask("UID STORE 1 +FLAGS.SILENT (\\Flagged later)");
-        session.ask("UID STORE 3 +FLAGS.SILENT (\\Deleted)");
-        session.ask("EXPUNGE");
-        session.ask(&format!("SUBSCRIBE shared/{GRACE}/Plans"));
-        let report = node.take("sync", &home, ADA, &[]).json();
+        session.request("SELECT INBOX");
+        session.request("UID STORE 1 +FLAGS.SILENT (\\Flagged later)");
+        session.request("UID STORE 3 +FLAGS.SILENT (\\Deleted)");
+        session.request("EXPUNGE");
+        session.request(&format!("SUBSCRIBE shared/{GRACE}/Plans"));
+        let report = node.dsync_path("sync", &home, ADA, &[]).json();
         assert_eq!(counts(&report), [1, 1, 1], "{format}");
         assert_eq!(report["subscribed"].as_array().map(Vec::len), Some(0), "what is not his: {report}");
         assert_eq!(node.account(), old.account(), "{format}");
         if format == "mdbox" {
             let store = home.join("mdbox");
             assert_eq!(
-                counts(&node.take("plan", &store, ADA, &[]).json()),
+                counts(&node.dsync_path("plan", &store, ADA, &[]).json()),
                 [0, 0, 0],
                 "the same by its store's name"
             );
@@ -107,15 +107,15 @@ fn an_account_moves_out_of_the_tree_of_another_roost_that_is_dead_or_at_work() {
 }
 
 #[test]
-fn a_throttled_run_reads_no_faster_than_it_was_told_from_a_server_and_from_a_store() {
+fn throttle_limits_the_read_rate_from_servers_and_stores() {
     let old = Node::start();
-    let mut session = Session::begin(&old.imap());
+    let mut session = Session::login(&old.imap());
     let text = "All work and no play.\r\n".repeat(900);
     for number in 0..30 {
         session.append("INBOX", "", DATE, &format!("{}{text}", letter(number)));
     }
-    let (node, gate) = (Node::start(), Gate::to(old.imap()));
-    let timed = |run: &dyn Fn() -> Ran| {
+    let (node, gate) = (Node::start(), TestProxy::to(old.imap()));
+    let timed = |run: &dyn Fn() -> CliOutput| {
         let begun = Instant::now();
         let ran = run();
         assert_eq!(ran.code, 0, "{ran:?}");
@@ -123,10 +123,10 @@ fn a_throttled_run_reads_no_faster_than_it_was_told_from_a_server_and_from_a_sto
     };
     // 600 KiB at 80 KiB/s take over seven seconds, but there is no wait after the last bytes.
     let (took, told) = timed(&|| node.dsync("sync", &gate, &["--throttle", "80"]));
-    assert!(took > Duration::from_millis(6500), "{} octets in {took:?}", gate.passed());
+    assert!(took > Duration::from_millis(6500), "{} octets in {took:?}", gate.server_bytes());
     assert!(told.contains("INBOX: 30 of 30 messages\n"), "what takes so long tells how far it is: {told}");
     // At 200 KiB/s they take three seconds.
     let home = old.path("mail/example.org/ada");
-    let (took, _) = timed(&|| node.take("sync", &home, GRACE, &["--throttle", "200"]));
+    let (took, _) = timed(&|| node.dsync_path("sync", &home, GRACE, &["--throttle", "200"]));
     assert!(took > Duration::from_millis(2500), "{took:?}");
 }

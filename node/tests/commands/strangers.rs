@@ -14,12 +14,12 @@
 //! | two nodes with the same ID | here, `locking/tests/site/identity.rs` |
 //! | a node configured with another site's mail tree | here |
 
-use super::node::{Ran, run};
+use super::node::{CliOutput, run};
 use super::nodes::Nodes;
 
 /// Runs `roost serve` with a modified copy of node 1's configuration and separate sockets. The process is
 /// expected to exit.
-fn serve_changed(nodes: &Nodes, name: &str, changes: &[(&str, &str)]) -> Ran {
+fn serve_changed(nodes: &Nodes, name: &str, changes: &[(&str, &str)]) -> CliOutput {
     let text = std::fs::read_to_string(nodes.path("a1/roost.toml")).unwrap();
     let peer = format!("peer = \"{}\"\n[auth]", nodes.peer(1));
     let sockets = format!("{name}-run");
@@ -38,7 +38,7 @@ fn serve_changed(nodes: &Nodes, name: &str, changes: &[(&str, &str)]) -> Ran {
 }
 
 #[test]
-fn a_node_that_is_not_who_it_says_does_not_start_and_says_why() {
+fn a_node_with_a_conflicting_identity_refuses_to_start_with_a_reason() {
     let nodes = Nodes::start(1);
 
     let why = serve_changed(&nodes, "second", &[]).fails(70);
@@ -70,8 +70,8 @@ fn a_node_that_is_not_who_it_says_does_not_start_and_says_why() {
 #[test]
 fn a_node_that_is_pointed_at_another_sites_tree_does_not_touch_it() {
     let mut nodes = Nodes::prepare(1, 1, 1);
-    nodes.begin(1);
-    nodes.ready(1);
+    nodes.launch(1);
+    nodes.wait_ready(1);
     nodes.stop(1);
     let text = std::fs::read_to_string(nodes.path("a1/roost.toml")).unwrap();
     let alone = text.split("[cluster]").next().unwrap().replace("state_dir = \"state\"", "state_dir = \"b\"");

@@ -8,20 +8,20 @@ use super::traced::{Traced, is_possible};
 const DELIVERIES: usize = 4;
 
 fn deliver(node: &Node, recipients: &[&str], lines: usize) {
-    let mut client = node.talk("lmtp");
-    client.hear("220 ");
-    client.ask("LHLO test", "250 ");
-    client.ask("MAIL FROM:<list@example.net>", "250 ");
-    recipients.iter().for_each(|user| drop(client.ask(&format!("RCPT TO:<{user}>"), "250 ")));
-    client.ask("DATA", "354 ");
+    let mut client = node.connect("lmtp");
+    client.read_until("220 ");
+    client.request("LHLO test", "250 ");
+    client.request("MAIL FROM:<list@example.net>", "250 ");
+    recipients.iter().for_each(|user| drop(client.request(&format!("RCPT TO:<{user}>"), "250 ")));
+    client.request("DATA", "354 ");
     let body = format!("{:078}\r\n", rand::random::<u64>()).repeat(lines);
-    client.say(&format!("Subject: alone\r\n\r\n{body}.\r\nQUIT"));
-    let said = client.hear("221 ");
+    client.send_line(&format!("Subject: alone\r\n\r\n{body}.\r\nQUIT"));
+    let said = client.read_until("221 ");
     assert_eq!(said.matches("250 2.").count(), recipients.len(), "{said}");
 }
 
 #[test]
-fn a_delivery_takes_two_syncs_however_long_it_is_and_for_however_many() {
+fn a_delivery_takes_two_syncs_per_recipient_whatever_its_size() {
     if !is_possible() {
         return;
     }
@@ -33,9 +33,9 @@ fn a_delivery_takes_two_syncs_however_long_it_is_and_for_however_many() {
         for (recipients, lines) in
             [(&[ADA][..], 10), (&[ADA], 4000), (&[ADA, GRACE], 10), (&[ADA, GRACE], 4000)]
         {
-            let traced = Traced::begin(&node, None);
+            let traced = Traced::attach(&node, None);
             (0..DELIVERIES).for_each(|_| deliver(&node, recipients, lines));
-            let trace = traced.end(false);
+            let trace = traced.finish(false);
             std::fs::remove_dir_all(node.path("trace")).unwrap();
             let (of_mail, of_log) = (trace.syncs_below("/mail/"), trace.syncs_below("/raft/log/"));
             assert_eq!(of_mail.len(), 2 * DELIVERIES * recipients.len(), "{format}, {lines}: {of_mail:#?}");

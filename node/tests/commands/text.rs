@@ -3,11 +3,11 @@
 use std::path::Path;
 
 use super::mta::Mta;
-use super::node::{ADA, Node, Talk};
+use super::node::{ADA, Node, SocketClient};
 
 /// An IMAP session with INBOX selected, on its own node.
 struct Inbox {
-    imap: Talk,
+    imap: SocketClient,
     node: Node,
 }
 
@@ -15,22 +15,22 @@ impl Inbox {
     fn of(messages: &[impl AsRef<str>]) -> Self {
         let node = Node::start();
         messages.iter().for_each(|message| _ = node.save(ADA, "INBOX", message.as_ref()));
-        let mut inbox = Self { imap: node.talk("imap"), node };
-        inbox.ask(&format!("LOGIN {ADA} secret"));
-        inbox.ask("SELECT INBOX");
+        let mut inbox = Self { imap: node.connect("imap"), node };
+        inbox.request(&format!("LOGIN {ADA} secret"));
+        inbox.request("SELECT INBOX");
         inbox
     }
 
     /// Sends a command that must succeed, and returns the untagged responses.
-    fn ask(&mut self, command: &str) -> String {
-        let heard = self.imap.ask(&format!("tag {command}"), "tag ");
-        let status = self.imap.hear("\r\n");
+    fn request(&mut self, command: &str) -> String {
+        let heard = self.imap.request(&format!("tag {command}"), "tag ");
+        let status = self.imap.read_until("\r\n");
         assert!(status.starts_with("OK"), "{command}: {status}");
         heard.trim_end_matches("tag ").trim_end().to_owned()
     }
 
     fn search(&mut self, key: &str, text: &str) -> String {
-        self.ask(&format!("SEARCH CHARSET UTF-8 {key} {{{}+}}\r\n{text}", text.len()))
+        self.request(&format!("SEARCH CHARSET UTF-8 {key} {{{}+}}\r\n{text}", text.len()))
     }
 
     /// Reads a counter from one of the server process's files in `/proc`.
@@ -120,7 +120,7 @@ fn sloppy_mime_hides_no_text_and_no_parameter() {
     ];
     let mut inbox = Inbox::of(&cases.map(|(kind, body, _)| format!("Content-Type: {kind}\r\n\r\n{body}")));
     assert_none(cases.iter().zip(1..).filter_map(|((.., expected), number)| {
-        Some(inbox.ask(&format!("FETCH {number} (BODYSTRUCTURE BODY.PEEK[1])")))
+        Some(inbox.request(&format!("FETCH {number} (BODYSTRUCTURE BODY.PEEK[1])")))
             .filter(|got| !got.contains(expected))
     }));
 }
@@ -131,7 +131,7 @@ fn text_keys_are_sorted_by_the_unicode_collation() {
     let mut inbox =
         Inbox::of(&names.map(|name| format!("Subject: {name}\r\nFrom: {name} <{name}@x>\r\n\r\n")));
     for key in ["SUBJECT", "FROM", "DISPLAYFROM"] {
-        assert_eq!(inbox.ask(&format!("SORT ({key}) UTF-8 ALL")), "* SORT 5 3 4 6 2 1", "{key}");
+        assert_eq!(inbox.request(&format!("SORT ({key}) UTF-8 ALL")), "* SORT 5 3 4 6 2 1", "{key}");
     }
 }
 
@@ -144,7 +144,7 @@ fn a_message_whose_references_would_close_a_loop_starts_its_own_thread() {
     };
     let mut inbox =
         Inbox::of(&[message(1, "a", "<b@x> <c@x>"), message(2, "b", ""), message(3, "c", "<a@x>")]);
-    assert_eq!(inbox.ask("THREAD REFERENCES UTF-8 ALL"), "* THREAD (2)(3 1)");
+    assert_eq!(inbox.request("THREAD REFERENCES UTF-8 ALL"), "* THREAD (2)(3 1)");
 }
 
 #[test]
@@ -157,11 +157,11 @@ fn a_large_message_is_parsed_and_searched_without_being_held_in_memory() {
     // Restart the node, so that its peak memory reflects reading the message and not receiving it.
     inbox.node.stop();
     inbox.node.start_again();
-    inbox.imap = inbox.node.talk("imap");
-    inbox.ask(&format!("LOGIN {ADA} secret"));
-    inbox.ask("SELECT INBOX");
+    inbox.imap = inbox.node.connect("imap");
+    inbox.request(&format!("LOGIN {ADA} secret"));
+    inbox.request("SELECT INBOX");
     let before_kib = inbox.counter("status", "VmHWM:");
-    assert!(inbox.ask("FETCH 1 BODYSTRUCTURE").contains("\"7bit\" 39999998"));
+    assert!(inbox.request("FETCH 1 BODYSTRUCTURE").contains("\"7bit\" 39999998"));
     assert_eq!(inbox.search("BODY", "the end"), "* SEARCH 1");
     let grown_kib = inbox.counter("status", "VmHWM:") - before_kib;
     assert!(grown_kib < 16 << 10, "{grown_kib} KiB");
@@ -176,11 +176,13 @@ fn a_message_with_many_parts_is_not_read_again_for_each_piece() {
         (1..=600).map(part).collect::<String>()
     );
     let mut inbox = Inbox::of(&[&message]);
-    inbox.ask("FETCH 1 BODY.PEEK[1]<0.10>");
+    inbox.request("FETCH 1 BODY.PEEK[1]<0.10>");
     let before = inbox.counter("io", "rchar:");
     for number in 100..120 {
         assert!(
-            inbox.ask(&format!("FETCH 1 BODY.PEEK[{number}]<1997.3>")).contains(&format!("\r\n{number})"))
+            inbox
+                .request(&format!("FETCH 1 BODY.PEEK[{number}]<1997.3>"))
+                .contains(&format!("\r\n{number})"))
         );
     }
     let read = inbox.counter("io", "rchar:") - before;
@@ -198,13 +200,13 @@ fn put(node: &Node, commands: &str) -> Result<(), String> {
 }
 
 fn deliver(node: &Node, message: &str) {
-    let mut lmtp = node.talk("lmtp");
-    lmtp.hear("220 ");
-    lmtp.ask("LHLO x", "250 ");
-    lmtp.ask("MAIL FROM:<kim@example.net>", "250 2.1.0");
-    lmtp.ask(&format!("RCPT TO:<{ADA}>"), "250 2.1.5");
-    lmtp.ask("DATA", "354 ");
-    lmtp.ask(&format!("{message}\r\n."), "250 ");
+    let mut lmtp = node.connect("lmtp");
+    lmtp.read_until("220 ");
+    lmtp.request("LHLO x", "250 ");
+    lmtp.request("MAIL FROM:<kim@example.net>", "250 2.1.0");
+    lmtp.request(&format!("RCPT TO:<{ADA}>"), "250 2.1.5");
+    lmtp.request("DATA", "354 ");
+    lmtp.request(&format!("{message}\r\n."), "250 ");
 }
 
 #[test]

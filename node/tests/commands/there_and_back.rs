@@ -8,16 +8,16 @@ use std::process::Command;
 use tempfile::TempDir;
 
 use super::dsync::DATE;
-use super::node::{ADA, Node, Ran};
+use super::node::{ADA, CliOutput, Node};
 use super::old_server::{
-    Dovecot, Gate, Mailbox, Place, Session, Version, account, between, has_tool, mail_user,
+    Dovecot, ImapAddr, Mailbox, Session, TestProxy, Version, account, between, has_tool, mail_user,
 };
-use super::release::taken_in;
+use super::release::with_store;
 
 const MBSYNC: &str = "/usr/bin/mbsync";
 /// Configuration that marks `Sent` as special-use, in each server's syntax.
-const DOVECOTS_USES: &str = "namespace inbox {\n  mailbox Sent {\n    special_use = \\Sent\n  }\n}\n";
-const ROOSTS_USES: &str = "[[mail.mailbox]]\nname = \"Sent\"\nspecial_use = \"sent\"\n";
+const DOVECOT_SPECIAL_USE: &str = "namespace inbox {\n  mailbox Sent {\n    special_use = \\Sent\n  }\n}\n";
+const ROOST_SPECIAL_USE: &str = "[[mail.mailbox]]\nname = \"Sent\"\nspecial_use = \"sent\"\n";
 
 const MAILDIR: Store = Store { format: "maildir", name: "Maildir", has_fs_layout: false };
 const MAILDIR_FS: Store = Store { has_fs_layout: true, ..MAILDIR };
@@ -26,46 +26,46 @@ const SDBOX: Store = Store { format: "sdbox", name: "sdbox", has_fs_layout: fals
 
 #[test]
 fn mbsync_moves_nothing_when_a_maildir_of_dovecot_2_3_is_adopted_and_released_twice() {
-    there_and_back(Version::V2_3, &MAILDIR);
+    check_round_trips(Version::V2_3, &MAILDIR);
 }
 
 #[test]
 fn mbsync_moves_nothing_when_a_maildir_with_a_dot_in_a_name_of_dovecot_2_3_is_adopted_and_released_twice() {
-    there_and_back(Version::V2_3, &MAILDIR_FS);
+    check_round_trips(Version::V2_3, &MAILDIR_FS);
 }
 
 #[test]
 fn mbsync_moves_nothing_when_an_mdbox_of_dovecot_2_3_is_adopted_and_released_twice() {
-    there_and_back(Version::V2_3, &MDBOX);
+    check_round_trips(Version::V2_3, &MDBOX);
 }
 
 #[test]
 fn mbsync_moves_nothing_when_an_sdbox_of_dovecot_2_3_is_adopted_and_released_twice() {
-    there_and_back(Version::V2_3, &SDBOX);
+    check_round_trips(Version::V2_3, &SDBOX);
 }
 
 #[test]
 fn mbsync_moves_nothing_when_a_maildir_of_dovecot_2_4_is_adopted_and_released_twice() {
-    there_and_back(Version::V2_4, &MAILDIR);
+    check_round_trips(Version::V2_4, &MAILDIR);
 }
 
 #[test]
 fn mbsync_moves_nothing_when_a_maildir_with_a_dot_in_a_name_of_dovecot_2_4_is_adopted_and_released_twice() {
-    there_and_back(Version::V2_4, &MAILDIR_FS);
+    check_round_trips(Version::V2_4, &MAILDIR_FS);
 }
 
 #[test]
 fn mbsync_moves_nothing_when_an_mdbox_of_dovecot_2_4_is_adopted_and_released_twice() {
-    there_and_back(Version::V2_4, &MDBOX);
+    check_round_trips(Version::V2_4, &MDBOX);
 }
 
 #[test]
 fn mbsync_moves_nothing_when_an_sdbox_of_dovecot_2_4_is_adopted_and_released_twice() {
-    there_and_back(Version::V2_4, &SDBOX);
+    check_round_trips(Version::V2_4, &SDBOX);
 }
 
 #[test]
-fn dovecot_takes_what_release_says_of_special_use_also_where_a_name_has_quotes() {
+fn dovecot_accepts_the_special_use_settings_from_release_even_with_quotes_in_names() {
     let node = Node::start();
     for (name, purpose) in [("Entwürfe/a b", "drafts"), (r#"so \ "called""#, "junk")] {
         node.roost(&["mailbox", "create", ADA, name, "--special-use", purpose]).ok();
@@ -73,40 +73,42 @@ fn dovecot_takes_what_release_says_of_special_use_also_where_a_name_has_quotes()
     let store = node.path("run/back");
     let said = node.roost(&["release", ADA, "--to", "sdbox", store.to_str().unwrap()]).ok();
     for version in [Version::V2_3, Version::V2_4] {
-        let Some(dovecot) = serve(version, &as_told(version, &said)) else { continue };
-        let listed = Session::begin(&dovecot.at()).ask("LIST \"\" *");
+        let Some(dovecot) = serve(version, &recommended_settings(version, &said)) else { continue };
+        let listed = Session::login(&dovecot.imap()).request("LIST \"\" *");
         for end in [r#"\Drafts) "/" "Entw&APw-rfe/a b""#, r#"\Junk) "/" "so \\ \"called\"""#] {
             assert!(listed.contains(end), "{version:?}: {listed}");
         }
     }
 }
 
-fn there_and_back(version: Version, store: &Store) {
+fn check_round_trips(version: Version, store: &Store) {
     let volume = volume();
     let path = volume.path().join("store");
-    let first = store.settings(version, &path) + DOVECOTS_USES;
+    let first = store.settings(version, &path) + DOVECOT_SPECIAL_USE;
     let Some(mut dovecot) = has_tool(MBSYNC).then(|| serve(version, &first)).flatten() else { return };
     let client = Client { directory: tempfile::tempdir().unwrap(), mailboxes: store.mailboxes() };
-    let mut session = Session::begin(&dovecot.at());
+    let mut session = Session::login(&dovecot.imap());
     for mailbox in &client.mailboxes[1..] {
-        session.ask(&format!("CREATE {mailbox}"));
-        session.ask(&format!("SUBSCRIBE {mailbox}"));
+        session.request(&format!("CREATE {mailbox}"));
+        session.request(&format!("SUBSCRIBE {mailbox}"));
     }
-    session.ask("LOGOUT");
+    session.request("LOGOUT");
     for round in ["once", "twice"] {
-        let known = client.work(&dovecot.at());
-        complains_of_nothing(&dovecot);
+        let known = client.change_and_sync(&dovecot.imap());
+        assert_clean_log(&dovecot);
         drop(dovecot);
-        let node =
-            Node::start_with(Path::new("mail"), &[ROOSTS_USES.to_owned(), String::new(), String::new()]);
-        let node = taken_in(node, &path, store.name);
-        client.notices_nothing(&node.imap(), &known, &format!("adopted {round}"));
+        let node = Node::start_with(
+            Path::new("mail"),
+            &[ROOST_SPECIAL_USE.to_owned(), String::new(), String::new()],
+        );
+        let node = with_store(node, &path, store.name);
+        client.assert_unchanged(&node.imap(), &known, &format!("adopted {round}"));
 
-        let known = client.work(&node.imap());
+        let known = client.change_and_sync(&node.imap());
         let said = node.roost(&["release", ADA, "--to", store.format, path.to_str().unwrap()]).ok();
-        dovecot = serve(version, &as_told(version, &said)).unwrap();
-        client.notices_nothing(&dovecot.at(), &known, &format!("released {round}"));
-        complains_of_nothing(&dovecot);
+        dovecot = serve(version, &recommended_settings(version, &said)).unwrap();
+        client.assert_unchanged(&dovecot.imap(), &known, &format!("released {round}"));
+        assert_clean_log(&dovecot);
     }
 }
 
@@ -123,7 +125,7 @@ fn volume() -> TempDir {
 }
 
 /// Extracts the Dovecot settings that the output of `roost release` recommends.
-fn as_told(version: Version, said: &str) -> String {
+fn recommended_settings(version: Version, said: &str) -> String {
     let settings = match version {
         Version::V2_3 => between(said, "Dovecot 2.3 opens them with ", "\n"),
         Version::V2_4 => between(said, "Dovecot 2.4 with ", " and no mail_inbox_path\n"),
@@ -132,7 +134,7 @@ fn as_told(version: Version, said: &str) -> String {
 }
 
 #[track_caller]
-fn complains_of_nothing(dovecot: &Dovecot) {
+fn assert_clean_log(dovecot: &Dovecot) {
     let log = std::fs::read_to_string(dovecot.path("log")).unwrap();
     assert!(!log.lines().any(|line| line.contains(" imap(") && !line.contains("Info: ")), "{log}");
 }
@@ -172,7 +174,7 @@ struct Client {
 
 /// The client's local files, and the account as the server shows it.
 #[derive(Debug, PartialEq)]
-struct Known {
+struct MbsyncView {
     /// Local message files. Their names include UIDs and flags.
     files: BTreeSet<PathBuf>,
     mailboxes: BTreeMap<String, Mailbox>,
@@ -183,36 +185,36 @@ struct Known {
 impl Client {
     /// Appends, flags and expunges mail, and then runs mbsync. Returns the resulting view and the
     /// HIGHESTMODSEQ of INBOX.
-    fn work(&self, place: &Place) -> (Known, u64) {
+    fn change_and_sync(&self, place: &ImapAddr) -> (MbsyncView, u64) {
         let before = files(self.directory.path()).len();
-        let mut session = Session::begin(place);
+        let mut session = Session::login(place);
         for mailbox in self.mailboxes {
             for (number, flags) in ["", "\\Seen $Work", "\\Deleted"].into_iter().enumerate() {
                 let text = format!("Subject: {before} {number}\r\n\r\nin {mailbox}\r\n");
                 session.append(mailbox, flags, DATE, &text);
             }
-            session.ask(&format!("SELECT {mailbox} (CONDSTORE)"));
-            session.ask("EXPUNGE");
-            session.ask("STORE 1 +FLAGS (\\Flagged)");
+            session.request(&format!("SELECT {mailbox} (CONDSTORE)"));
+            session.request("EXPUNGE");
+            session.request("STORE 1 +FLAGS (\\Flagged)");
         }
-        session.ask("COPY 1 INBOX");
-        session.ask("LOGOUT");
+        session.request("COPY 1 INBOX");
+        session.request("LOGOUT");
         self.sync(place);
-        let known = self.known(place);
+        let known = self.view(place);
         assert_eq!(known.files.len(), before + 2 * self.mailboxes.len() + 1, "what is new is fetched");
         assert_eq!((known.subscribed.len(), known.for_sent_mail.len()), (2, 1), "{known:?}");
         (known, highest_modseq(place))
     }
 
-    fn notices_nothing(&self, place: &Place, (known, modseq): &(Known, u64), when: &str) {
-        assert_eq!(self.known(place), *known, "{when}");
+    fn assert_unchanged(&self, place: &ImapAddr, (known, modseq): &(MbsyncView, u64), when: &str) {
+        assert_eq!(self.view(place), *known, "{when}");
         assert!(highest_modseq(place) >= *modseq, "{when}");
         self.sync(place);
-        assert_eq!(self.known(place), *known, "{when}, mbsync moved something");
+        assert_eq!(self.view(place), *known, "{when}, mbsync moved something");
     }
 
-    fn sync(&self, place: &Place) {
-        let (root, gate) = (self.directory.path(), Gate::to(place.clone()));
+    fn sync(&self, place: &ImapAddr) {
+        let (root, gate) = (self.directory.path(), TestProxy::to(place.clone()));
         let config = format!(
             "FSync no\n\nIMAPAccount far\nHost 127.0.0.1\nPort {port}\nUser {ADA}\nPass secret\nSSLType None\nAuthMechs LOGIN\n\n\
              IMAPStore far\nAccount far\n\nMaildirStore near\nPath {root}/\nInbox {root}/INBOX\nSubFolders Verbatim\n\n\
@@ -221,28 +223,28 @@ impl Client {
             root = root.display(),
         );
         std::fs::write(root.join(".mbsyncrc"), config).unwrap();
-        let ran = Ran::from(
+        let ran = CliOutput::from(
             Command::new(MBSYNC).arg("-c").arg(root.join(".mbsyncrc")).arg("all").output().unwrap(),
         );
         // mbsync can recover from a UIDVALIDITY change and succeed, so check its output too.
         assert!(ran.code == 0 && !format!("{ran:?}").contains("change of UIDVALIDITY"), "{ran:?}");
     }
 
-    fn known(&self, place: &Place) -> Known {
+    fn view(&self, place: &ImapAddr) -> MbsyncView {
         let mailboxes = account(place);
-        let mut session = Session::begin(place);
+        let mut session = Session::login(place);
         let mut names = |command: &str, with: &str| {
-            let listed = session.ask(command);
+            let listed = session.request(command);
             let lines = listed.lines().filter(|line| line.starts_with("* L") && line.contains(with));
             lines.map(|line| line.rsplit(' ').next().unwrap().replace('"', "")).collect()
         };
         let (subscribed, for_sent_mail) = (names("LSUB \"\" *", ""), names("LIST \"\" *", "\\Sent"));
-        Known { files: files(self.directory.path()), mailboxes, subscribed, for_sent_mail }
+        MbsyncView { files: files(self.directory.path()), mailboxes, subscribed, for_sent_mail }
     }
 }
 
-fn highest_modseq(place: &Place) -> u64 {
-    let status = Session::begin(place).ask("STATUS INBOX (HIGHESTMODSEQ)");
+fn highest_modseq(place: &ImapAddr) -> u64 {
+    let status = Session::login(place).request("STATUS INBOX (HIGHESTMODSEQ)");
     between(&status, "(HIGHESTMODSEQ ", ")").parse().unwrap()
 }
 

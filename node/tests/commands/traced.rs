@@ -34,14 +34,14 @@ pub(crate) enum Fault {
 
 /// A system call and its ordinal among the calls of that name in its thread, which is how strace counts.
 #[derive(Clone, Debug)]
-pub(crate) struct Step {
+pub(crate) struct SyscallStep {
     pub(crate) call: String,
     pub(crate) number: u32,
     changes: bool,
 }
 
 impl Fault {
-    pub(crate) fn can_hit(self, step: &Step) -> bool {
+    pub(crate) fn can_hit(self, step: &SyscallStep) -> bool {
         match self {
             Self::Kill => step.changes,
             Self::Torn => step.call == "pwrite64",
@@ -81,12 +81,12 @@ pub(crate) fn is_possible() -> bool {
 }
 
 impl Traced {
-    pub(crate) fn begin(node: &Node, fault: Option<(Fault, &Step)>) -> Self {
+    pub(crate) fn attach(node: &Node, fault: Option<(Fault, &SyscallStep)>) -> Self {
         let (directory, said) = (node.path("trace"), node.path("strace"));
         fs::create_dir(&directory).unwrap();
         let mut strace = Command::new(STRACE);
         strace.args(["-ff", "-y", "-s0", "-e", &format!("trace={CALLS}"), "-p", &node.pid().to_string()]);
-        if let Some((fault, Step { call, number, .. })) = fault {
+        if let Some((fault, SyscallStep { call, number, .. })) = fault {
             strace.args(["-e", &format!("inject={call}:{}:when={number}", fault.injected())]);
         }
         strace.arg("-o").arg(directory.join("thread")).stderr(fs::File::create(&said).unwrap());
@@ -103,7 +103,7 @@ impl Traced {
 
     /// Stops tracing and returns the trace. If `is_dying`, waits for strace to record the node's death
     /// instead of detaching.
-    pub(crate) fn end(mut self, is_dying: bool) -> Trace {
+    pub(crate) fn finish(mut self, is_dying: bool) -> Trace {
         if !is_dying && self.strace.try_wait().unwrap().is_none() {
             kill(Pid::from_raw(i32::try_from(self.strace.id()).unwrap()), Signal::SIGTERM).unwrap();
         }
@@ -124,7 +124,7 @@ impl Drop for Traced {
 
 impl Trace {
     /// Returns the calls on mail files, in an order that does not depend on the threads.
-    pub(crate) fn steps(&self) -> Vec<Step> {
+    pub(crate) fn steps(&self) -> Vec<SyscallStep> {
         let mut steps = Vec::new();
         for thread in &self.0 {
             let mut counts: HashMap<&str, u32> = HashMap::new();
@@ -134,7 +134,7 @@ impl Trace {
                 let changes =
                     !["openat", "pread64", "getdents64"].contains(&call) || line.contains("O_CREAT");
                 if line.contains(MAIL) {
-                    steps.push(Step { call: call.to_owned(), number, changes });
+                    steps.push(SyscallStep { call: call.to_owned(), number, changes });
                 }
             }
         }
@@ -158,7 +158,7 @@ impl Trace {
     }
 
     /// Returns the trace line at which the fault hit a mail file, if it did.
-    pub(crate) fn hit(&self, fault: Fault, step: &Step) -> Option<&str> {
+    pub(crate) fn hit(&self, fault: Fault, step: &SyscallStep) -> Option<&str> {
         self.0.iter().find_map(|thread| {
             let calls =
                 thread.iter().filter(|line| line.split_once('(').is_some_and(|(call, _)| call == step.call));

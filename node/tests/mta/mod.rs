@@ -8,16 +8,16 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 /// A submitted message: sender, recipient and text.
-pub(crate) type Sent = (String, String, String);
+pub(crate) type SubmittedMail = (String, String, String);
 
 /// Maps a recipient address to its RCPT reply.
-type Answer = fn(&str) -> &'static str;
+type RcptReplyFn = fn(&str) -> &'static str;
 
 pub(crate) struct Mta {
     pub(crate) address: SocketAddr,
-    sent: Arc<Mutex<Vec<Sent>>>,
+    sent: Arc<Mutex<Vec<SubmittedMail>>>,
     /// Chooses the reply to RCPT. The default is 250.
-    pub(crate) answer: Arc<Mutex<Answer>>,
+    pub(crate) answer: Arc<Mutex<RcptReplyFn>>,
     /// RCPT replies are withheld while a test holds this lock.
     pub(crate) silence: Arc<Mutex<()>>,
     /// Yields each recipient before its reply is sent.
@@ -51,18 +51,18 @@ impl Mta {
         mta
     }
 
-    pub(crate) fn sent(&self) -> Vec<Sent> {
+    pub(crate) fn sent(&self) -> Vec<SubmittedMail> {
         self.sent.lock().unwrap().clone()
     }
 
-    pub(crate) fn wait_until_asked(&self) {
+    pub(crate) fn wait_for_rcpt(&self) {
         self.asked.recv_timeout(Duration::from_secs(60)).expect("nobody asks the MTA");
     }
 }
 
 fn serve(
     mut stream: &TcpStream,
-    sent: &Mutex<Vec<Sent>>,
+    sent: &Mutex<Vec<SubmittedMail>>,
     answer: &dyn Fn(&str) -> &'static str,
 ) -> std::io::Result<()> {
     let mut lines = BufReader::new(stream).lines().map_while(Result::ok);

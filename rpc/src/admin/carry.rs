@@ -16,10 +16,10 @@ use tokio_stream::{Stream, StreamExt};
 use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status, Streaming};
 
-use super::client::{Replies, Sending};
+use super::client::{InputTask, Replies};
 use super::server::{EVENTS_MAX, Events, Input, InputError, first_call};
 use super::wire::{self, admin_chunk, admin_client, admin_event, admin_server, admission};
-use super::{Call, Carried, Declined, VERSION};
+use super::{Call, Declined, ForwardContext, VERSION};
 use crate::PeerIdentity;
 use crate::status::{is_refusal, text};
 
@@ -29,19 +29,23 @@ const OPENING_TIMEOUT: Duration = Duration::from_secs(10);
 const CHUNKS_MAX: usize = 4;
 
 /// Runs a command that was admitted, and returns its exit code.
-pub type Run = Box<dyn FnOnce(Input, Events) -> Pin<Box<dyn Future<Output = u8> + Send>> + Send>;
+pub type AdmittedCommand = Box<dyn FnOnce(Input, Events) -> Pin<Box<dyn Future<Output = u8> + Send>> + Send>;
 
 /// Handles commands forwarded by other nodes.
-pub trait Carrier: Send + Sync + 'static {
+pub trait ForwardHandler: Send + Sync + 'static {
     /// Returns a closure that runs the command, or the reason for declining it.
-    fn admit(&self, from: PeerIdentity, call: Call) -> impl Future<Output = Result<Run, Declined>> + Send;
+    fn admit(
+        &self,
+        from: PeerIdentity,
+        call: Call,
+    ) -> impl Future<Output = Result<AdmittedCommand, Declined>> + Send;
 }
 
 /// The gRPC service for the peer listener.
 pub type PeerService<H> = admin_server::AdminServer<Receiver<H>>;
 
 /// Creates the service, which accepts commands from nodes of `site`.
-pub fn peer_service<H: Carrier>(site: &str, handler: Arc<H>) -> PeerService<H> {
+pub fn peer_service<H: ForwardHandler>(site: &str, handler: Arc<H>) -> PeerService<H> {
     admin_server::AdminServer::new(Receiver { site: site.to_owned(), handler })
 }
 
@@ -53,7 +57,7 @@ pub struct Receiver<H> {
 
 impl<H> Receiver<H> {
     fn caller<T>(&self, request: &Request<T>) -> Result<PeerIdentity, Status> {
-        let caller = PeerIdentity::proven(request.extensions().get())?;
+        let caller = PeerIdentity::require(request.extensions().get())?;
         if caller.site == self.site {
             return Ok(caller.clone());
         }
@@ -63,7 +67,7 @@ impl<H> Receiver<H> {
 }
 
 #[tonic::async_trait]
-impl<H: Carrier> admin_server::Admin for Receiver<H> {
+impl<H: ForwardHandler> admin_server::Admin for Receiver<H> {
     type RunStream = Pin<Box<dyn Stream<Item = Result<wire::AdminEvent, Status>> + Send>>;
 
     async fn run(
@@ -73,7 +77,8 @@ impl<H: Carrier> admin_server::Admin for Receiver<H> {
         let from = self.caller(&request)?;
         let mut chunks = request.into_inner();
         let first = tokio::time::timeout(OPENING_TIMEOUT, chunks.message()).await;
-        let first = first.map_err(|_| Status::deadline_exceeded("timed out waiting for the first message of the call"))?;
+        let first = first
+            .map_err(|_| Status::deadline_exceeded("timed out waiting for the first message of the call"))?;
         let call = first_call(first?)?;
         if call.carried.is_none() {
             return Err(Status::invalid_argument("the call is not marked as forwarded"));
@@ -100,7 +105,7 @@ impl<H: Carrier> admin_server::Admin for Receiver<H> {
 
 /// Why a command could not be forwarded. The command was not started.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum CarryError {
+pub enum CommandForwardError {
     /// The node is down, partitioned, or failed authentication.
     #[error("it cannot be reached: {0}")]
     Unreachable(String),
@@ -110,10 +115,12 @@ pub enum CarryError {
     Declined(Declined),
 }
 
-impl From<Status> for CarryError {
+impl From<Status> for CommandForwardError {
     fn from(status: Status) -> Self {
         if status.code() == Code::Unimplemented {
-            Self::Refused("it does not support forwarded commands: run the same version of roost on both".into())
+            Self::Refused(
+                "it does not support forwarded commands: run the same version of roost on both".into(),
+            )
         } else if is_refusal(&status) {
             Self::Refused(status.message().to_owned())
         } else {
@@ -123,22 +130,28 @@ impl From<Status> for CarryError {
 }
 
 /// A command that another node has admitted. Dropping it closes the call.
-pub struct Begun {
+pub struct RemoteCommand {
     chunks: mpsc::Sender<wire::AdminChunk>,
     events: Streaming<wire::AdminEvent>,
 }
 
 /// Asks a node to run a command. `within` limits the wait for admission, not the command's run time.
-pub async fn begin(channel: Channel, call: &Call, within: Duration) -> Result<Begun, CarryError> {
-    match tokio::time::timeout(within, ask(channel, call)).await {
+pub async fn begin(
+    channel: Channel,
+    call: &Call,
+    within: Duration,
+) -> Result<RemoteCommand, CommandForwardError> {
+    match tokio::time::timeout(within, request_admission(channel, call)).await {
         Ok(begun) => begun,
-        Err(_) => Err(CarryError::Unreachable(format!("no answer within {} s", within.as_secs_f32()))),
+        Err(_) => {
+            Err(CommandForwardError::Unreachable(format!("no answer within {} s", within.as_secs_f32())))
+        }
     }
 }
 
-async fn ask(channel: Channel, call: &Call) -> Result<Begun, CarryError> {
+async fn request_admission(channel: Channel, call: &Call) -> Result<RemoteCommand, CommandForwardError> {
     let (sender, chunks) = mpsc::channel(CHUNKS_MAX);
-    let Carried { user, continued } = call.carried.clone().unwrap_or_default();
+    let ForwardContext { user, continued } = call.carried.clone().unwrap_or_default();
     let carried = Some(wire::Carried { user: user.unwrap_or_default(), continued });
     let call = wire::AdminCall { version: VERSION, arguments: call.arguments.clone(), carried };
     // This cannot fail, because the receiver is still in scope.
@@ -148,25 +161,29 @@ async fn ask(channel: Channel, call: &Call) -> Result<Begun, CarryError> {
     let first = events.message().await?.and_then(|event| event.event);
     let Some(admin_event::Event::Admission(wire::Admission { admission: Some(admission) })) = first else {
         let what = "it sent an unrecognized response: run the same version of roost on both";
-        return Err(CarryError::Refused(what.to_owned()));
+        return Err(CommandForwardError::Refused(what.to_owned()));
     };
     match admission {
-        admission::Admission::Admitted(_) => Ok(Begun { chunks: sender, events }),
-        admission::Admission::NotOwner(version) => Err(CarryError::Declined(Declined::NotOwner(version))),
-        admission::Admission::Unavailable(why) => Err(CarryError::Declined(Declined::Unavailable(why))),
+        admission::Admission::Admitted(_) => Ok(RemoteCommand { chunks: sender, events }),
+        admission::Admission::NotOwner(version) => {
+            Err(CommandForwardError::Declined(Declined::NotOwner(version)))
+        }
+        admission::Admission::Unavailable(why) => {
+            Err(CommandForwardError::Declined(Declined::Unavailable(why)))
+        }
     }
 }
 
-impl Begun {
+impl RemoteCommand {
     /// Streams `input`, if any, to the command and returns its output.
     pub fn run(self, input: Option<Input>) -> Replies {
-        let sending = Sending(tokio::spawn(pass_on(input, self.chunks)));
+        let sending = InputTask(tokio::spawn(forward_input(input, self.chunks)));
         Replies::new(self.events, sending)
     }
 }
 
 /// Forwards input as it arrives. If the input is cut short, the remote command sees an error instead of EOF.
-async fn pass_on(mut input: Option<Input>, chunks: mpsc::Sender<wire::AdminChunk>) {
+async fn forward_input(mut input: Option<Input>, chunks: mpsc::Sender<wire::AdminChunk>) {
     loop {
         let next = match &mut input {
             None => Ok(None),

@@ -67,7 +67,7 @@ impl From<Status> for CallError {
     }
 }
 
-fn refused(path: &Path, error: &io::Error) -> ConnectError {
+fn connect_error(path: &Path, error: &io::Error) -> ConnectError {
     let (kind, path) = (error.kind(), path.to_owned());
     if kind == io::ErrorKind::NotFound {
         ConnectError::NoSocket(path)
@@ -87,7 +87,7 @@ pub struct AdminClient {
 
 impl AdminClient {
     pub async fn connect(path: &Path) -> Result<Self, ConnectError> {
-        let stream = socket::connect(path).await.map_err(|error| refused(path, &error))?;
+        let stream = socket::connect(path).await.map_err(|error| connect_error(path, &error))?;
         // Hand out the stream only once, so that tonic cannot reconnect silently.
         let stream: Arc<Mutex<Option<UnixStream>>> = Arc::new(Mutex::new(Some(stream)));
         let connector = tower::service_fn(move |_: Uri| {
@@ -122,16 +122,16 @@ impl AdminClient {
     ) -> Result<Replies, CallError> {
         let (sender, chunks) = mpsc::channel(CHUNKS_MAX);
         let call = wire::AdminCall { version, arguments, carried: None };
-        let sending = Sending(tokio::spawn(send_all(call, input, sender)));
+        let sending = InputTask(tokio::spawn(send_all(call, input, sender)));
         let events = self.client.run(ReceiverStream::new(chunks)).await?.into_inner();
         Ok(Replies::new(events, sending))
     }
 }
 
 /// The task that sends the input. It is aborted when the `Replies` that owns it is dropped.
-pub(super) struct Sending(pub(super) tokio::task::JoinHandle<()>);
+pub(super) struct InputTask(pub(super) tokio::task::JoinHandle<()>);
 
-impl Drop for Sending {
+impl Drop for InputTask {
     fn drop(&mut self) {
         self.0.abort();
     }
@@ -141,11 +141,11 @@ impl Drop for Sending {
 pub struct Replies {
     events: Streaming<wire::AdminEvent>,
     finished: bool,
-    _sending: Sending,
+    _sending: InputTask,
 }
 
 impl Replies {
-    pub(super) fn new(events: Streaming<wire::AdminEvent>, sending: Sending) -> Self {
+    pub(super) fn new(events: Streaming<wire::AdminEvent>, sending: InputTask) -> Self {
         Self { events, finished: false, _sending: sending }
     }
 

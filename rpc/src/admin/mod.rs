@@ -15,7 +15,9 @@ mod socket;
 
 use bytes::Bytes;
 
-pub use carry::{Begun, Carrier, CarryError, PeerService, Run, begin, peer_service};
+pub use carry::{
+    AdmittedCommand, CommandForwardError, ForwardHandler, PeerService, RemoteCommand, begin, peer_service,
+};
 pub use client::{AdminClient, CallError, ConnectError, Replies};
 pub use server::{Captured, Events, Handler, HungUp, Input, InputError, ServeError, captured, serve};
 pub use socket::{AdminSocket, BindError, PATH_BYTES_MAX};
@@ -32,12 +34,12 @@ pub struct Call {
     /// The subcommand and all that follows it, without the global options.
     pub arguments: Vec<String>,
     /// Set if another node forwarded the command.
-    pub carried: Option<Carried>,
+    pub carried: Option<ForwardContext>,
 }
 
 /// Extra context that accompanies a forwarded command.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Carried {
+pub struct ForwardContext {
     /// The one user to run the command for, if the arguments select several.
     pub user: Option<String>,
     /// True if output for earlier users has already been printed.

@@ -13,7 +13,7 @@ use tonic::{Request, Response, Status, Streaming};
 use super::client::event_from;
 use super::socket::AdminSocket;
 use super::wire::{self, admin_chunk, admin_event, admin_server};
-use super::{CHUNK_BYTES_MAX, Call, Carried, Event, Progress, VERSION};
+use super::{CHUNK_BYTES_MAX, Call, Event, ForwardContext, Progress, VERSION};
 
 /// Events buffered for a slow client before the handler blocks.
 pub(super) const EVENTS_MAX: usize = 16;
@@ -221,7 +221,7 @@ pub(super) fn first_call(chunk: Option<wire::AdminChunk>) -> Result<Call, Status
             call.version
         )));
     }
-    let carried = call.carried.map(|wire::Carried { user, continued }| Carried {
+    let carried = call.carried.map(|wire::Carried { user, continued }| ForwardContext {
         user: Some(user).filter(|user| !user.is_empty()),
         continued,
     });

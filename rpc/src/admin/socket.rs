@@ -38,12 +38,12 @@ pub enum BindError {
 #[derive(Debug)]
 pub struct AdminSocket {
     listener: Option<UnixListener>,
-    name: Name,
+    name: SocketFileGuard,
 }
 
 /// Removes the socket file on drop, unless it has been replaced.
 #[derive(Debug)]
-pub(super) struct Name {
+pub(super) struct SocketFileGuard {
     path: PathBuf,
     identity: (u64, u64),
 }
@@ -67,12 +67,12 @@ impl AdminSocket {
         fs::set_permissions(&unfinished, Permissions::from_mode(mode)).map_err(failed)?;
         let identity = identity(&unfinished).map_err(failed)?;
         fs::rename(&unfinished, path).map_err(failed)?;
-        Ok(Self { listener: Some(listener), name: Name { path: path.to_owned(), identity } })
+        Ok(Self { listener: Some(listener), name: SocketFileGuard { path: path.to_owned(), identity } })
     }
 
     /// Wraps a listener that was bound before the process dropped root. Must be called within the Tokio
     /// runtime.
-    pub fn bound(listener: std::os::unix::net::UnixListener, mode: u32) -> io::Result<Self> {
+    pub fn from_listener(listener: std::os::unix::net::UnixListener, mode: u32) -> io::Result<Self> {
         let address = listener.local_addr()?;
         let path =
             address.as_pathname().ok_or_else(|| io::Error::from(io::ErrorKind::InvalidInput))?.to_owned();
@@ -80,19 +80,19 @@ impl AdminSocket {
         let identity = identity(&path)?;
         listener.set_nonblocking(true)?;
         let listener = UnixListener::from_std(listener)?;
-        Ok(Self { listener: Some(listener), name: Name { path, identity } })
+        Ok(Self { listener: Some(listener), name: SocketFileGuard { path, identity } })
     }
 
     pub fn path(&self) -> &Path {
         &self.name.path
     }
 
-    pub(super) fn into_parts(mut self) -> (Option<UnixListener>, Name) {
+    pub(super) fn into_parts(mut self) -> (Option<UnixListener>, SocketFileGuard) {
         (self.listener.take(), self.name)
     }
 }
 
-impl Drop for Name {
+impl Drop for SocketFileGuard {
     fn drop(&mut self) {
         if identity(&self.path).is_ok_and(|found| found == self.identity)
             && let Err(error) = fs::remove_file(&self.path)

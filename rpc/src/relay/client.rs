@@ -9,12 +9,12 @@ use tonic::Status;
 use tonic::transport::Channel;
 
 use super::wire::{self, admission, frame, relay_client::RelayClient};
-use super::{Declined, Envelope, MESSAGE_BYTES_MAX, Open, Outcome, Pipe};
+use super::{Declined, Envelope, MESSAGE_BYTES_MAX, Outcome, Pipe, RelayOpen};
 use crate::status::{is_refusal, text};
 
 /// Why a proxied session could not be opened. The session was not started.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum CarryError {
+pub enum RelayOpenError {
     /// The node is down, partitioned, or failed authentication.
     #[error("node cannot be reached: {0}")]
     Unreachable(String),
@@ -42,41 +42,43 @@ fn client(channel: Channel) -> RelayClient<Channel> {
 }
 
 /// Opens a session on the owner. `within` limits the wait for admission, not the session's length.
-pub async fn carry(channel: Channel, open: &Open, within: Duration) -> Result<Pipe, CarryError> {
-    match tokio::time::timeout(within, begin(channel, open)).await {
+pub async fn proxy_session(
+    channel: Channel,
+    open: &RelayOpen,
+    within: Duration,
+) -> Result<Pipe, RelayOpenError> {
+    match tokio::time::timeout(within, request_admission(channel, open)).await {
         Ok(begun) => begun,
-        Err(_) => Err(CarryError::Unreachable(format!("no answer within {} s", within.as_secs_f32()))),
+        Err(_) => Err(RelayOpenError::Unreachable(format!("no answer within {} s", within.as_secs_f32()))),
     }
 }
 
-async fn begin(channel: Channel, open: &Open) -> Result<Pipe, CarryError> {
+async fn request_admission(channel: Channel, open: &RelayOpen) -> Result<Pipe, RelayOpenError> {
     let (outgoing, frames) = mpsc::unbounded_channel();
     let first = wire::Frame { frame: Some(frame::Frame::Open(open.to_wire())) };
     // This cannot fail, because the receiver is still in scope.
     let _ = outgoing.send(first);
     let called = client(channel).carry(UnboundedReceiverStream::new(frames)).await;
-    let mut incoming = called.map_err(|status| carry_error(&status))?.into_inner();
-    let answer = incoming.message().await.map_err(|status| carry_error(&status))?;
-    let refused = |what: &str| CarryError::Refused(what.to_owned());
+    let mut incoming = called.map_err(|status| open_error(&status))?.into_inner();
+    let answer = incoming.message().await.map_err(|status| open_error(&status))?;
+    let refused = |what: &str| RelayOpenError::Refused(what.to_owned());
     let answer = answer.and_then(|frame| frame.frame).ok_or_else(|| refused("it did not answer"))?;
     let frame::Frame::Admission(wire::Admission { admission: Some(admission) }) = answer else {
-        return Err(refused(
-            "it sent an unrecognized response: run the same version of roost on both",
-        ));
+        return Err(refused("it sent an unrecognized response: run the same version of roost on both"));
     };
     match admission {
         admission::Admission::Admitted(_) => Ok(Pipe::new(outgoing, incoming, Bytes::new())),
-        admission::Admission::NotOwner(version) => Err(CarryError::Declined(Declined::NotOwner(version))),
-        admission::Admission::TooManySessions(_) => Err(CarryError::Declined(Declined::TooManySessions)),
-        admission::Admission::Unavailable(why) => Err(CarryError::Declined(Declined::Unavailable(why))),
+        admission::Admission::NotOwner(version) => Err(RelayOpenError::Declined(Declined::NotOwner(version))),
+        admission::Admission::TooManySessions(_) => Err(RelayOpenError::Declined(Declined::TooManySessions)),
+        admission::Admission::Unavailable(why) => Err(RelayOpenError::Declined(Declined::Unavailable(why))),
     }
 }
 
-fn carry_error(status: &Status) -> CarryError {
+fn open_error(status: &Status) -> RelayOpenError {
     if is_refusal(status) {
-        CarryError::Refused(status.message().to_owned())
+        RelayOpenError::Refused(status.message().to_owned())
     } else {
-        CarryError::Unreachable(text(status))
+        RelayOpenError::Unreachable(text(status))
     }
 }
 
@@ -92,7 +94,7 @@ pub async fn deliver(
         Ok(Err(status)) if is_refusal(&status) => {
             return Err(DeliverError::NotStored(status.message().to_owned()));
         }
-        Ok(Err(status)) if never_left(&status) => return Err(DeliverError::NotStored(text(&status))),
+        Ok(Err(status)) if is_connect_error(&status) => return Err(DeliverError::NotStored(text(&status))),
         Ok(Err(status)) => return Err(DeliverError::Unknown(text(&status))),
         Err(_) => return Err(DeliverError::Unknown(format!("nothing within {} s", within.as_secs()))),
     };
@@ -100,12 +102,14 @@ pub async fn deliver(
     if outcomes.len() == envelope.recipients.len() {
         Ok(outcomes)
     } else {
-        Err(DeliverError::Unknown("the number of outcomes does not match the number of recipients".to_owned()))
+        Err(DeliverError::Unknown(
+            "the number of outcomes does not match the number of recipients".to_owned(),
+        ))
     }
 }
 
 /// True if the call failed while connecting, so the request was never sent.
-fn never_left(status: &Status) -> bool {
+fn is_connect_error(status: &Status) -> bool {
     let mut cause = std::error::Error::source(status);
     while let Some(error) = cause {
         if error.is::<tonic::ConnectError>() {

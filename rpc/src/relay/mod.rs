@@ -22,8 +22,8 @@ use std::net::IpAddr;
 
 use bytes::Bytes;
 
-pub use client::{CarryError, DeliverError, carry, deliver};
-pub use pipe::{Fate, Moved, Pipe};
+pub use client::{DeliverError, RelayOpenError, deliver, proxy_session};
+pub use pipe::{MovedSession, Pipe, PipeStatus};
 pub use server::{Handler, Serve, Service, service};
 
 /// The protocol version, incremented on incompatible changes.
@@ -35,7 +35,7 @@ pub const DATA_BYTES_MAX: usize = 64 * 1024;
 /// The limit on data that a client has pipelined after its login. Sessions stop reading well below it.
 pub const UNREAD_BYTES_MAX: usize = 512 * 1024;
 /// The maximum size of an exported session. An owner does not export a larger one.
-pub const BLOB_BYTES_MAX: usize = 4 << 20;
+pub const EXPORT_BYTES_MAX: usize = 4 << 20;
 /// The maximum number of recipients in one delivery.
 pub const RECIPIENTS_MAX: usize = 1024;
 const USER_BYTES_MAX: usize = 1024;
@@ -52,11 +52,11 @@ const NAMES_MAX: usize = 20_000;
 /// The limit on any gRPC message. The largest is an envelope.
 const MESSAGE_BYTES_MAX: usize =
     RECIPIENTS_MAX * (USER_BYTES_MAX + MAILBOX_BYTES_MAX + ADDRESS_BYTES_MAX + 32);
-const _: () = assert!(BLOB_BYTES_MAX + UNREAD_BYTES_MAX + 4096 <= MESSAGE_BYTES_MAX);
+const _: () = assert!(EXPORT_BYTES_MAX + UNREAD_BYTES_MAX + 4096 <= MESSAGE_BYTES_MAX);
 
 /// A request to open a proxied session.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Open {
+pub struct RelayOpen {
     /// Canonical user name.
     pub user: String,
     pub remote: IpAddr,
@@ -87,12 +87,12 @@ pub enum Login {
         blob: Bytes,
     },
     /// No login. An existing session is accessing shared mailboxes in another user's account.
-    Visitor(Visitor),
+    Visitor(SharedLogin),
 }
 
 /// A user who accesses another user's mailboxes (RFC 4314). The edge has authenticated this user.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Visitor {
+pub struct SharedLogin {
     pub user: String,
     pub groups: Vec<String>,
     /// The prefix under which the client sees this account's mailboxes. Empty for the user's own account.
@@ -114,7 +114,7 @@ pub enum Declined {
 
 /// The edge's request to end a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum EndWish {
+pub enum RelayEndRequest {
     /// End at the next command boundary.
     Stopping,
     /// End immediately.
@@ -180,7 +180,7 @@ pub struct Reply {
     pub text: String,
 }
 
-impl Open {
+impl RelayOpen {
     fn to_wire(&self) -> wire::Open {
         let login = match &self.login {
             Login::Imap { tag } => wire::open::Login::Imap(wire::ImapLogin { tag: tag.clone() }),
@@ -219,11 +219,11 @@ impl Open {
                 }
                 Login::ManageSieve { final_data: login.final_data }
             }
-            wire::open::Login::Resumed(resumed) if resumed.blob.len() > BLOB_BYTES_MAX => {
+            wire::open::Login::Resumed(resumed) if resumed.blob.len() > EXPORT_BYTES_MAX => {
                 return Err("an exported session that is too large");
             }
             wire::open::Login::Resumed(resumed) => Login::Resumed { blob: resumed.blob },
-            wire::open::Login::Visitor(visitor) => Login::Visitor(Visitor::from_wire(visitor)?),
+            wire::open::Login::Visitor(visitor) => Login::Visitor(SharedLogin::from_wire(visitor)?),
         };
         if user.is_empty() || user.len() > USER_BYTES_MAX {
             return Err("an empty or overlong user name");
@@ -235,7 +235,7 @@ impl Open {
     }
 }
 
-impl Visitor {
+impl SharedLogin {
     fn to_wire(&self) -> wire::VisitorLogin {
         let Self { user, groups, root, condstore, qresync, subscribed } = self.clone();
         wire::VisitorLogin { user, groups, root, condstore, qresync, subscribed }

@@ -3,7 +3,7 @@
 //! Invariants:
 //! - At most [`WINDOW`] sent bytes are unconsumed by the peer. Beyond that, the writer waits for credit.
 //! - Incoming frames are read immediately. A peer that exceeds its credit is disconnected.
-//! - After EOF, the reader can tell a clean end ([`Fate::Ended`]) from a failure.
+//! - After EOF, the reader can tell a clean end ([`PipeStatus::Ended`]) from a failure.
 
 use std::collections::VecDeque;
 use std::io;
@@ -18,7 +18,7 @@ use tokio::task::AbortHandle;
 use tonic::Streaming;
 
 use super::wire::{self, end_wish, frame};
-use super::{BLOB_BYTES_MAX, DATA_BYTES_MAX, EndWish, UNREAD_BYTES_MAX, WINDOW};
+use super::{DATA_BYTES_MAX, EXPORT_BYTES_MAX, RelayEndRequest, UNREAD_BYTES_MAX, WINDOW};
 use crate::status::text;
 
 /// Credit is returned in steps of at least this size, to avoid sending a frame for each read.
@@ -27,25 +27,25 @@ const _: () = assert!(CREDIT_STEP > 0 && CREDIT_STEP < WINDOW);
 
 /// Whether a proxied session is open, and otherwise how it ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Fate {
+pub enum PipeStatus {
     Open,
     /// The peer has closed its direction cleanly.
     Ended,
     /// The account has moved, and the session must resume on the new owner.
-    Moved(Moved),
+    Moved(MovedSession),
     /// The connection failed, or the peer violated the protocol.
     Broken(String),
 }
 
 /// A session that its owner has exported for another node.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Moved {
+pub struct MovedSession {
     pub blob: Bytes,
     /// Client data that the session has not consumed.
     pub unread: Bytes,
 }
 
-impl std::fmt::Debug for Moved {
+impl std::fmt::Debug for MovedSession {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Moved({} and {} bytes)", self.blob.len(), self.unread.len())
     }
@@ -61,7 +61,7 @@ pub struct Pipe {
     /// returns none.
     uncredited: usize,
     ended: bool,
-    wishes: watch::Receiver<Option<EndWish>>,
+    wishes: watch::Receiver<Option<RelayEndRequest>>,
     receiver: AbortHandle,
 }
 
@@ -76,7 +76,7 @@ struct State {
     /// The peer's remaining credit, in bytes.
     allowance: usize,
     reader: Option<Waker>,
-    fate: Fate,
+    fate: PipeStatus,
     /// True if the peer asked this end to pause, and this end has confirmed.
     paused: bool,
     /// True if the peer has confirmed a pause.
@@ -92,10 +92,10 @@ impl Shared {
 
     /// Records how the session ended. The first status wins, so that closing the call does not turn a clean
     /// end into a failure.
-    fn end(&self, fate: Fate) {
+    fn end(&self, fate: PipeStatus) {
         let mut state = self.lock();
-        state.over |= fate != Fate::Ended;
-        if state.fate == Fate::Open {
+        state.over |= fate != PipeStatus::Ended;
+        if state.fate == PipeStatus::Open {
             state.fate = fate;
         }
         wake(&mut state);
@@ -122,7 +122,7 @@ impl Pipe {
             inbox: VecDeque::new(),
             allowance: WINDOW,
             reader: None,
-            fate: Fate::Open,
+            fate: PipeStatus::Open,
             paused: false,
             other_paused: false,
             over: false,
@@ -139,21 +139,21 @@ impl Pipe {
     }
 
     /// How the session ended. Check this after a read returns EOF.
-    pub fn fate(&self) -> Fate {
+    pub fn status(&self) -> PipeStatus {
         self.shared.lock().fate.clone()
     }
 
     /// Asks the other side to end the session.
-    pub fn wish_end(&self, wish: EndWish) {
+    pub fn request_end(&self, wish: RelayEndRequest) {
         let why = match wish {
-            EndWish::Stopping => end_wish::Why::Stopping(wire::Stopping {}),
-            EndWish::Kicked => end_wish::Why::Kicked(wire::Kicked {}),
+            RelayEndRequest::Stopping => end_wish::Why::Stopping(wire::Stopping {}),
+            RelayEndRequest::Kicked => end_wish::Why::Kicked(wire::Kicked {}),
         };
         self.send(frame::Frame::EndWish(wire::EndWish { why: Some(why) }));
     }
 
     /// Subscribes to the peer's requests to end the session.
-    pub fn wishes(&self) -> watch::Receiver<Option<EndWish>> {
+    pub fn end_requests(&self) -> watch::Receiver<Option<RelayEndRequest>> {
         self.wishes.clone()
     }
 
@@ -164,7 +164,7 @@ impl Pipe {
 
     /// Waits until the peer confirms the pause. All data that it sent has then been read or is available from
     /// [`take_unread`](Self::take_unread). Returns false if the call is over.
-    pub async fn paused(&self) -> bool {
+    pub async fn wait_paused(&self) -> bool {
         std::future::poll_fn(|cx| {
             let mut state = self.shared.lock();
             if state.other_paused || state.over {
@@ -190,9 +190,9 @@ impl Pipe {
     }
 
     /// Sends the exported session to the edge, which resumes it on the new owner. Later writes fail.
-    pub fn move_on(&mut self, moved: Moved) {
+    pub fn send_moved(&mut self, moved: MovedSession) {
         self.ended = true;
-        let Moved { blob, unread } = moved;
+        let MovedSession { blob, unread } = moved;
         self.send(frame::Frame::Moved(wire::Moved { blob, unread }));
     }
 
@@ -200,7 +200,7 @@ impl Pipe {
         self.outgoing.send(wire::Frame { frame: Some(frame) }).is_ok()
     }
 
-    fn pass_on(&mut self, count: usize) {
+    fn return_credit(&mut self, count: usize) {
         let free = count.min(self.uncredited);
         self.uncredited -= free;
         self.passed_on += count - free;
@@ -241,12 +241,12 @@ impl AsyncRead for Pipe {
                 }
                 taken += count;
             }
-            if taken == 0 && buffer.remaining() > 0 && state.fate == Fate::Open {
+            if taken == 0 && buffer.remaining() > 0 && state.fate == PipeStatus::Open {
                 state.reader = Some(cx.waker().clone());
                 return Poll::Pending;
             }
         }
-        this.pass_on(taken);
+        this.return_credit(taken);
         Poll::Ready(Ok(()))
     }
 }
@@ -294,12 +294,12 @@ impl AsyncWrite for Pipe {
 async fn receive(
     mut incoming: Streaming<wire::Frame>,
     shared: Arc<Shared>,
-    wish: watch::Sender<Option<EndWish>>,
+    wish: watch::Sender<Option<RelayEndRequest>>,
     outgoing: mpsc::UnboundedSender<wire::Frame>,
 ) {
     loop {
         let broken = match incoming.message().await {
-            Ok(Some(frame)) => match take(frame, &shared, &wish, &outgoing) {
+            Ok(Some(frame)) => match handle_frame(frame, &shared, &wish, &outgoing) {
                 Ok(()) => continue,
                 Err(what) => {
                     tracing::warn!(
@@ -313,20 +313,20 @@ async fn receive(
             Ok(None) => "the other node ended the stream".to_owned(),
             Err(status) => text(&status),
         };
-        return shared.end(Fate::Broken(broken));
+        return shared.end(PipeStatus::Broken(broken));
     }
 }
 
-fn take(
+fn handle_frame(
     frame: wire::Frame,
     shared: &Shared,
-    wish: &watch::Sender<Option<EndWish>>,
+    wish: &watch::Sender<Option<RelayEndRequest>>,
     outgoing: &mpsc::UnboundedSender<wire::Frame>,
 ) -> Result<(), &'static str> {
     match frame.frame.ok_or("a frame of an unknown kind")? {
         frame::Frame::Data(data) => {
             let mut state = shared.lock();
-            if state.fate != Fate::Open {
+            if state.fate != PipeStatus::Open {
                 return Err("data after the end");
             }
             if state.other_paused {
@@ -348,11 +348,11 @@ fn take(
             state.credit = credit;
             wake(&mut state);
         }
-        frame::Frame::Ended(_) => shared.end(Fate::Ended),
+        frame::Frame::Ended(_) => shared.end(PipeStatus::Ended),
         frame::Frame::EndWish(wire::EndWish { why }) => {
             let why = match why.ok_or("an end request of an unknown kind")? {
-                end_wish::Why::Stopping(_) => EndWish::Stopping,
-                end_wish::Why::Kicked(_) => EndWish::Kicked,
+                end_wish::Why::Stopping(_) => RelayEndRequest::Stopping,
+                end_wish::Why::Kicked(_) => RelayEndRequest::Kicked,
             };
             wish.send_replace(Some(why));
         }
@@ -373,10 +373,10 @@ fn take(
             wake(&mut state);
         }
         frame::Frame::Moved(wire::Moved { blob, unread }) => {
-            if blob.len() > BLOB_BYTES_MAX || unread.len() > UNREAD_BYTES_MAX {
+            if blob.len() > EXPORT_BYTES_MAX || unread.len() > UNREAD_BYTES_MAX {
                 return Err("an exported session that is too large");
             }
-            shared.end(Fate::Moved(Moved { blob, unread }));
+            shared.end(PipeStatus::Moved(MovedSession { blob, unread }));
         }
         frame::Frame::Open(_) | frame::Frame::Admission(_) => return Err("a second opening"),
     }

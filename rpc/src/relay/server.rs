@@ -12,7 +12,7 @@ use tokio_stream::{Stream, StreamExt};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::wire::{self, admission, frame, relay_server};
-use super::{Declined, Envelope, MESSAGE_BYTES_MAX, Open, Outcome, Pipe, version_refused};
+use super::{Declined, Envelope, MESSAGE_BYTES_MAX, Outcome, Pipe, RelayOpen, version_refused};
 use crate::PeerIdentity;
 
 /// Timeout for the first frame of a call, which the edge sends immediately.
@@ -24,7 +24,11 @@ pub type Serve = Box<dyn FnOnce(Pipe) -> Pin<Box<dyn Future<Output = ()> + Send>
 /// Handles sessions and deliveries from edge nodes.
 pub trait Handler: Send + Sync + 'static {
     /// Returns a closure that serves the session, or the reason for declining it.
-    fn admit(&self, edge: PeerIdentity, open: Open) -> impl Future<Output = Result<Serve, Declined>> + Send;
+    fn admit(
+        &self,
+        edge: PeerIdentity,
+        open: RelayOpen,
+    ) -> impl Future<Output = Result<Serve, Declined>> + Send;
 
     /// Delivers a message and returns one outcome per recipient, in order. `Err` means that nothing was
     /// stored.
@@ -56,7 +60,7 @@ impl<H> Receiver<H> {
     /// Returns the caller's identity. Nodes of other sites are refused, because they have no authority over
     /// this site's accounts.
     fn edge<T>(&self, request: &Request<T>) -> Result<PeerIdentity, Status> {
-        let edge = PeerIdentity::proven(request.extensions().get())?;
+        let edge = PeerIdentity::require(request.extensions().get())?;
         if edge.site == self.site {
             Ok(edge.clone())
         } else {
@@ -75,11 +79,11 @@ impl<H: Handler> relay_server::Relay for Receiver<H> {
         let edge = self.edge(&request)?;
         let mut incoming = request.into_inner();
         let first = first(&mut incoming).await?;
-        let Some(frame::Frame::Open(open)) = first.frame else { return Err(garbled("no opening")) };
+        let Some(frame::Frame::Open(open)) = first.frame else { return Err(malformed("no opening")) };
         if let Some(refused) = version_refused(open.version) {
             return Err(logged(&edge, refused));
         }
-        let open = Open::from_wire(open).map_err(|what| logged(&edge, garbled(what)))?;
+        let open = RelayOpen::from_wire(open).map_err(|what| logged(&edge, malformed(what)))?;
         let unread = open.unread.clone();
         let (outgoing, frames) = mpsc::unbounded_channel();
         let admission = match self.handler.admit(edge, open).await {
@@ -106,7 +110,7 @@ impl<H: Handler> relay_server::Relay for Receiver<H> {
         if let Some(refused) = version_refused(envelope.version) {
             return Err(logged(&edge, refused));
         }
-        let envelope = Envelope::from_wire(envelope).map_err(|what| logged(&edge, garbled(what)))?;
+        let envelope = Envelope::from_wire(envelope).map_err(|what| logged(&edge, malformed(what)))?;
         let delivered = self.handler.deliver(edge, envelope).await;
         let outcomes = delivered.map_err(Status::failed_precondition)?;
         Ok(Response::new(wire::Delivered { outcomes: outcomes.iter().map(Outcome::to_wire).collect() }))
@@ -116,12 +120,12 @@ impl<H: Handler> relay_server::Relay for Receiver<H> {
 /// Waits for the first message of a call.
 async fn first<T>(incoming: &mut Streaming<T>) -> Result<T, Status> {
     match tokio::time::timeout(OPENING_TIMEOUT, incoming.message()).await {
-        Ok(first) => first?.ok_or_else(|| garbled("nothing")),
+        Ok(first) => first?.ok_or_else(|| malformed("nothing")),
         Err(_) => Err(Status::deadline_exceeded("timed out waiting for the first message of the call")),
     }
 }
 
-fn garbled(what: &str) -> Status {
+fn malformed(what: &str) -> Status {
     Status::invalid_argument(format!(
         "the call began with {what}: run the same version of roost on both nodes"
     ))

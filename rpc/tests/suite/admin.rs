@@ -102,7 +102,7 @@ fn words(line: &str) -> Vec<String> {
     line.split_whitespace().map(str::to_owned).collect()
 }
 
-async fn all(path: &Path, line: &str, input: impl AsyncRead + Send + Unpin + 'static) -> Vec<Event> {
+async fn run_to_end(path: &Path, line: &str, input: impl AsyncRead + Send + Unpin + 'static) -> Vec<Event> {
     let mut client = AdminClient::connect(path).await.expect("connects");
     let mut replies = client.run(words(line), input).await.expect("starts");
     let mut events = Vec::new();
@@ -115,16 +115,16 @@ async fn all(path: &Path, line: &str, input: impl AsyncRead + Send + Unpin + 'st
 #[tokio::test]
 async fn a_command_prints_and_ends_with_its_exit_code() {
     let running = running().await;
-    let events = all(&running.path, "echo hello world", tokio::io::empty()).await;
+    let events = run_to_end(&running.path, "echo hello world", tokio::io::empty()).await;
     let expected = [Event::Stdout("hello world".into()), Event::Stderr("said".into()), Event::Finished(3)];
     assert_eq!(events, expected);
-    assert_eq!(all(&running.path, "nonsense", tokio::io::empty()).await, [Event::Finished(2)]);
+    assert_eq!(run_to_end(&running.path, "nonsense", tokio::io::empty()).await, [Event::Finished(2)]);
 }
 
 #[tokio::test]
-async fn progress_arrives_as_it_was_told() {
+async fn progress_events_arrive_unchanged() {
     let running = running().await;
-    let events = all(&running.path, "steps", tokio::io::empty()).await;
+    let events = run_to_end(&running.path, "steps", tokio::io::empty()).await;
     assert_eq!(events.len(), 4);
     let last = Progress { done: 3, total: Some(3), unit: "messages".to_owned(), label: "INBOX".to_owned() };
     assert_eq!(events[2], Event::Progress(last));
@@ -135,10 +135,10 @@ async fn long_input_and_long_output_pass_in_pieces() {
     let running = running().await;
     let message: Vec<u8> = (0..20_000_000u32).map(|n| (n % 251) as u8).collect();
     let sum: u64 = message.iter().map(|byte| u64::from(*byte)).sum();
-    let events = all(&running.path, "save", io::Cursor::new(message)).await;
+    let events = run_to_end(&running.path, "save", io::Cursor::new(message)).await;
     assert_eq!(events, [Event::Stdout(format!("20000000 {sum}").into()), Event::Finished(0)]);
 
-    let events = all(&running.path, "big", tokio::io::empty()).await;
+    let events = run_to_end(&running.path, "big", tokio::io::empty()).await;
     let printed: usize =
         events.iter().map(|event| if let Event::Stdout(bytes) = event { bytes.len() } else { 0 }).sum();
     assert_eq!(printed, 9 << 20);
@@ -146,9 +146,9 @@ async fn long_input_and_long_output_pass_in_pieces() {
 }
 
 /// Input that fails after its first read.
-struct Breaking(bool);
+struct FailingInput(bool);
 
-impl AsyncRead for Breaking {
+impl AsyncRead for FailingInput {
     fn poll_read(
         mut self: Pin<&mut Self>,
         _: &mut Context<'_>,
@@ -163,9 +163,9 @@ impl AsyncRead for Breaking {
 }
 
 #[tokio::test]
-async fn input_that_breaks_off_never_looks_like_input_that_ended() {
+async fn truncated_input_is_not_mistaken_for_eof() {
     let mut running = running().await;
-    let events = all(&running.path, "save", Breaking(false)).await;
+    let events = run_to_end(&running.path, "save", FailingInput(false)).await;
     let said = "the client could not read its input: the disk is gone";
     assert_eq!(events, [Event::Stderr(said.into()), Event::Finished(75)]);
 
@@ -204,14 +204,14 @@ async fn a_command_that_dies_does_not_look_like_success() {
     let error = replies.next().await.expect_err("no exit code");
     assert!(matches!(error, CallError::Lost), "{error}");
     assert_eq!(
-        all(&running.path, "nonsense", tokio::io::empty()).await,
+        run_to_end(&running.path, "nonsense", tokio::io::empty()).await,
         [Event::Finished(2)],
         "others go on"
     );
 }
 
 #[tokio::test]
-async fn another_version_is_told_so_in_words() {
+async fn a_version_mismatch_gets_an_explanatory_error() {
     let running = running().await;
     let mut client = AdminClient::connect(&running.path).await.expect("connects");
     let Err(error) = client.run_as(99, words("echo"), tokio::io::empty()).await else { panic!("understood") };
@@ -221,7 +221,7 @@ async fn another_version_is_told_so_in_words() {
 }
 
 #[tokio::test]
-async fn running_commands_end_before_the_server_does_and_the_name_goes_with_it() {
+async fn shutdown_waits_for_running_commands_and_removes_the_socket() {
     let mut running = running().await;
     let (mut held_open, input) = tokio::io::duplex(64);
     let mut client = AdminClient::connect(&running.path).await.expect("connects");
@@ -243,7 +243,7 @@ async fn running_commands_end_before_the_server_does_and_the_name_goes_with_it()
 }
 
 #[tokio::test]
-async fn only_the_owner_may_use_the_socket_unless_told_otherwise() {
+async fn the_socket_has_the_requested_mode() {
     let directory = tempfile::tempdir().expect("a directory");
     for mode in [0o600, 0o660] {
         let path = directory.path().join("admin.sock");
@@ -256,12 +256,12 @@ async fn only_the_owner_may_use_the_socket_unless_told_otherwise() {
 }
 
 #[tokio::test]
-async fn a_stale_socket_is_replaced_and_a_living_one_is_not() {
+async fn a_stale_socket_is_replaced_and_a_live_one_is_not() {
     let running = running().await;
     let error = AdminSocket::bind(&running.path, 0o600).await.expect_err("somebody answers");
     assert!(matches!(error, BindError::InUse(_)), "{error}");
     assert_eq!(
-        all(&running.path, "nonsense", tokio::io::empty()).await,
+        run_to_end(&running.path, "nonsense", tokio::io::empty()).await,
         [Event::Finished(2)],
         "and still does"
     );
@@ -279,7 +279,7 @@ async fn a_stale_socket_is_replaced_and_a_living_one_is_not() {
 }
 
 #[tokio::test]
-async fn what_is_not_a_socket_is_left_alone() {
+async fn bind_refuses_a_non_socket_or_an_invalid_path() {
     let directory = tempfile::tempdir().expect("a directory");
     let path = directory.path().join("mail");
     std::os::unix::fs::symlink("/nonexistent", &path).expect("links");

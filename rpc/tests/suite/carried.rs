@@ -9,9 +9,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rpc::PeerIdentity;
-use rpc::admin::{self, Call, Carried, Carrier, CarryError, Declined, Event, Run};
+use rpc::admin::{
+    self, AdmittedCommand, Call, CommandForwardError, Declined, Event, ForwardContext, ForwardHandler,
+};
 use rpc::peer::{self, Channels};
-use rpc::pki::{self, Pair};
+use rpc::pki::{self, CertificateAndKey};
 use rpc::tls::{NodeTls, Pems};
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
@@ -22,23 +24,23 @@ fn identity(site: &str, node: u8) -> PeerIdentity {
     PeerIdentity { site: site.to_owned(), node }
 }
 
-fn issued(ca: &Pair, site: &str, node: u8) -> Pair {
+fn issued(ca: &CertificateAndKey, site: &str, node: u8) -> CertificateAndKey {
     pki::issue(ca, &identity(site, node), &["127.0.0.1".to_owned()]).unwrap()
 }
 
-fn pems<'a>(ca: &'a Pair, pair: &'a Pair) -> Pems<'a> {
+fn pems<'a>(ca: &'a CertificateAndKey, pair: &'a CertificateAndKey) -> Pems<'a> {
     Pems { ca: &ca.certificate, certificate: &pair.certificate, key: &pair.key }
 }
 
-fn tls(ca: &Pair, site: &str, node: u8) -> NodeTls {
+fn tls(ca: &CertificateAndKey, site: &str, node: u8) -> NodeTls {
     NodeTls::new(identity(site, node), pems(ca, &issued(ca, site, node))).unwrap()
 }
 
 /// Prints the caller and the user, and echoes its input.
 struct Echo;
 
-impl Carrier for Echo {
-    async fn admit(&self, from: PeerIdentity, call: Call) -> Result<Run, Declined> {
+impl ForwardHandler for Echo {
+    async fn admit(&self, from: PeerIdentity, call: Call) -> Result<AdmittedCommand, Declined> {
         let carried = call.carried.unwrap();
         match call.arguments[0].as_str() {
             "moved" => Err(Declined::NotOwner(7)),
@@ -72,11 +74,11 @@ async fn serve(tls: NodeTls) -> String {
 }
 
 fn call(word: &str) -> Call {
-    let carried = Carried { user: Some("ada".into()), continued: false };
+    let carried = ForwardContext { user: Some("ada".into()), continued: false };
     Call { arguments: vec![word.to_owned()], carried: Some(carried) }
 }
 
-async fn heard(mut replies: admin::Replies) -> Vec<Event> {
+async fn collect_events(mut replies: admin::Replies) -> Vec<Event> {
     let mut events = Vec::new();
     while let Some(event) = replies.next().await.unwrap() {
         events.push(event);
@@ -85,21 +87,24 @@ async fn heard(mut replies: admin::Replies) -> Vec<Event> {
 }
 
 #[tokio::test]
-async fn a_command_is_carried_with_its_words_and_told_to_its_end() {
+async fn a_forwarded_command_returns_its_output_or_is_declined() {
     let ca = pki::make_ca().unwrap();
     let address = serve(tls(&ca, "a", 2)).await;
     let channels = Channels::new(tls(&ca, "a", 1), "a", [(2, address)]);
     let begun = admin::begin(channels.to(2).unwrap(), &call("echo"), WITHIN).await.unwrap();
     let said = "node 1 of site a: Some(\"ada\")";
-    assert_eq!(heard(begun.run(None)).await, [Event::Stderr(said.into()), Event::Finished(9)]);
+    assert_eq!(collect_events(begun.run(None)).await, [Event::Stderr(said.into()), Event::Finished(9)]);
     let declined =
         async |word| admin::begin(channels.to(2).unwrap(), &call(word), WITHIN).await.map(drop).unwrap_err();
-    assert_eq!(declined("moved").await, CarryError::Declined(Declined::NotOwner(7)));
-    assert_eq!(declined("busy").await, CarryError::Declined(Declined::Unavailable("not now".into())));
+    assert_eq!(declined("moved").await, CommandForwardError::Declined(Declined::NotOwner(7)));
+    assert_eq!(
+        declined("busy").await,
+        CommandForwardError::Declined(Declined::Unavailable("not now".into()))
+    );
 }
 
 #[tokio::test]
-async fn a_node_of_another_site_has_no_commands_run_here() {
+async fn commands_from_another_site_are_refused() {
     let ca = pki::make_ca().unwrap();
     let ours = tls(&ca, "a", 2).trusting("b", &ca.certificate).unwrap();
     let address = serve(ours).await;
@@ -107,13 +112,13 @@ async fn a_node_of_another_site_has_no_commands_run_here() {
     let channels = Channels::new(theirs, "a", [(2, address)]);
     let refused = admin::begin(channels.to(2).unwrap(), &call("echo"), WITHIN).await.map(drop).unwrap_err();
     assert!(
-        matches!(&refused, CarryError::Refused(why) if why.contains("may not run commands")),
+        matches!(&refused, CommandForwardError::Refused(why) if why.contains("may not run commands")),
         "{refused}"
     );
 }
 
 #[tokio::test]
-async fn a_certificate_is_replaced_for_connections_to_come_and_those_that_are_go_on() {
+async fn replacing_a_certificate_affects_only_new_connections() {
     let (old, new) = (pki::make_ca().unwrap(), pki::make_ca().unwrap());
     let (server, client) = (tls(&old, "a", 2), tls(&old, "a", 1));
     let address = serve(server.clone()).await;
@@ -121,18 +126,21 @@ async fn a_certificate_is_replaced_for_connections_to_come_and_those_that_are_go
     let asked = async |channels: &Channels| {
         admin::begin(channels.to(2).unwrap(), &call("busy"), WITHIN).await.map(drop).unwrap_err()
     };
-    let answered = CarryError::Declined(Declined::Unavailable("not now".into()));
+    let answered = CommandForwardError::Declined(Declined::Unavailable("not now".into()));
     assert_eq!(asked(&before).await, answered);
     // A certificate for another node or from another CA is rejected.
     assert!(NodeTls::new(identity("a", 2), pems(&new, &issued(&new, "a", 3))).is_err());
     assert!(NodeTls::new(identity("a", 2), pems(&old, &issued(&new, "a", 2))).is_err());
     let renewed = tls(&new, "a", 2);
-    assert!(!server.is_as(&renewed));
+    assert!(!server.same_config(&renewed));
     server.replace(&renewed);
-    assert!(server.is_as(&renewed));
+    assert!(server.same_config(&renewed));
     assert_eq!(asked(&before).await, answered, "the connection goes on");
     let after = Channels::new(client.clone(), "a", [(2, address.clone())]);
-    assert!(matches!(asked(&after).await, CarryError::Unreachable(_)), "two CAs that do not know each other");
+    assert!(
+        matches!(asked(&after).await, CommandForwardError::Unreachable(_)),
+        "two CAs that do not know each other"
+    );
     client.replace(&tls(&new, "a", 1));
     let again = Channels::new(client, "a", [(2, address)]);
     assert_eq!(asked(&again).await, answered);
@@ -141,7 +149,7 @@ async fn a_certificate_is_replaced_for_connections_to_come_and_those_that_are_go
 /// A stolen key is refused immediately, both as a client and as a server. The real node continues with a new
 /// key.
 #[tokio::test]
-async fn a_certificate_that_is_revoked_counts_no_longer_on_connections_that_there_are_neither() {
+async fn revocation_applies_to_established_and_new_connections() {
     let ca = pki::make_ca().unwrap();
     let stolen = issued(&ca, "a", 1);
     let thief = NodeTls::new(identity("a", 1), pems(&ca, &stolen)).unwrap();
@@ -150,13 +158,16 @@ async fn a_certificate_that_is_revoked_counts_no_longer_on_connections_that_ther
     let asked = async |channels: &Channels| {
         admin::begin(channels.to(2).unwrap(), &call("busy"), WITHIN).await.map(drop).unwrap_err()
     };
-    let answered = CarryError::Declined(Declined::Unavailable("not now".into()));
+    let answered = CommandForwardError::Declined(Declined::Unavailable("not now".into()));
     let before = Channels::new(thief.clone(), "a", [(2, address.clone())]);
     assert_eq!(asked(&before).await, answered);
-    let refusing = |tls: NodeTls| tls.refusing(&stolen.certificate);
+    let refusing = |tls: NodeTls| tls.revoking(&stolen.certificate);
     server.replace(&refusing(tls(&ca, "a", 2)).unwrap());
-    assert!(matches!(asked(&before).await, CarryError::Unreachable(_) | CarryError::Refused(_)), "it ends");
-    assert!(matches!(asked(&before).await, CarryError::Unreachable(_)), "and cannot begin anew");
+    assert!(
+        matches!(asked(&before).await, CommandForwardError::Unreachable(_) | CommandForwardError::Refused(_)),
+        "it ends"
+    );
+    assert!(matches!(asked(&before).await, CommandForwardError::Unreachable(_)), "and cannot begin anew");
     let replaced = Channels::new(tls(&ca, "a", 1), "a", [(2, address)]);
     assert_eq!(asked(&replaced).await, answered, "another key of the same node");
     assert!(refusing(thief).is_err(), "a node cannot revoke its own key");
@@ -164,5 +175,5 @@ async fn a_certificate_that_is_revoked_counts_no_longer_on_connections_that_ther
     let address = serve(NodeTls::new(identity("a", 1), pems(&ca, &stolen)).unwrap()).await;
     let calls = Channels::new(server, "a", [(1, address)]);
     let refused = admin::begin(calls.to(1).unwrap(), &call("busy"), WITHIN).await.map(drop).unwrap_err();
-    assert!(matches!(refused, CarryError::Unreachable(_)), "{refused}");
+    assert!(matches!(refused, CommandForwardError::Unreachable(_)), "{refused}");
 }

@@ -60,7 +60,7 @@ async fn why_refused(client: &Client, envelope: Envelope) -> String {
 }
 
 #[tokio::test]
-async fn a_message_from_whom_it_says_is_answered() {
+async fn a_message_from_its_authenticated_sender_is_answered() {
     let client = node_two(one_of("a", 1)).await;
     let answer = client.call(message("a", 1, 2, 7), SOON).await;
     assert_eq!(answer, Ok(Bytes::from_static(b"hello")));
@@ -69,7 +69,7 @@ async fn a_message_from_whom_it_says_is_answered() {
 }
 
 #[tokio::test]
-async fn a_message_that_is_not_from_whom_it_says_is_refused() {
+async fn a_message_with_a_false_sender_is_refused() {
     let client = node_two(one_of("a", 1)).await;
     let why = why_refused(&client, message("a", 3, 2, 7)).await;
     assert!(why.contains("node 3 of site a") && why.contains("node 1 of site a"), "{why}");
@@ -81,7 +81,7 @@ async fn a_message_that_is_not_from_whom_it_says_is_refused() {
 }
 
 #[tokio::test]
-async fn a_message_for_somebody_else_is_refused_with_what_to_correct() {
+async fn a_misaddressed_message_is_refused_with_advice() {
     let client = node_two(one_of("a", 1)).await;
     let why = why_refused(&client, message("a", 1, 3, 7)).await;
     assert!(why.contains("this is node 2") && why.contains("[[cluster.member]]"), "{why}");
@@ -91,7 +91,7 @@ async fn a_message_for_somebody_else_is_refused_with_what_to_correct() {
 }
 
 #[tokio::test]
-async fn an_older_or_newer_node_is_told_so() {
+async fn a_version_mismatch_is_refused_with_advice() {
     let client = node_two(one_of("a", 1)).await;
     let of_a_group = Envelope { group: 3, ..message("a", 1, 2, 7) };
     let messages = [
@@ -110,7 +110,7 @@ async fn an_older_or_newer_node_is_told_so() {
 }
 
 #[tokio::test]
-async fn refusals_and_silence_are_told_apart() {
+async fn a_refusal_is_distinguished_from_no_answer() {
     let client = node_two(one_of("a", 1)).await;
     assert_eq!(why_refused(&client, message("a", 1, 2, 0)).await, "not today");
     let silence = client.call(message("a", 1, 2, 1), Duration::from_millis(200)).await;

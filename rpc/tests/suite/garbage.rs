@@ -17,8 +17,8 @@ use rand::{RngExt, SeedableRng};
 use rpc::PeerIdentity;
 use rpc::coordination::{self, Envelope, Refused};
 use rpc::peer::{self, Channels};
-use rpc::pki::{self, Pair};
-use rpc::relay::{self, Declined, Login, Open, Outcome};
+use rpc::pki::{self, CertificateAndKey};
+use rpc::relay::{self, Declined, Login, Outcome, RelayOpen};
 use rpc::tls::{NodeTls, Pems};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -44,7 +44,7 @@ impl coordination::Handler for Node {
 }
 
 impl relay::Handler for Node {
-    async fn admit(&self, _: PeerIdentity, _: Open) -> Result<relay::Serve, Declined> {
+    async fn admit(&self, _: PeerIdentity, _: RelayOpen) -> Result<relay::Serve, Declined> {
         self.0.fetch_add(1, Ordering::SeqCst);
         Ok(Box::new(|mut pipe| {
             Box::pin(async move {
@@ -64,7 +64,7 @@ fn identity(node: u8) -> PeerIdentity {
     PeerIdentity { site: "a".to_owned(), node }
 }
 
-fn tls(ca: &Pair, node: u8) -> NodeTls {
+fn tls(ca: &CertificateAndKey, node: u8) -> NodeTls {
     let pair = pki::issue(ca, &identity(node), &["127.0.0.1".to_owned()]).unwrap();
     let pems = Pems { ca: &ca.certificate, certificate: &pair.certificate, key: &pair.key };
     NodeTls::new(identity(node), pems).unwrap()
@@ -125,7 +125,7 @@ fn message(claimed: u32, bytes: &[u8]) -> Vec<u8> {
 }
 
 /// Generates one labelled sample of each kind of malformed input.
-fn nonsense(seed: u64) -> Vec<(&'static str, Vec<u8>)> {
+fn malformed_inputs(seed: u64) -> Vec<(&'static str, Vec<u8>)> {
     let mut rng = StdRng::seed_from_u64(seed);
     let mut all = vec![("random bytes", random(&mut rng, 4096))];
     let mut half = begin(METHODS[0]);
@@ -154,7 +154,7 @@ async fn garbage_from_an_authenticated_peer_ends_its_connection_and_nothing_else
     let address = serve(tls(&ca, 2), node.clone()).await;
     let (stranger, friend) = (tls(&ca, 1), tls(&ca, 3));
     for seed in testkit::seeds(ROUNDS) {
-        for (what, bytes) in nonsense(seed) {
+        for (what, bytes) in malformed_inputs(seed) {
             let stream = TcpStream::connect(address).await.unwrap();
             let connector = stranger.connector(identity(2)).unwrap().with;
             let mut stream = connector.connect("roost.internal".try_into().unwrap(), stream).await.unwrap();
@@ -173,7 +173,7 @@ async fn garbage_from_an_authenticated_peer_ends_its_connection_and_nothing_else
     let payload = Bytes::from_static(b"sound");
     let call = Envelope { site: "a".to_owned(), from: 3, to: 2, group: 0, kind: 1, payload: payload.clone() };
     assert_eq!(client.call(call, WITHIN).await, Ok(payload));
-    let open = Open {
+    let open = RelayOpen {
         user: "ada".to_owned(),
         remote: IpAddr::V4(Ipv4Addr::LOCALHOST),
         tls: true,
@@ -183,7 +183,7 @@ async fn garbage_from_an_authenticated_peer_ends_its_connection_and_nothing_else
         moves: false,
         known: 0,
     };
-    let mut pipe = relay::carry(channels.to(2).unwrap(), &open, WITHIN).await.unwrap();
+    let mut pipe = relay::proxy_session(channels.to(2).unwrap(), &open, WITHIN).await.unwrap();
     let mut heard = String::new();
     pipe.read_to_string(&mut heard).await.unwrap();
     assert_eq!(heard, "hello");

@@ -10,10 +10,12 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use rpc::PeerIdentity;
-use rpc::admin::{self, Call, Carried, Carrier, CarryError, Declined, Run};
+use rpc::admin::{
+    self, AdmittedCommand, Call, CommandForwardError, Declined, ForwardContext, ForwardHandler,
+};
 use rpc::passage;
 use rpc::peer::{self, Channels};
-use rpc::pki::{self, Pair};
+use rpc::pki::{self, CertificateAndKey};
 use rpc::tls::{NodeTls, Pems};
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
@@ -22,7 +24,7 @@ const WITHIN: Duration = Duration::from_secs(40);
 /// An address with no listener.
 const NOWHERE: &str = "127.0.0.1:1";
 
-fn tls(ca: &Pair, site: &str, node: u8) -> NodeTls {
+fn tls(ca: &CertificateAndKey, site: &str, node: u8) -> NodeTls {
     let identity = PeerIdentity { site: site.to_owned(), node };
     let pair = pki::issue(ca, &identity, &["127.0.0.1".to_owned()]).unwrap();
     let pems = Pems { ca: &ca.certificate, certificate: &pair.certificate, key: &pair.key };
@@ -32,8 +34,8 @@ fn tls(ca: &Pair, site: &str, node: u8) -> NodeTls {
 /// Declines every call with a message that names the caller.
 struct Owner;
 
-impl Carrier for Owner {
-    async fn admit(&self, from: PeerIdentity, _call: Call) -> Result<Run, Declined> {
+impl ForwardHandler for Owner {
+    async fn admit(&self, from: PeerIdentity, _call: Call) -> Result<AdmittedCommand, Declined> {
         Err(Declined::Unavailable(format!("hello {from}")))
     }
 }
@@ -49,7 +51,7 @@ async fn serve(tls: NodeTls, channels: Channels) -> (String, Arc<AtomicUsize>) {
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
             let stream = match peer::accept(&tls.acceptor(), stream).await {
-                Ok(stream) if stream.wants_passage() => stream,
+                Ok(stream) if stream.wants_tunnel() => stream,
                 Ok(stream) => {
                     let _ = sender.send(stream).await;
                     continue;
@@ -59,7 +61,7 @@ async fn serve(tls: NodeTls, channels: Channels) -> (String, Arc<AtomicUsize>) {
             let (channels, count) = (channels.clone(), Arc::clone(&count));
             tokio::spawn(async move {
                 count.fetch_add(1, Ordering::SeqCst);
-                let _ = passage::let_through(stream, &channels).await;
+                let _ = passage::serve_tunnel(stream, &channels).await;
             });
         }
     });
@@ -68,77 +70,77 @@ async fn serve(tls: NodeTls, channels: Channels) -> (String, Arc<AtomicUsize>) {
     (address, passed)
 }
 
-async fn asked(channels: &Channels, node: u8) -> CarryError {
-    let carried = Carried { user: None, continued: false };
+async fn call_node(channels: &Channels, node: u8) -> CommandForwardError {
+    let carried = ForwardContext { user: None, continued: false };
     let call = Call { arguments: vec!["who".into()], carried: Some(carried) };
     admin::begin(channels.to(node).unwrap(), &call, WITHIN).await.map(drop).unwrap_err()
 }
 
-fn hello(site: &str, node: u8) -> CarryError {
-    CarryError::Declined(Declined::Unavailable(format!("hello node {node} of site {site}")))
+fn hello(site: &str, node: u8) -> CommandForwardError {
+    CommandForwardError::Declined(Declined::Unavailable(format!("hello node {node} of site {site}")))
 }
 
 /// Starts node 2, which only node 3 can reach. Returns node 1's channels and node 3's tunnel counter.
-async fn cut_off(ca: &Pair, silence: Duration) -> (Channels, Arc<AtomicUsize>) {
+async fn cut_off(ca: &CertificateAndKey, silence: Duration) -> (Channels, Arc<AtomicUsize>) {
     let alone = Channels::new(tls(ca, "a", 2), "a", []);
     let (owner, _) = serve(tls(ca, "a", 2), alone).await;
     let (gate, passed) = serve(tls(ca, "a", 3), Channels::new(tls(ca, "a", 3), "a", [(2, owner)])).await;
     let addresses = [(2, NOWHERE.to_owned()), (3, gate)];
-    (Channels::new(tls(ca, "a", 1), "a", addresses).through_others_after(silence), passed)
+    (Channels::new(tls(ca, "a", 1), "a", addresses).tunnel_after(silence), passed)
 }
 
 #[tokio::test]
-async fn a_node_that_does_not_answer_us_is_reached_through_one_that_it_answers() {
+async fn an_unreachable_node_is_reached_through_a_gateway() {
     let ca = pki::make_ca().unwrap();
     let (channels, passed) = cut_off(&ca, Duration::ZERO).await;
-    assert_eq!(asked(&channels, 2).await, hello("a", 1), "the target sees the original caller");
-    assert_eq!(asked(&channels, 2).await, hello("a", 1));
+    assert_eq!(call_node(&channels, 2).await, hello("a", 1), "the target sees the original caller");
+    assert_eq!(call_node(&channels, 2).await, hello("a", 1));
     assert_eq!(passed.load(Ordering::SeqCst), 1, "one connection serves all calls");
-    assert_eq!(asked(&channels, 3).await, hello("a", 1), "the other one is reached as ever");
+    assert_eq!(call_node(&channels, 3).await, hello("a", 1), "the other one is reached as ever");
 }
 
 #[tokio::test]
-async fn as_long_as_a_node_may_just_have_died_nobody_else_is_asked() {
+async fn no_tunnel_is_tried_before_the_configured_delay() {
     let ca = pki::make_ca().unwrap();
     let (channels, passed) = cut_off(&ca, Duration::from_secs(3600)).await;
-    assert!(matches!(asked(&channels, 2).await, CarryError::Unreachable(_)));
+    assert!(matches!(call_node(&channels, 2).await, CommandForwardError::Unreachable(_)));
     assert_eq!(passed.load(Ordering::SeqCst), 0);
 }
 
 #[tokio::test]
-async fn where_nobody_knows_a_way_the_first_reason_is_told() {
+async fn the_direct_error_is_reported_if_no_gateway_works() {
     let ca = pki::make_ca().unwrap();
     let (gate, passed) =
         serve(tls(&ca, "a", 3), Channels::new(tls(&ca, "a", 3), "a", [(2, NOWHERE.to_owned())])).await;
     let addresses = [(2, NOWHERE.to_owned()), (3, gate)];
-    let channels = Channels::new(tls(&ca, "a", 1), "a", addresses).through_others_after(Duration::ZERO);
-    let CarryError::Unreachable(why) = asked(&channels, 2).await else { panic!("reached") };
+    let channels = Channels::new(tls(&ca, "a", 1), "a", addresses).tunnel_after(Duration::ZERO);
+    let CommandForwardError::Unreachable(why) = call_node(&channels, 2).await else { panic!("reached") };
     assert!(why.contains("refused"), "{why}");
     assert!(passed.load(Ordering::SeqCst) > 0);
 }
 
 #[tokio::test]
-async fn a_node_that_stands_still_behind_the_passage_holds_nobody_up() {
+async fn a_tunnel_to_a_frozen_node_times_out() {
     let ca = pki::make_ca().unwrap();
     // The kernel accepts the connection, but no process performs the handshake.
     let still = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = still.local_addr().unwrap().to_string();
     let (gate, _) = serve(tls(&ca, "a", 3), Channels::new(tls(&ca, "a", 3), "a", [(2, address)])).await;
     let addresses = [(2, NOWHERE.to_owned()), (3, gate)];
-    let channels = Channels::new(tls(&ca, "a", 1), "a", addresses).through_others_after(Duration::ZERO);
-    let asked = tokio::time::timeout(WITHIN / 2, asked(&channels, 2));
-    assert!(matches!(asked.await, Ok(CarryError::Unreachable(_))));
+    let channels = Channels::new(tls(&ca, "a", 1), "a", addresses).tunnel_after(Duration::ZERO);
+    let asked = tokio::time::timeout(WITHIN / 2, call_node(&channels, 2));
+    assert!(matches!(asked.await, Ok(CommandForwardError::Unreachable(_))));
 }
 
 #[tokio::test]
-async fn a_node_of_another_site_is_not_let_through() {
+async fn a_node_of_another_site_cannot_open_a_tunnel() {
     let ca = pki::make_ca().unwrap();
     let (owner, _) = serve(tls(&ca, "a", 2), Channels::new(tls(&ca, "a", 2), "a", [])).await;
     let gate = tls(&ca, "a", 3).trusting("b", &ca.certificate).unwrap();
     let (gate, passed) = serve(gate, Channels::new(tls(&ca, "a", 3), "a", [(2, owner)])).await;
     let stranger = tls(&ca, "b", 1).trusting("a", &ca.certificate).unwrap();
     let addresses = [(2, NOWHERE.to_owned()), (3, gate)];
-    let channels = Channels::new(stranger, "a", addresses).through_others_after(Duration::ZERO);
-    assert!(matches!(asked(&channels, 2).await, CarryError::Unreachable(_)));
+    let channels = Channels::new(stranger, "a", addresses).tunnel_after(Duration::ZERO);
+    assert!(matches!(call_node(&channels, 2).await, CommandForwardError::Unreachable(_)));
     assert!(passed.load(Ordering::SeqCst) > 0, "it was asked, and said no");
 }

@@ -13,9 +13,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use rpc::PeerIdentity;
 use rpc::peer::{self, Channels};
-use rpc::pki::{self, Pair};
+use rpc::pki::{self, CertificateAndKey};
 use rpc::relay::{
-    self, CarryError, Declined, DeliverError, EndWish, Envelope, Fate, Login, Message, Moved, Open, Outcome,
+    self, Declined, DeliverError, Envelope, Login, Message, MovedSession, Outcome, PipeStatus,
+    RelayEndRequest, RelayOpen, RelayOpenError,
 };
 use rpc::tls::{NodeTls, Pems};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -28,7 +29,7 @@ fn identity(site: &str, node: u8) -> PeerIdentity {
     PeerIdentity { site: site.to_owned(), node }
 }
 
-fn tls(ca: &Pair, site: &str, node: u8) -> NodeTls {
+fn tls(ca: &CertificateAndKey, site: &str, node: u8) -> NodeTls {
     let pair = pki::issue(ca, &identity(site, node), &["127.0.0.1".to_owned()]).unwrap();
     let pems = Pems { ca: &ca.certificate, certificate: &pair.certificate, key: &pair.key };
     NodeTls::new(identity(site, node), pems).unwrap()
@@ -36,17 +37,17 @@ fn tls(ca: &Pair, site: &str, node: u8) -> NodeTls {
 
 /// A fake owner whose behaviour depends on the session's user name.
 #[derive(Clone, Default)]
-struct Owner(Arc<Seen>);
+struct Owner(Arc<OwnerRecord>);
 
 #[derive(Default)]
-struct Seen {
+struct OwnerRecord {
     written: AtomicUsize,
-    wishes: Mutex<Vec<EndWish>>,
+    wishes: Mutex<Vec<RelayEndRequest>>,
     delivered: Mutex<Vec<Envelope>>,
 }
 
 impl relay::Handler for Owner {
-    async fn admit(&self, edge: PeerIdentity, open: Open) -> Result<relay::Serve, Declined> {
+    async fn admit(&self, edge: PeerIdentity, open: RelayOpen) -> Result<relay::Serve, Declined> {
         let owner = Arc::clone(&self.0);
         match open.user.as_str() {
             "moved" => return Err(Declined::NotOwner(42)),
@@ -68,7 +69,7 @@ impl relay::Handler for Owner {
                     }
                     "dier" => drop(pipe),
                     "wisher" => {
-                        let mut wishes = pipe.wishes();
+                        let mut wishes = pipe.end_requests();
                         let wish = wishes.wait_for(Option::is_some).await.unwrap().unwrap();
                         owner.wishes.lock().unwrap().push(wish);
                         pipe.shutdown().await.unwrap();
@@ -76,15 +77,15 @@ impl relay::Handler for Owner {
                     "leaver" => {
                         pipe.read_exact(&mut [0; 10]).await.unwrap();
                         pipe.pause();
-                        assert!(pipe.paused().await);
+                        assert!(pipe.wait_paused().await);
                         pipe.write_all(b"last words").await.unwrap();
                         let unread = pipe.take_unread();
-                        pipe.move_on(Moved { blob: "packed".into(), unread });
+                        pipe.send_moved(MovedSession { blob: "packed".into(), unread });
                     }
                     _ => {
                         if open.user == "stayer" {
                             pipe.pause();
-                            assert!(pipe.paused().await);
+                            assert!(pipe.wait_paused().await);
                             pipe.resume();
                         }
                         pipe.write_all(format!("{} via {}\n", open.session, edge.node).as_bytes())
@@ -118,7 +119,7 @@ impl relay::Handler for Owner {
 /// A running node that records every refused handshake.
 struct Served {
     address: SocketAddr,
-    owner: Arc<Seen>,
+    owner: Arc<OwnerRecord>,
     refused: Arc<Mutex<Vec<String>>>,
     stop: tokio::sync::oneshot::Sender<()>,
 }
@@ -151,8 +152,8 @@ async fn serve(tls: NodeTls) -> Served {
     Served { address, owner: owner.0, refused, stop }
 }
 
-fn open(user: &str) -> Open {
-    Open {
+fn open(user: &str) -> RelayOpen {
+    RelayOpen {
         user: user.to_owned(),
         remote: IpAddr::V4(Ipv4Addr::LOCALHOST),
         tls: true,
@@ -171,8 +172,8 @@ async fn pair() -> (Channels, Served) {
     (Channels::new(tls(&ca, "a", 1), "a", [(2, served.address.to_string())]), served)
 }
 
-async fn carry(channels: &Channels, open: &Open) -> Result<relay::Pipe, CarryError> {
-    relay::carry(channels.to(2).unwrap(), open, WITHIN).await
+async fn proxy(channels: &Channels, open: &RelayOpen) -> Result<relay::Pipe, RelayOpenError> {
+    relay::proxy_session(channels.to(2).unwrap(), open, WITHIN).await
 }
 
 async fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
@@ -186,9 +187,9 @@ async fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
 }
 
 #[tokio::test]
-async fn a_session_is_carried_both_ways_to_its_end() {
+async fn a_session_is_proxied_in_both_directions_until_it_ends() {
     let (channels, _served) = pair().await;
-    let mut pipe = carry(&channels, &Open { unread: "early ".into(), ..open("echo") }).await.unwrap();
+    let mut pipe = proxy(&channels, &RelayOpen { unread: "early ".into(), ..open("echo") }).await.unwrap();
     let long = vec![b'y'; 3_000_000];
     let (mut from, mut to) = tokio::io::split(&mut pipe);
     let sent = long.clone();
@@ -205,35 +206,35 @@ async fn a_session_is_carried_both_ways_to_its_end() {
     );
     assert!(got.starts_with(b"s-1 via 1\nearly y"));
     assert_eq!(got.len(), b"s-1 via 1\nearly ".len() + long.len());
-    assert_eq!(pipe.fate(), Fate::Ended);
+    assert_eq!(pipe.status(), PipeStatus::Ended);
 }
 
 #[tokio::test]
-async fn a_reader_that_does_not_read_stops_the_writer_and_nobody_else() {
+async fn a_stalled_reader_blocks_only_its_own_session() {
     let (channels, served) = pair().await;
     let mut slow = Vec::new();
     for _ in 0..100 {
-        slow.push(carry(&channels, &open("talker")).await.unwrap());
+        slow.push(proxy(&channels, &open("talker")).await.unwrap());
     }
     let most = 100 * relay::WINDOW;
     eventually("a full window", || served.owner.written.load(Ordering::SeqCst) >= most - 100 * 8192).await;
     tokio::time::sleep(Duration::from_millis(100)).await;
     assert!(served.owner.written.load(Ordering::SeqCst) <= most);
-    let mut other = carry(&channels, &open("echo")).await.unwrap();
+    let mut other = proxy(&channels, &open("echo")).await.unwrap();
     let mut line = vec![0; b"s-1 via 1\n".len()];
     tokio::time::timeout(WITHIN, other.read_exact(&mut line)).await.unwrap().unwrap();
     // A stalled session continues where it stopped.
     let mut got = Vec::new();
     slow[0].read_to_end(&mut got).await.unwrap();
-    assert_eq!((got.len(), slow[0].fate()), (1024 * 8192, Fate::Ended));
+    assert_eq!((got.len(), slow[0].status()), (1024 * 8192, PipeStatus::Ended));
 }
 
 #[tokio::test]
-async fn a_session_that_moves_on_takes_along_every_byte_that_was_sent_and_no_other() {
+async fn a_moved_session_includes_exactly_its_unread_bytes() {
     // (L-CN3)
     let (channels, _served) = pair().await;
     let resumed = Login::Resumed { blob: "packed elsewhere".into() };
-    let mut pipe = carry(&channels, &Open { login: resumed, ..open("leaver") }).await.unwrap();
+    let mut pipe = proxy(&channels, &RelayOpen { login: resumed, ..open("leaver") }).await.unwrap();
     let (mut from, mut to) = tokio::io::split(&mut pipe);
     let sending = async {
         let mut sent = 0;
@@ -252,15 +253,17 @@ async fn a_session_that_moves_on_takes_along_every_byte_that_was_sent_and_no_oth
     };
     let (sent, got) = tokio::join!(sending, reading);
     assert_eq!(got, b"last words");
-    let Fate::Moved(Moved { blob, unread }) = pipe.fate() else { panic!("{:?}", pipe.fate()) };
+    let PipeStatus::Moved(MovedSession { blob, unread }) = pipe.status() else {
+        panic!("{:?}", pipe.status())
+    };
     assert_eq!((&blob[..], unread.len() + 10), (&b"packed"[..], sent));
     assert!(unread.iter().all(|byte| *byte == b'z'));
 }
 
 #[tokio::test]
-async fn an_edge_that_was_paused_goes_on_where_it_stopped() {
+async fn a_paused_edge_resumes_without_losing_data() {
     let (channels, _served) = pair().await;
-    let mut pipe = carry(&channels, &open("stayer")).await.unwrap();
+    let mut pipe = proxy(&channels, &open("stayer")).await.unwrap();
     let (mut from, mut to) = tokio::io::split(&mut pipe);
     let sent = vec![b'w'; 1_000_000];
     let (_, got) = tokio::join!(
@@ -278,23 +281,23 @@ async fn an_edge_that_was_paused_goes_on_where_it_stopped() {
 }
 
 #[tokio::test]
-async fn an_end_that_was_not_said_is_a_break() {
+async fn a_stream_that_stops_without_an_end_frame_is_broken() {
     let (channels, _served) = pair().await;
-    let mut pipe = carry(&channels, &open("dier")).await.unwrap();
+    let mut pipe = proxy(&channels, &open("dier")).await.unwrap();
     assert_eq!(pipe.read(&mut [0; 10]).await.unwrap(), 0);
-    assert!(matches!(pipe.fate(), Fate::Broken(_)), "{:?}", pipe.fate());
-    eventually("an error to the writer", || pipe.fate() != Fate::Open).await;
+    assert!(matches!(pipe.status(), PipeStatus::Broken(_)), "{:?}", pipe.status());
+    eventually("an error to the writer", || pipe.status() != PipeStatus::Open).await;
     assert!(pipe.write_all(&vec![0; relay::WINDOW * 2]).await.is_err());
 }
 
 #[tokio::test]
-async fn an_edge_can_wish_for_the_end() {
+async fn an_edge_can_request_the_end_of_a_session() {
     let (channels, served) = pair().await;
-    let mut pipe = carry(&channels, &open("wisher")).await.unwrap();
-    pipe.wish_end(EndWish::Kicked);
+    let mut pipe = proxy(&channels, &open("wisher")).await.unwrap();
+    pipe.request_end(RelayEndRequest::Kicked);
     assert_eq!(pipe.read(&mut [0; 10]).await.unwrap(), 0);
-    assert_eq!(pipe.fate(), Fate::Ended);
-    assert_eq!(*served.owner.wishes.lock().unwrap(), [EndWish::Kicked]);
+    assert_eq!(pipe.status(), PipeStatus::Ended);
+    assert_eq!(*served.owner.wishes.lock().unwrap(), [RelayEndRequest::Kicked]);
 }
 
 #[tokio::test]
@@ -305,10 +308,10 @@ async fn an_owner_that_declines_says_why() {
         ("many", Declined::TooManySessions),
         ("broken", Declined::Unavailable("no disk".into())),
     ] {
-        assert_eq!(carry(&channels, &open(user)).await.err(), Some(CarryError::Declined(why)));
+        assert_eq!(proxy(&channels, &open(user)).await.err(), Some(RelayOpenError::Declined(why)));
     }
-    let garbled = Open { login: Login::Imap { tag: "a b\r\n".into() }, ..open("echo") };
-    assert!(matches!(carry(&channels, &garbled).await.err(), Some(CarryError::Refused(_))));
+    let garbled = RelayOpen { login: Login::Imap { tag: "a b\r\n".into() }, ..open("echo") };
+    assert!(matches!(proxy(&channels, &garbled).await.err(), Some(RelayOpenError::Refused(_))));
 }
 
 fn envelope(users: &[&str]) -> Envelope {
@@ -337,7 +340,7 @@ fn envelope(users: &[&str]) -> Envelope {
 }
 
 #[tokio::test]
-async fn a_delivery_has_one_outcome_a_recipient() {
+async fn a_delivery_has_one_outcome_per_recipient() {
     let (channels, served) = pair().await;
     let sent = envelope(&["ada", "full", "moved"]);
     let outcomes = relay::deliver(channels.to(2).unwrap(), &sent, WITHIN).await.unwrap();
@@ -348,7 +351,7 @@ async fn a_delivery_has_one_outcome_a_recipient() {
 }
 
 #[tokio::test]
-async fn a_message_from_nobody_is_told_from_one_whose_edge_does_not_name_the_sender() {
+async fn a_null_sender_is_distinguished_from_an_absent_one() {
     let (channels, served) = pair().await;
     let sent = [None, Some(String::new())].map(|sender| Envelope { sender, ..envelope(&["ada"]) });
     for envelope in &sent {
@@ -358,7 +361,7 @@ async fn a_message_from_nobody_is_told_from_one_whose_edge_does_not_name_the_sen
 }
 
 #[tokio::test]
-async fn a_delivery_that_found_no_node_was_not_stored() {
+async fn a_delivery_to_an_unreachable_node_is_not_stored() {
     let (channels, _served) = pair().await;
     channels.set_address(2, "127.0.0.1:1".into());
     let gone = relay::deliver(channels.to(2).unwrap(), &envelope(&["ada"]), WITHIN).await;
@@ -366,7 +369,7 @@ async fn a_delivery_that_found_no_node_was_not_stored() {
 }
 
 #[tokio::test]
-async fn a_message_has_the_name_of_a_spool_file_and_no_path() {
+async fn an_invalid_spool_file_name_is_refused() {
     let (channels, served) = pair().await;
     for name in ["", "../1/5f-1", "/etc/passwd", "a.b", &"f".repeat(65)] {
         let mut sent = envelope(&["ada"]);
@@ -380,18 +383,18 @@ async fn a_message_has_the_name_of_a_spool_file_and_no_path() {
 #[tokio::test]
 async fn a_node_that_is_gone_is_unreachable_and_one_that_dies_breaks_its_sessions() {
     let (channels, served) = pair().await;
-    let mut pipe = carry(&channels, &open("echo")).await.unwrap();
+    let mut pipe = proxy(&channels, &open("echo")).await.unwrap();
     let mut line = vec![0; b"s-1 via 1\n".len()];
     pipe.read_exact(&mut line).await.unwrap();
     channels.set_address(2, "127.0.0.1:1".into());
-    let gone = carry(&channels, &open("echo")).await.err();
-    assert!(matches!(gone, Some(CarryError::Unreachable(_))), "{gone:?}");
+    let gone = proxy(&channels, &open("echo")).await.err();
+    assert!(matches!(gone, Some(RelayOpenError::Unreachable(_))), "{gone:?}");
     drop(served.stop);
 }
 
 /// The silent listeners stand for hosts that are powered off or hung.
 #[tokio::test]
-async fn a_site_is_reached_though_most_of_its_nodes_say_nothing() {
+async fn a_site_is_reached_although_most_of_its_nodes_are_unresponsive() {
     let ca = pki::make_ca().unwrap();
     let mut silent = Vec::new();
     for _ in 0..6 {
@@ -399,8 +402,9 @@ async fn a_site_is_reached_though_most_of_its_nodes_say_nothing() {
     }
     let served = serve(tls(&ca, "a", 2)).await;
     let addresses = silent.iter().map(|listener| listener.local_addr().unwrap()).chain([served.address]);
-    let site = peer::any_of(tls(&ca, "a", 1), "a", addresses.map(|address| address.to_string()).collect());
-    let carried = relay::carry(site, &open("echo"), WITHIN).await;
+    let site =
+        peer::site_channel(tls(&ca, "a", 1), "a", addresses.map(|address| address.to_string()).collect());
+    let carried = relay::proxy_session(site, &open("echo"), WITHIN).await;
     assert_eq!(carried.err().map(|error| error.to_string()), None);
 }
 
@@ -410,10 +414,10 @@ async fn dial(dialler: NodeTls, wanted: u8) -> (Option<String>, Vec<String>) {
     dial_with(&ca, dialler, wanted).await
 }
 
-async fn dial_with(ca: &Pair, dialler: NodeTls, wanted: u8) -> (Option<String>, Vec<String>) {
+async fn dial_with(ca: &CertificateAndKey, dialler: NodeTls, wanted: u8) -> (Option<String>, Vec<String>) {
     let served = serve(tls(ca, "a", 2)).await;
     let channels = Channels::new(dialler, "a", [(wanted, served.address.to_string())]);
-    let carried = relay::carry(channels.to(wanted).unwrap(), &open("echo"), WITHIN).await;
+    let carried = relay::proxy_session(channels.to(wanted).unwrap(), &open("echo"), WITHIN).await;
     let said = carried.err().map(|error| error.to_string());
     if said.is_some() {
         eventually("a refusal", || !served.refused.lock().unwrap().is_empty()).await;
@@ -431,7 +435,7 @@ async fn a_node_of_another_ca_is_refused_by_both_sides() {
 }
 
 #[tokio::test]
-async fn whoever_dials_one_node_refuses_another() {
+async fn the_dialler_refuses_an_unexpected_node() {
     let ca = pki::make_ca().unwrap();
     let (said, _) = dial_with(&ca, tls(&ca, "a", 1), 3).await;
     let said = said.unwrap();
@@ -450,7 +454,7 @@ async fn a_node_of_another_site_is_refused_though_the_ca_is_the_same() {
 }
 
 #[tokio::test]
-async fn a_certificate_that_is_not_ours_does_not_start() {
+async fn a_mismatched_certificate_is_rejected_at_startup() {
     let ca = pki::make_ca().unwrap();
     let pair = pki::issue(&ca, &identity("a", 3), &[]).unwrap();
     let pems = Pems { ca: &ca.certificate, certificate: &pair.certificate, key: &pair.key };

@@ -13,7 +13,7 @@ mod search;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Mark, Violation, mark};
+use super::{HistoryEntryId, Violation, entry_id};
 use crate::history::lock::LockOp;
 use crate::history::{Entry, Outcome};
 
@@ -22,7 +22,7 @@ pub fn check(history: &[Entry<LockOp>]) -> Vec<Violation> {
     let buckets: BTreeSet<usize> = history.iter().map(|entry| entry.account).collect();
     let each = buckets.into_iter().flat_map(|bucket| {
         let entries: Vec<&Entry<LockOp>> = history.iter().filter(|entry| entry.account == bucket).collect();
-        let mut wrong = plainly(&entries);
+        let mut wrong = check_simple_rules(&entries);
         if wrong.is_empty() {
             wrong.extend(search::unexplained(&entries));
         }
@@ -33,23 +33,23 @@ pub fn check(history: &[Entry<LockOp>]) -> Vec<Violation> {
 
 /// An acknowledged grant or witness, with its epoch and time interval.
 #[derive(Clone, Copy)]
-struct Told {
+struct EpochOp {
     begun_us: u64,
     told_us: u64,
     epoch: u64,
-    mark: Mark,
+    mark: HistoryEntryId,
 }
 
-type Wrong = Vec<(String, Vec<Mark>)>;
+type LockViolations = Vec<(String, Vec<HistoryEntryId>)>;
 
-fn plainly(entries: &[&Entry<LockOp>]) -> Wrong {
-    let mut wrong = Wrong::new();
-    let mut sessions: BTreeMap<u64, (u64, Mark)> = BTreeMap::new();
+fn check_simple_rules(entries: &[&Entry<LockOp>]) -> LockViolations {
+    let mut wrong = LockViolations::new();
+    let mut sessions: BTreeMap<u64, (u64, HistoryEntryId)> = BTreeMap::new();
     let (mut grants, mut accepted) = (Vec::new(), Vec::new());
     let mut subkeys: BTreeMap<u8, Subkey> = BTreeMap::new();
     for entry in entries.iter().filter(|entry| entry.outcome == Outcome::Ok) {
-        let mark = mark(entry);
-        let told = |epoch| Told { begun_us: entry.begun_us, told_us: entry.told_us, epoch, mark };
+        let mark = entry_id(entry);
+        let told = |epoch| EpochOp { begun_us: entry.begun_us, told_us: entry.told_us, epoch, mark };
         match &entry.op {
             LockOp::Grant { session, epoch } => {
                 let first = *sessions.entry(*epoch).or_insert((*session, mark));
@@ -74,18 +74,18 @@ fn plainly(entries: &[&Entry<LockOp>]) -> Wrong {
     }
     wrong.extend(after_a_higher_grant(&mut grants.clone(), &grants, "granted"));
     wrong.extend(after_a_higher_grant(&mut grants, &accepted, "a witness was accepted"));
-    wrong.extend(subkeys.into_iter().flat_map(|(name, subkey)| subkey.backwards(name)));
+    wrong.extend(subkeys.into_iter().flat_map(|(name, subkey)| subkey.regressions(name)));
     wrong
 }
 
 /// Reports each operation in `later` that began after a grant of a higher epoch was acknowledged.
-fn after_a_higher_grant(grants: &mut [Told], later: &[Told], what: &str) -> Wrong {
+fn after_a_higher_grant(grants: &mut [EpochOp], later: &[EpochOp], what: &str) -> LockViolations {
     grants.sort_by_key(|grant| grant.told_us);
-    let mut later: Vec<Told> = later.to_vec();
+    let mut later: Vec<EpochOp> = later.to_vec();
     later.sort_by_key(|told| told.begun_us);
     let mut grants = grants.iter().peekable();
-    let mut highest: Option<&Told> = None;
-    let mut wrong = Wrong::new();
+    let mut highest: Option<&EpochOp> = None;
+    let mut wrong = LockViolations::new();
     for told in &later {
         while let Some(grant) = grants.next_if(|grant| grant.told_us < told.begun_us) {
             if highest.is_none_or(|before| before.epoch < grant.epoch) {
@@ -103,17 +103,17 @@ fn after_a_higher_grant(grants: &mut [Told], later: &[Told], what: &str) -> Wron
 /// The counters of one subkey: lower bounds by completion time, and reads by start time.
 #[derive(Default)]
 struct Subkey {
-    bounds: Vec<(u64, u64, Mark)>,
-    reads: Vec<(u64, u64, Mark)>,
+    bounds: Vec<(u64, u64, HistoryEntryId)>,
+    reads: Vec<(u64, u64, HistoryEntryId)>,
 }
 
 impl Subkey {
-    fn backwards(mut self, name: u8) -> Wrong {
+    fn regressions(mut self, name: u8) -> LockViolations {
         self.bounds.sort_unstable();
         self.reads.sort_unstable();
         let mut bounds = self.bounds.into_iter().peekable();
-        let mut highest: Option<(u64, Mark)> = None;
-        let mut wrong = Wrong::new();
+        let mut highest: Option<(u64, HistoryEntryId)> = None;
+        let mut wrong = LockViolations::new();
         for (begun_us, counter, mark) in self.reads {
             while let Some((_, bound, at)) = bounds.next_if(|(told_us, ..)| *told_us < begun_us) {
                 if highest.is_none_or(|(before, _)| before < bound) {

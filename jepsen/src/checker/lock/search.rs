@@ -10,17 +10,17 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
-use super::super::{Mark, mark};
+use super::super::{HistoryEntryId, entry_id};
 use crate::history::lock::{LockOp, Witness};
 use crate::history::{Entry, NEVER, Outcome};
 
 /// With more states than this, the search stops and reports the history as undecided.
 const STATES_MAX: usize = 50_000;
 /// Maximum number of states listed in a violation.
-const SHOWN: usize = 3;
+const STATES_SHOWN_MAX: usize = 3;
 
 /// Placeholder for the session of an unanswered grant.
-const SOMEBODY: u64 = 0;
+const UNKNOWN_SESSION: u64 = 0;
 
 /// A possible state of one bucket's register.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -37,7 +37,7 @@ impl State {
         let mut after = self.clone();
         match op {
             LockOp::Grant { session, epoch } => {
-                let theirs = [Some(*session), Some(SOMEBODY)].contains(&self.session);
+                let theirs = [Some(*session), Some(UNKNOWN_SESSION)].contains(&self.session);
                 let has_it = self.epoch == *epoch && theirs;
                 if !has_it && self.epoch >= *epoch {
                     return None;
@@ -73,14 +73,14 @@ impl State {
 
 /// A state, with the in-flight operations that have already taken effect in it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-struct Possible {
+struct Linearization {
     state: State,
     happened: BTreeSet<usize>,
 }
 
 /// The operations in flight, as indexes into the history.
 #[derive(Default)]
-struct UnderWay {
+struct InFlightOps {
     /// Operations that get a response later in the history.
     answered: BTreeSet<usize>,
     /// Operations that never get a response.
@@ -88,7 +88,7 @@ struct UnderWay {
 }
 
 /// Returns the first response that no order of operations explains.
-pub(super) fn unexplained(entries: &[&Entry<LockOp>]) -> Option<(String, Vec<Mark>)> {
+pub(super) fn unexplained(entries: &[&Entry<LockOp>]) -> Option<(String, Vec<HistoryEntryId>)> {
     let unanswered = match unanswered_grants(entries) {
         Ok(unanswered) => unanswered,
         Err(wrong) => return Some(wrong),
@@ -101,7 +101,9 @@ pub(super) fn unexplained(entries: &[&Entry<LockOp>]) -> Option<(String, Vec<Mar
 ///
 /// If a client used an epoch that no grant returned, an unanswered grant must have created it before that
 /// first use.
-fn unanswered_grants(entries: &[&Entry<LockOp>]) -> Result<Vec<Entry<LockOp>>, (String, Vec<Mark>)> {
+fn unanswered_grants(
+    entries: &[&Entry<LockOp>],
+) -> Result<Vec<Entry<LockOp>>, (String, Vec<HistoryEntryId>)> {
     let mut granted: BTreeMap<u64, u64> = BTreeMap::new();
     let mut used: BTreeMap<u64, &Entry<LockOp>> = BTreeMap::new();
     let mut unanswered: Vec<u64> = Vec::new();
@@ -131,9 +133,9 @@ fn unanswered_grants(entries: &[&Entry<LockOp>]) -> Result<Vec<Entry<LockOp>>, (
             if granted.contains_key(&epoch) {
                 continue;
             }
-            return Err((format!("epoch {epoch} was used but never granted"), vec![mark(first)]));
+            return Err((format!("epoch {epoch} was used but never granted"), vec![entry_id(first)]));
         };
-        let op = LockOp::Grant { session: SOMEBODY, epoch };
+        let op = LockOp::Grant { session: UNKNOWN_SESSION, epoch };
         let (client, account) = (first.client, first.account);
         let (told_us, outcome) = (first.begun_us, Outcome::Ok);
         found.push(Entry { client, account, begun_us, told_us, outcome, op });
@@ -141,9 +143,9 @@ fn unanswered_grants(entries: &[&Entry<LockOp>]) -> Result<Vec<Entry<LockOp>>, (
     Ok(found)
 }
 
-fn search(entries: &[&Entry<LockOp>]) -> Option<(String, Vec<Mark>)> {
+fn search(entries: &[&Entry<LockOp>]) -> Option<(String, Vec<HistoryEntryId>)> {
     let mut events = Vec::new();
-    for (place, entry) in entries.iter().enumerate().filter(|(_, entry)| matters(entry)) {
+    for (place, entry) in entries.iter().enumerate().filter(|(_, entry)| is_relevant(entry)) {
         events.push((entry.begun_us, false, place));
         if entry.outcome == Outcome::Ok && entry.told_us != NEVER {
             events.push((entry.told_us, true, place));
@@ -151,8 +153,8 @@ fn search(entries: &[&Entry<LockOp>]) -> Option<(String, Vec<Mark>)> {
     }
     // Within one microsecond, invocations sort first, because the operations may have overlapped.
     events.sort_unstable();
-    let mut states = HashSet::from([Possible { state: State::default(), happened: BTreeSet::new() }]);
-    let mut under_way = UnderWay::default();
+    let mut states = HashSet::from([Linearization { state: State::default(), happened: BTreeSet::new() }]);
+    let mut under_way = InFlightOps::default();
     for (_, answered, place) in events {
         let entry = *entries.get(place)?;
         if !answered {
@@ -169,14 +171,14 @@ fn search(entries: &[&Entry<LockOp>]) -> Option<(String, Vec<Mark>)> {
             Some(states) => states,
             None => {
                 let what = format!("undecided: more than {STATES_MAX} orders are possible at {:?}", entry.op);
-                return Some((what, vec![mark(entry)]));
+                return Some((what, vec![entry_id(entry)]));
             }
         };
         under_way.answered.remove(&place);
         if states.is_empty() {
-            return Some(told(entry, &before, entries, &under_way));
+            return Some(describe_violation(entry, &before, entries, &under_way));
         }
-        forget(&mut under_way, &states, entries);
+        prune_expired(&mut under_way, &states, entries);
     }
     None
 }
@@ -186,7 +188,7 @@ fn search(entries: &[&Entry<LockOp>]) -> Option<(String, Vec<Mark>)> {
 /// A refusal constrains nothing, because a session may expire at any time. An unanswered operation matters
 /// only if it can change what other clients see. Unanswered grants that did so are added by
 /// [`unanswered_grants`].
-fn matters(entry: &Entry<LockOp>) -> bool {
+fn is_relevant(entry: &Entry<LockOp>) -> bool {
     match (&entry.op, entry.outcome) {
         (LockOp::Nemesis(_), _) | (_, Outcome::Fail) => false,
         (_, Outcome::Ok) => true,
@@ -197,16 +199,16 @@ fn matters(entry: &Entry<LockOp>) -> bool {
 
 /// Returns all states in which the operation at `place` has taken effect, or `None` if there are too many.
 fn explain(
-    states: HashSet<Possible>,
+    states: HashSet<Linearization>,
     place: usize,
     entries: &[&Entry<LockOp>],
-    under_way: &UnderWay,
-) -> Option<HashSet<Possible>> {
+    under_way: &InFlightOps,
+) -> Option<HashSet<Linearization>> {
     let mut explained = HashSet::new();
     let mut seen = HashSet::new();
-    let mut next: Vec<Possible> = states.into_iter().collect();
+    let mut next: Vec<Linearization> = states.into_iter().collect();
     while let Some(mut possible) = next.pop() {
-        read_at_once(&mut possible, entries, under_way);
+        apply_matching_reads(&mut possible, entries, under_way);
         if !seen.insert(possible.clone()) {
             continue;
         }
@@ -224,13 +226,13 @@ fn explain(
             if let Some(state) = op_at(other).and_then(|op| possible.state.after(op)) {
                 let mut happened = possible.happened.clone();
                 happened.insert(*other);
-                next.push(Possible { state, happened });
+                next.push(Linearization { state, happened });
             }
         }
         for other in &under_way.unknown {
             let after = op_at(other).and_then(|op| possible.state.after(op));
             if let Some(state) = after.filter(|state| *state != possible.state) {
-                next.push(Possible { state, happened: possible.happened.clone() });
+                next.push(Linearization { state, happened: possible.happened.clone() });
             }
         }
     }
@@ -238,7 +240,7 @@ fn explain(
 }
 
 /// Applies each in-flight read that matches the state. Reads change nothing, so applying them early is safe.
-fn read_at_once(possible: &mut Possible, entries: &[&Entry<LockOp>], under_way: &UnderWay) {
+fn apply_matching_reads(possible: &mut Linearization, entries: &[&Entry<LockOp>], under_way: &InFlightOps) {
     for place in &under_way.answered {
         let Some(entry) = entries.get(*place) else { continue };
         if matches!(entry.op, LockOp::Read { .. }) && possible.state.after(&entry.op).is_some() {
@@ -248,7 +250,7 @@ fn read_at_once(possible: &mut Possible, entries: &[&Entry<LockOp>], under_way: 
 }
 
 /// Drops unanswered operations whose epoch has ended in every state, since they can no longer take effect.
-fn forget(under_way: &mut UnderWay, states: &HashSet<Possible>, entries: &[&Entry<LockOp>]) {
+fn prune_expired(under_way: &mut InFlightOps, states: &HashSet<Linearization>, entries: &[&Entry<LockOp>]) {
     let lowest = states.iter().map(|possible| possible.state.epoch).min().unwrap_or(0);
     under_way.unknown.retain(|place| match entries.get(*place).map(|entry| &entry.op) {
         Some(LockOp::Witness { epoch, .. } | LockOp::Release { epoch }) => *epoch >= lowest,
@@ -256,25 +258,25 @@ fn forget(under_way: &mut UnderWay, states: &HashSet<Possible>, entries: &[&Entr
     });
 }
 
-fn told(
+fn describe_violation(
     entry: &Entry<LockOp>,
-    states: &HashSet<Possible>,
+    states: &HashSet<Linearization>,
     entries: &[&Entry<LockOp>],
-    under_way: &UnderWay,
-) -> (String, Vec<Mark>) {
+    under_way: &InFlightOps,
+) -> (String, Vec<HistoryEntryId>) {
     let mut shown: Vec<String> = states
         .iter()
         .map(|possible| format!("{:?}", possible.state))
         .collect::<BTreeSet<_>>()
         .into_iter()
         .collect();
-    shown.truncate(SHOWN);
+    shown.truncate(STATES_SHOWN_MAX);
     let what = format!(
         "no order explains {:?}; before it the register may have been {}",
         entry.op,
         shown.join(" or ")
     );
     let meanwhile =
-        under_way.answered.iter().filter_map(|place| entries.get(*place).map(|entry| mark(entry)));
-    (what, std::iter::once(mark(entry)).chain(meanwhile).collect())
+        under_way.answered.iter().filter_map(|place| entries.get(*place).map(|entry| entry_id(entry)));
+    (what, std::iter::once(entry_id(entry)).chain(meanwhile).collect())
 }

@@ -35,16 +35,16 @@ fn sequence(steps: Vec<(Outcome, LockOp)>) -> Vec<Entry<LockOp>> {
     (1..).zip(steps).map(entry).collect()
 }
 
-fn wrong(history: &[Entry<LockOp>]) -> Vec<String> {
+fn violations(history: &[Entry<LockOp>]) -> Vec<String> {
     check(history).into_iter().map(|Violation { what, .. }| what).collect()
 }
 
-fn in_turn(steps: Vec<(Outcome, LockOp)>) -> Vec<String> {
-    wrong(&sequence(steps))
+fn check_sequence(steps: Vec<(Outcome, LockOp)>) -> Vec<String> {
+    violations(&sequence(steps))
 }
 
-fn caught(steps: Vec<(Outcome, LockOp)>, by: &str) {
-    let wrong = in_turn(steps);
+fn assert_caught(steps: Vec<(Outcome, LockOp)>, by: &str) {
+    let wrong = check_sequence(steps);
     assert!(wrong.iter().any(|what| what.contains(by)), "{wrong:?}");
 }
 
@@ -64,14 +64,14 @@ fn good_histories_pass() {
         (OK, witness(2, 2)),
         (OK, read(Some((2, 2)))),
     ];
-    assert_eq!(in_turn(steps), Vec::<String>::new());
+    assert_eq!(check_sequence(steps), Vec::<String>::new());
 }
 
 #[test]
-fn a_witness_without_an_answer_may_have_been_accepted_or_not_or_come_later() {
+fn an_unanswered_witness_may_apply_at_once_late_or_never() {
     for found in [Some((1, 1)), Some((1, 2))] {
         let steps = vec![(OK, grant(1, 1)), (OK, witness(1, 1)), (INFO, witness(1, 2)), (OK, read(found))];
-        assert_eq!(in_turn(steps), Vec::<String>::new());
+        assert_eq!(check_sequence(steps), Vec::<String>::new());
     }
     let late = vec![
         (OK, grant(1, 1)),
@@ -81,7 +81,7 @@ fn a_witness_without_an_answer_may_have_been_accepted_or_not_or_come_later() {
         (OK, grant(2, 2)),
         (OK, read(Some((1, 2)))),
     ];
-    assert_eq!(in_turn(late), Vec::<String>::new());
+    assert_eq!(check_sequence(late), Vec::<String>::new());
 }
 
 #[test]
@@ -93,23 +93,23 @@ fn a_witness_that_comes_after_a_grant_is_caught() {
         (OK, read(None)),
         (OK, read(Some((1, 2)))),
     ];
-    caught(steps, "no order explains Read");
+    assert_caught(steps, "no order explains Read");
 }
 
 #[test]
-fn what_is_under_way_at_once_may_happen_in_any_order() {
+fn concurrent_operations_may_apply_in_any_order() {
     let mut history =
         sequence(vec![(OK, grant(1, 1)), (OK, witness(1, 1)), (OK, grant(2, 2)), (OK, witness(2, 3))]);
     // The old owner's witness overlaps the grant to the new owner.
     history[1].told_us = history[2].told_us;
-    assert_eq!(wrong(&history), Vec::<String>::new());
+    assert_eq!(violations(&history), Vec::<String>::new());
     let mut history = sequence(vec![(OK, grant(1, 1)), (OK, witness(1, 2)), (OK, witness(1, 1))]);
     history[1].told_us = history[2].told_us;
-    assert_eq!(wrong(&history), Vec::<String>::new());
+    assert_eq!(violations(&history), Vec::<String>::new());
 }
 
 #[test]
-fn a_grant_without_an_answer_may_have_been_granted_and_others_told_of_it() {
+fn an_unanswered_grant_may_take_effect() {
     let learnt = vec![
         (OK, grant(1, 1)),
         (OK, witness(1, 1)),
@@ -119,36 +119,36 @@ fn a_grant_without_an_answer_may_have_been_granted_and_others_told_of_it() {
         (OK, grant(2, 3)),
         (OK, witness(3, 3)),
     ];
-    assert_eq!(in_turn(learnt), Vec::<String>::new());
+    assert_eq!(check_sequence(learnt), Vec::<String>::new());
     let back = vec![(OK, grant(1, 1)), (INFO, grant(0, 0)), (OK, witness(2, 1)), (OK, witness(1, 2))];
-    caught(back, "no order explains Witness");
+    assert_caught(back, "no order explains Witness");
 }
 
 #[test]
 fn an_epoch_that_nobody_was_granted_is_caught() {
-    caught(vec![(OK, grant(1, 1)), (OK, witness(2, 1))], "epoch 2 was used but never granted");
+    assert_caught(vec![(OK, grant(1, 1)), (OK, witness(2, 1))], "epoch 2 was used but never granted");
 }
 
 #[test]
-fn who_had_lost_a_bucket_before_gives_nothing_back() {
+fn a_release_under_an_old_epoch_has_no_effect() {
     let steps =
         vec![(OK, grant(1, 1)), (OK, grant(2, 2)), (OK, LockOp::Release { epoch: 1 }), (OK, witness(2, 1))];
-    assert_eq!(in_turn(steps), Vec::<String>::new());
+    assert_eq!(check_sequence(steps), Vec::<String>::new());
 }
 
 #[test]
-fn an_epoch_of_two_sessions_is_caught() {
-    caught(vec![(OK, grant(1, 1)), (OK, grant(2, 1))], "epoch 1 was granted to sessions 1 and 2");
+fn an_epoch_granted_to_two_sessions_is_caught() {
+    assert_caught(vec![(OK, grant(1, 1)), (OK, grant(2, 1))], "epoch 1 was granted to sessions 1 and 2");
 }
 
 #[test]
 fn an_epoch_that_falls_is_caught() {
-    caught(vec![(OK, grant(1, 2)), (OK, grant(2, 1))], "under epoch 1 granted, after epoch 2");
+    assert_caught(vec![(OK, grant(1, 2)), (OK, grant(2, 1))], "under epoch 1 granted, after epoch 2");
 }
 
 #[test]
-fn a_witness_of_a_deposed_owner_is_caught() {
-    caught(
+fn a_witness_from_a_fenced_owner_is_caught() {
+    assert_caught(
         vec![(OK, grant(1, 1)), (OK, grant(2, 2)), (OK, witness(1, 1))],
         "under epoch 1 a witness was accepted, after epoch 2 was granted",
     );
@@ -173,14 +173,14 @@ fn witnesses_of_two_epochs_that_overlap_are_caught() {
     for entry in &mut history[1..5] {
         entry.begun_us = 20;
     }
-    let wrong = wrong(&history);
+    let wrong = violations(&history);
     assert_eq!(wrong.len(), 1, "{wrong:?}");
     assert!(wrong[0].contains("no order explains"), "{wrong:?}");
 }
 
 #[test]
 fn a_witness_after_its_owner_released_is_caught() {
-    caught(
+    assert_caught(
         vec![(OK, grant(1, 1)), (OK, LockOp::Release { epoch: 1 }), (OK, witness(1, 1))],
         "no order explains Witness",
     );
@@ -188,24 +188,27 @@ fn a_witness_after_its_owner_released_is_caught() {
 
 #[test]
 fn a_counter_that_goes_back_is_caught() {
-    caught(vec![(OK, grant(1, 1)), (OK, witness(1, 2)), (OK, witness(1, 1))], "no order explains Witness");
+    assert_caught(
+        vec![(OK, grant(1, 1)), (OK, witness(1, 2)), (OK, witness(1, 1))],
+        "no order explains Witness",
+    );
     let lost = vec![(OK, grant(1, 1)), (OK, witness(1, 2)), (OK, read(None))];
-    caught(lost, "counter 2 was known, and then 0 read");
+    assert_caught(lost, "counter 2 was known, and then 0 read");
 }
 
 #[test]
 fn a_value_that_nobody_witnessed_is_caught() {
     let other = LockOp::Read { subkey: 0, found: Some(Witness { epoch: 1, counter: 2, value: 9 }) };
-    caught(vec![(OK, grant(1, 1)), (OK, witness(1, 2)), (OK, other)], "no order explains Read");
+    assert_caught(vec![(OK, grant(1, 1)), (OK, witness(1, 2)), (OK, other)], "no order explains Read");
     let refused = vec![(OK, grant(1, 1)), (FAIL, witness(1, 2)), (OK, read(Some((1, 2))))];
-    caught(refused, "no order explains Read");
+    assert_caught(refused, "no order explains Read");
 }
 
 #[test]
 fn buckets_are_not_mixed_up() {
     let mut history = sequence(vec![(OK, grant(1, 2)), (OK, grant(2, 1))]);
     history[1].account = 6;
-    assert_eq!(wrong(&history), Vec::<String>::new());
+    assert_eq!(violations(&history), Vec::<String>::new());
 }
 
 #[test]
@@ -232,6 +235,6 @@ fn a_long_history_with_many_unknowns_is_decided_quickly() {
         entry.begun_us = entry.begun_us.saturating_sub(20).max(1);
     }
     let begun = std::time::Instant::now();
-    assert_eq!(wrong(&history), Vec::<String>::new());
+    assert_eq!(violations(&history), Vec::<String>::new());
     testkit::time_limit("checking a long lock history", begun.elapsed(), std::time::Duration::from_secs(20));
 }

@@ -12,11 +12,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::sync::atomic::Ordering;
 
-use super::{Arena, PATIENCE_IN_THE_END, Worker, locked};
+use super::{FINAL_READ_TIMEOUT, SiteClients, Worker, locked};
 use crate::client::imap::{Imap, Reply};
 use crate::client::imap_value::{Fetched, Value};
 use crate::client::{Failure, Result};
-use crate::history::{Op, Outcome, Place};
+use crate::history::{Op, Outcome, UidLocation};
 use crate::server::user;
 use crate::workload::kill::message::token_of;
 
@@ -24,7 +24,7 @@ const HEADER: &str = "(UID FLAGS BODY.PEEK[HEADER.FIELDS (X-Token)])";
 
 /// A client's cached copy of an INBOX.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Kept {
+pub(super) struct InboxCache {
     uidvalidity: u32,
     modseq: u64,
     messages: BTreeMap<u32, Message>,
@@ -38,9 +38,9 @@ struct Message {
     flags: BTreeSet<String>,
 }
 
-impl Kept {
+impl InboxCache {
     /// Selects INBOX and updates the cache. Returns the UIDs and tokens of the messages that it had to fetch.
-    fn renew(&mut self, imap: &mut Imap) -> Result<Vec<(u32, String)>> {
+    fn resync(&mut self, imap: &mut Imap) -> Result<Vec<(u32, String)>> {
         imap.command("ENABLE QRESYNC")?;
         let since = (self.uidvalidity > 0).then_some((self.uidvalidity, self.modseq));
         let (selected, reply) = imap.select_since("INBOX", since)?;
@@ -50,11 +50,11 @@ impl Kept {
         }
         self.modseq =
             selected.modseq.ok_or_else(|| Failure::Broken("SELECT without HIGHESTMODSEQ".to_owned()))?;
-        let new = if is_same { self.hear(reply)? } else { vec!["1:*".to_owned()] };
+        let new = if is_same { self.apply_changes(reply)? } else { vec!["1:*".to_owned()] };
         let mut fetched = Vec::new();
         if selected.exists > 0 && !new.is_empty() {
             let reply = imap.command(&format!("UID FETCH {} {HEADER}", new.join(",")))?;
-            self.forget(&reply)?;
+            self.apply_vanished(&reply)?;
             for one in reply.fetched() {
                 let (Some(uid), Some(token)) = (one.uid(), one.body().and_then(token_of)) else { continue };
                 let message = Message { token: token.clone(), flags: flags(&one) };
@@ -66,8 +66,8 @@ impl Kept {
     }
 
     /// Applies flag changes and expunges. Returns the UIDs that are not cached yet.
-    fn hear(&mut self, reply: Reply) -> Result<Vec<String>> {
-        self.forget(&reply)?;
+    fn apply_changes(&mut self, reply: Reply) -> Result<Vec<String>> {
+        self.apply_vanished(&reply)?;
         let mut new = Vec::new();
         for one in reply.fetched() {
             let uid =
@@ -80,8 +80,8 @@ impl Kept {
         Ok(new)
     }
 
-    fn forget(&mut self, reply: &Reply) -> Result<()> {
-        for gone in reply.others("VANISHED") {
+    fn apply_vanished(&mut self, reply: &Reply) -> Result<()> {
+        for gone in reply.responses("VANISHED") {
             let set = gone.last().and_then(Value::bytes).and_then(uids);
             let set = set.ok_or_else(|| Failure::Broken(format!("VANISHED {gone:?}")))?;
             self.messages.retain(|uid, _| !set.iter().any(|range| range.contains(uid)));
@@ -90,7 +90,7 @@ impl Kept {
     }
 
     /// Describes the first difference between the cache and a full fetch, if any.
-    fn differs(&self, imap: &mut Imap) -> Result<Option<String>> {
+    fn first_difference(&self, imap: &mut Imap) -> Result<Option<String>> {
         let mut shown = BTreeMap::new();
         for one in imap.uid_fetch("1:*", "(UID FLAGS)")? {
             shown.insert(one.uid().unwrap_or_default(), flags(&one));
@@ -131,20 +131,20 @@ fn uids(set: &[u8]) -> Option<Vec<RangeInclusive<u32>>> {
 
 impl Worker<'_> {
     /// Resyncs one of this client's caches against a random node.
-    pub(super) fn renew(&mut self) -> Result<()> {
-        let (node, account, patience) = (self.node(), self.account(), self.patience());
+    pub(super) fn resync_cache(&mut self) -> Result<()> {
+        let (node, account, patience) = (self.pick_node(), self.pick_account(), self.pick_timeout());
         let key = (self.client, account);
         let mut kept = locked(&self.arena.kept).get(&key).cloned().unwrap_or_default();
         let mut imap = node.imap(account, patience)?;
         let begun = self.arena.recorder.now_us();
-        let fetched = kept.renew(&mut imap)?;
-        self.arena.lasts(account, kept.uidvalidity);
+        let fetched = kept.resync(&mut imap)?;
+        self.arena.check_uidvalidity(account, kept.uidvalidity);
         for (uid, token) in fetched {
             if !kept.fetched.insert(token.clone()) {
                 self.arena.fetched_again.fetch_add(1, Ordering::AcqRel);
             }
-            let place = Place { mailbox: "INBOX".to_owned(), uidvalidity: kept.uidvalidity, uid };
-            self.told(account, begun, Outcome::Ok, Op::Met { token, place });
+            let place = UidLocation { mailbox: "INBOX".to_owned(), uidvalidity: kept.uidvalidity, uid };
+            self.record(account, begun, Outcome::Ok, Op::Met { token, place });
         }
         locked(&self.arena.kept).insert(key, kept);
         self.rest(50, 500);
@@ -152,18 +152,21 @@ impl Worker<'_> {
     }
 }
 
-fn keeper(client: u32, account: usize) -> String {
+fn client_label(client: u32, account: usize) -> String {
     format!("client {client} of {}", user(account))
 }
 
-impl Arena {
+impl SiteClients {
     /// Reports a violation if an INBOX has had more UIDVALIDITY values than there are sites. Each site may
     /// create the mailbox before first contact, but nothing else justifies invalidating caches.
-    fn lasts(&self, account: usize, uidvalidity: u32) {
+    fn check_uidvalidity(&self, account: usize, uidvalidity: u32) {
         let mut seen = locked(&self.uidvalidities);
         let seen = seen.entry(account).or_default();
         if seen.insert(uidvalidity) && seen.len() > usize::from(self.sites()) {
-            self.fault(format!("cache: the INBOX of {} has had UIDVALIDITY {seen:?}", user(account)));
+            self.report_violation(format!(
+                "cache: the INBOX of {} has had UIDVALIDITY {seen:?}",
+                user(account)
+            ));
         }
     }
 
@@ -172,7 +175,7 @@ impl Arena {
     }
 
     /// Checks that every cache resyncs correctly against every node. No other client may be active.
-    pub(in crate::site) fn judge_kept(&self) -> Vec<String> {
+    pub(in crate::site) fn check_caches(&self) -> Vec<String> {
         let all = locked(&self.kept);
         if all.is_empty() {
             return vec!["no Cache operation succeeded, so the run is inconclusive".to_owned()];
@@ -181,15 +184,14 @@ impl Arena {
         for ((client, account), kept) in &*all {
             for (doors, node) in self.doors.iter().zip(1..) {
                 let mut kept = kept.clone();
-                let differs = doors.imap(*account, PATIENCE_IN_THE_END).and_then(|mut imap| {
-                    kept.renew(&mut imap)?;
-                    kept.differs(&mut imap)
+                let differs = doors.imap(*account, FINAL_READ_TIMEOUT).and_then(|mut imap| {
+                    kept.resync(&mut imap)?;
+                    kept.first_difference(&mut imap)
                 });
                 let differs = differs.unwrap_or_else(|failure| Some(failure.to_string()));
-                wrong.extend(
-                    differs
-                        .map(|what| format!("cache: {} at node {node}: {what}", keeper(*client, *account))),
-                );
+                wrong.extend(differs.map(|what| {
+                    format!("cache: {} at node {node}: {what}", client_label(*client, *account))
+                }));
             }
         }
         wrong
@@ -201,7 +203,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sets_of_uids_are_read_as_the_grammar_has_them() {
+    fn uid_sets_are_parsed() {
         assert_eq!(uids(b"1:3,7,9:8"), Some(vec![1..=3, 7..=7, 8..=9]));
         assert_eq!(uids(b"1:*"), None);
     }

@@ -3,23 +3,23 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::{Arena, Worker, locked};
+use super::{SiteClients, Worker, locked};
 use crate::client::imap::Imap;
 use crate::client::imap_value::{Kind, Untagged};
 use crate::client::{Failure, Result};
-use crate::history::{Idling, Op, Outcome};
+use crate::history::{IdleSessionEvent, Op, Outcome};
 use crate::wait;
 use crate::workload::kill::message::token_of;
 
 /// A node that does not respond within this time is considered unreachable.
-const PATIENCE: Duration = Duration::from_secs(40);
+const TIMEOUT: Duration = Duration::from_secs(40);
 /// Interval between checks for the end of the run.
-const LOOK: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-impl Arena {
+impl SiteClients {
     /// Waits until every IDLE session has been notified of a new message since its account's time in
     /// `since_us`.
-    pub(in crate::site) fn wait_heard(&self, since_us: &BTreeMap<usize, u64>, patience: Duration) {
+    pub(in crate::site) fn wait_notified(&self, since_us: &BTreeMap<usize, u64>, patience: Duration) {
         let has_heard = |(account, heard_us): &(usize, u64)| {
             since_us.get(account).is_none_or(|since_us| heard_us >= since_us)
         };
@@ -29,7 +29,7 @@ impl Arena {
 }
 
 /// An IDLE session's view of its mailbox.
-struct Ear {
+struct IdleView {
     session: u64,
     account: usize,
     exists: u32,
@@ -38,41 +38,43 @@ struct Ear {
 }
 
 impl Worker<'_> {
-    pub(super) fn listen(&mut self) -> Result<()> {
-        let (node, account) = (self.node(), self.account());
-        let mut imap = node.imap(account, PATIENCE)?;
+    pub(super) fn run_idle_session(&mut self) -> Result<()> {
+        let (node, account) = (self.pick_node(), self.pick_account());
+        let mut imap = node.imap(account, TIMEOUT)?;
         imap.wire().keep_alive()?;
         let begun = self.arena.recorder.now_us();
         let selected = imap.select("INBOX")?;
-        let (session, exists, uidnext) = (self.arena.session(), selected.exists, selected.uidnext);
-        let mut ear = Ear { session, account, exists, named: exists };
-        self.heard(&ear, begun, Idling::Begins { exists, uidnext });
+        let (session, exists, uidnext) = (self.arena.next_session(), selected.exists, selected.uidnext);
+        let mut ear = IdleView { session, account, exists, named: exists };
+        self.record_idle_event(&ear, begun, IdleSessionEvent::Begins { exists, uidnext });
         locked(&self.arena.ears).insert(session, (account, begun));
-        let stayed = self.stay(&mut imap, &mut ear);
+        let stayed = self.idle_loop(&mut imap, &mut ear);
         locked(&self.arena.ears).remove(&session);
         let event = match &stayed {
             // A temporary refusal is allowed. The client then ends the session itself.
-            Ok(()) | Err(Failure::Refused(_)) => Idling::Left,
-            Err(failure @ (Failure::Lost(_) | Failure::Broken(_))) => Idling::Ended(failure.to_string()),
+            Ok(()) | Err(Failure::Refused(_)) => IdleSessionEvent::Left,
+            Err(failure @ (Failure::Lost(_) | Failure::Broken(_))) => {
+                IdleSessionEvent::Ended(failure.to_string())
+            }
         };
-        self.heard(&ear, self.arena.recorder.now_us(), event);
+        self.record_idle_event(&ear, self.arena.recorder.now_us(), event);
         stayed?;
         imap.logout()
     }
 
-    fn heard(&self, ear: &Ear, begun: u64, event: Idling) {
-        self.told(ear.account, begun, Outcome::Ok, Op::Idle { session: ear.session, event });
+    fn record_idle_event(&self, ear: &IdleView, begun: u64, event: IdleSessionEvent) {
+        self.record(ear.account, begun, Outcome::Ok, Op::Idle { session: ear.session, event });
     }
 
-    fn stay(&mut self, imap: &mut Imap, ear: &mut Ear) -> Result<()> {
+    fn idle_loop(&mut self, imap: &mut Imap, ear: &mut IdleView) -> Result<()> {
         loop {
             let tag = imap.idle()?;
             // Wait a random number of polls after a notification, so that some fetches cover several
             // messages.
             let mut gathers = None;
-            while self.arena.working() && gathers != Some(0) {
-                if let Some(news) = imap.idle_hear_within(LOOK)? {
-                    self.news(ear, news)?;
+            while self.arena.is_running() && gathers != Some(0) {
+                if let Some(news) = imap.idle_next_within(POLL_INTERVAL)? {
+                    self.handle_untagged(ear, news)?;
                 } else if let Some(left) = &mut gathers {
                     *left -= 1;
                 }
@@ -80,16 +82,16 @@ impl Worker<'_> {
                     gathers = Some(self.dice.between(1, 20));
                 }
             }
-            let over = !self.arena.working();
+            let over = !self.arena.is_running();
             for news in imap.idle_end(&tag)?.untagged {
-                self.news(ear, news)?;
+                self.handle_untagged(ear, news)?;
             }
             while ear.exists > ear.named {
                 let items = "(UID BODY.PEEK[HEADER.FIELDS (X-Token)])";
                 let reply = imap.command(&format!("FETCH {}:{} {items}", ear.named + 1, ear.exists))?;
                 let asked_to = ear.exists;
                 for news in reply.untagged {
-                    self.news(ear, news)?;
+                    self.handle_untagged(ear, news)?;
                 }
                 ear.named = asked_to.min(ear.exists);
             }
@@ -99,7 +101,7 @@ impl Worker<'_> {
         }
     }
 
-    fn news(&self, ear: &mut Ear, news: Untagged) -> Result<()> {
+    fn handle_untagged(&self, ear: &mut IdleView, news: Untagged) -> Result<()> {
         let at = self.arena.recorder.now_us();
         let event = match news {
             Untagged::Exists(exists) => {
@@ -107,21 +109,21 @@ impl Worker<'_> {
                     locked(&self.arena.ears).insert(ear.session, (ear.account, at));
                 }
                 ear.exists = exists;
-                Idling::Exists(exists)
+                IdleSessionEvent::Exists(exists)
             }
             Untagged::Expunge(number) => {
                 ear.exists = ear.exists.saturating_sub(1);
                 ear.named -= u32::from(number <= ear.named);
-                Idling::Expunge(number)
+                IdleSessionEvent::Expunge(number)
             }
             Untagged::Fetch(one) => match (one.uid(), one.body().and_then(token_of)) {
-                (Some(uid), Some(token)) => Idling::Named { number: one.number, uid, token },
-                (Some(_) | None, _) => Idling::Flags(one.number),
+                (Some(uid), Some(token)) => IdleSessionEvent::Named { number: one.number, uid, token },
+                (Some(_) | None, _) => IdleSessionEvent::Flags(one.number),
             },
             Untagged::Status(status) if status.kind == Kind::Bye => return Err(Failure::Lost(status.text)),
             Untagged::Status(_) | Untagged::Recent(_) | Untagged::Other(_) => return Ok(()),
         };
-        self.heard(ear, at, event);
+        self.record_idle_event(ear, at, event);
         Ok(())
     }
 }

@@ -6,24 +6,24 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 
-use super::{Scene, VICTIM};
+use super::{GarbageFixture, VICTIM};
 use crate::client::Failure;
 use crate::corpus;
-use crate::dice::Dice;
+use crate::dice::SeedRng;
 use crate::server::Kind;
 use crate::wait;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Finds an account's Maildir, which is either its home or a subdirectory.
-pub(super) fn maildir(scene: &Scene, account: usize) -> anyhow::Result<PathBuf> {
+pub(super) fn maildir(scene: &GarbageFixture, account: usize) -> anyhow::Result<PathBuf> {
     let home = scene.server.account_dir(account);
     let found = [home.join("Maildir"), home.clone()].into_iter().find(|dir| dir.join("cur").is_dir());
     found.with_context(|| format!("no Maildir in {}", home.display()))
 }
 
 /// The file of the victim's message number `number`.
-fn message_file(scene: &Scene, number: u64) -> anyhow::Result<PathBuf> {
+fn message_file(scene: &GarbageFixture, number: u64) -> anyhow::Result<PathBuf> {
     let dir = maildir(scene, VICTIM)?;
     let wanted = corpus::message(5, number).bytes;
     let lf = crate::strangers::with_lf(&wanted);
@@ -59,32 +59,32 @@ fn files(dir: &Path, wanted: &dyn Fn(&str) -> bool) -> anyhow::Result<Vec<PathBu
 /// Overwrites a file with random bytes in place, which preserves its owner and name.
 fn garble(path: &Path, seed: u64) -> anyhow::Result<()> {
     let length = fs::metadata(path)?.len();
-    let garbage = Dice::new(seed).bytes(usize::try_from(length)?.max(64));
+    let garbage = SeedRng::new(seed).bytes(usize::try_from(length)?.max(64));
     fs::write(path, garbage).with_context(|| path.display().to_string())
 }
 
-pub(super) fn message_removed(scene: &mut Scene) -> anyhow::Result<()> {
+pub(super) fn message_removed(scene: &mut GarbageFixture) -> anyhow::Result<()> {
     let mut imap = scene.server.imap(VICTIM)?;
     imap.select("INBOX")?;
     let gone = *scene.uids.get(1).context("no second message")?;
     fs::remove_file(message_file(scene, 1)?)?;
     // Now or after a rescan, the server must report the message as gone or unreadable instead of returning
     // data.
-    let told = wait::until(PATIENCE, || match imap.uid_fetch(&gone.to_string(), "(UID BODY.PEEK[])") {
+    let told = wait::until(TIMEOUT, || match imap.uid_fetch(&gone.to_string(), "(UID BODY.PEEK[])") {
         Ok(fetched) if fetched.iter().all(|one| one.body().is_none_or(<[u8]>::is_empty)) => Some(Ok(())),
         Ok(_) => None,
         Err(Failure::Refused(_) | Failure::Lost(_)) => Some(Ok(())),
         Err(failure) => Some(Err(failure)),
     });
     told.context("a removed message is still shown")??;
-    scene.all_but(&[gone])?;
+    scene.check_messages_except(&[gone])?;
     scene.server.deliver(VICTIM, b"Subject: next\r\n\r\nx\r\n")?;
     // The remaining messages were checked above. Skip the final check, which would expect the removed one.
     scene.uids.retain(|_| false);
     Ok(())
 }
 
-pub(super) fn message_garbled(scene: &mut Scene) -> anyhow::Result<()> {
+pub(super) fn message_garbled(scene: &mut GarbageFixture) -> anyhow::Result<()> {
     let hurt = *scene.uids.get(1).context("no second message")?;
     garble(&message_file(scene, 1)?, 1)?;
     for item in ["BODY.PEEK[]", "ENVELOPE", "BODYSTRUCTURE", "BODY.PEEK[TEXT]", "RFC822.SIZE"] {
@@ -93,13 +93,16 @@ pub(super) fn message_garbled(scene: &mut Scene) -> anyhow::Result<()> {
         let answer = imap.uid_fetch(&hurt.to_string(), &format!("(UID {item})"));
         ensure!(matches!(answer, Ok(_) | Err(Failure::Refused(_) | Failure::Lost(_))), "{item}: {answer:?}");
     }
-    scene.all_but(&[hurt])?;
+    scene.check_messages_except(&[hurt])?;
     scene.uids.retain(|_| false);
     Ok(())
 }
 
 /// Kills the server, changes files of the victim's account, and starts it again.
-fn while_down(scene: &mut Scene, change: impl FnOnce(&Scene) -> anyhow::Result<usize>) -> anyhow::Result<()> {
+fn while_down(
+    scene: &mut GarbageFixture,
+    change: impl FnOnce(&GarbageFixture) -> anyhow::Result<usize>,
+) -> anyhow::Result<()> {
     scene.server.kill();
     let changed = change(scene)?;
     if changed == 0 {
@@ -107,7 +110,7 @@ fn while_down(scene: &mut Scene, change: impl FnOnce(&Scene) -> anyhow::Result<u
         bail!("there was nothing to garble among {here:?}");
     }
     scene.server.restart()?;
-    scene.nothing_is_lost()?;
+    scene.check_messages()?;
     scene.server.deliver(VICTIM, b"Subject: after\r\n\r\nx\r\n")?;
     let mut imap = scene.server.imap(VICTIM)?;
     let selected = imap.select("INBOX")?;
@@ -116,7 +119,7 @@ fn while_down(scene: &mut Scene, change: impl FnOnce(&Scene) -> anyhow::Result<u
     Ok(())
 }
 
-fn own_files(scene: &Scene, wanted: &dyn Fn(&str) -> bool) -> anyhow::Result<Vec<PathBuf>> {
+fn index_files(scene: &GarbageFixture, wanted: &dyn Fn(&str) -> bool) -> anyhow::Result<Vec<PathBuf>> {
     match scene.server.kind() {
         Kind::Roost => files(&scene.server.account_dir(VICTIM).join(".roost"), wanted),
         Kind::Dovecot => files(&scene.server.account_dir(VICTIM), &|name| {
@@ -126,15 +129,15 @@ fn own_files(scene: &Scene, wanted: &dyn Fn(&str) -> bool) -> anyhow::Result<Vec
 }
 
 /// Corrupts the checkpoints and caches, which the server can rebuild from the journal and the message files.
-pub(super) fn index_garbled(scene: &mut Scene) -> anyhow::Result<()> {
+pub(super) fn index_garbled(scene: &mut GarbageFixture) -> anyhow::Result<()> {
     // A clean stop closes the account, which writes a checkpoint.
     scene.server.stop()?;
     scene.server.restart()?;
-    scene.nothing_is_lost()?;
+    scene.check_messages()?;
     scene.server.stop()?;
     while_down(scene, |scene| {
         let index = |name: &str| !is_journal(name);
-        let found = own_files(scene, &index)?;
+        let found = index_files(scene, &index)?;
         for (path, seed) in found.iter().zip(0..) {
             garble(path, seed)?;
         }
@@ -143,14 +146,14 @@ pub(super) fn index_garbled(scene: &mut Scene) -> anyhow::Result<()> {
 }
 
 /// Appends random bytes after the last acknowledged journal record, as a torn write would.
-pub(super) fn journal_tail_garbled(scene: &mut Scene) -> anyhow::Result<()> {
+pub(super) fn journal_tail_garbled(scene: &mut GarbageFixture) -> anyhow::Result<()> {
     while_down(scene, |scene| {
-        let found = own_files(scene, &is_journal)?;
+        let found = index_files(scene, &is_journal)?;
         let newest = found.iter().max().into_iter();
         let mut changed = 0;
         for path in newest {
             let mut bytes = fs::read(path)?;
-            bytes.extend_from_slice(&Dice::new(9).bytes(777));
+            bytes.extend_from_slice(&SeedRng::new(9).bytes(777));
             fs::write(path, bytes)?;
             changed += 1;
         }
@@ -158,13 +161,13 @@ pub(super) fn journal_tail_garbled(scene: &mut Scene) -> anyhow::Result<()> {
     })
 }
 
-pub(super) fn uidlist_garbled(scene: &mut Scene) -> anyhow::Result<()> {
+pub(super) fn uidlist_garbled(scene: &mut GarbageFixture) -> anyhow::Result<()> {
     let is_list = |name: &str| name == "dovecot-uidlist";
     if files(&scene.server.account_dir(VICTIM), &is_list)?.is_empty() {
         // Roost may not have written this file. One left by another program must not confuse it.
         let path = maildir(scene, VICTIM)?.join("dovecot-uidlist");
         fs::write(&path, "3 V1 N1\n")?;
-        scene.server.own(&path)?;
+        scene.server.chown(&path)?;
     }
     if scene.server.kind() == Kind::Dovecot {
         // Dovecot assigns new UIDs and a new UIDVALIDITY in this case.

@@ -22,10 +22,10 @@ pub(super) const VICTIM: usize = 0;
 const NEIGHBOUR: usize = 1;
 const MESSAGES: u64 = 3;
 /// The longest acceptable response time for the neighbour. It is generous, for slow build machines.
-const NOTICED: Duration = Duration::from_secs(15);
+const NEIGHBOUR_LATENCY_MAX: Duration = Duration::from_secs(15);
 
 /// The server and test data of one case.
-pub struct Scene {
+pub struct GarbageFixture {
     pub server: Server,
     /// UIDs of the victim's acknowledged messages.
     pub uids: Vec<u32>,
@@ -42,28 +42,33 @@ pub enum Verdict {
 pub struct Case {
     pub name: &'static str,
     prepare: fn(&mut Setup) -> anyhow::Result<Option<String>>,
-    run: fn(&mut Scene) -> anyhow::Result<()>,
+    run: fn(&mut GarbageFixture) -> anyhow::Result<()>,
     /// True if the case restarts the server. The neighbour then reads only afterwards.
     restarts: bool,
 }
 
-const fn plain(name: &'static str, run: fn(&mut Scene) -> anyhow::Result<()>) -> Case {
+const fn plain(name: &'static str, run: fn(&mut GarbageFixture) -> anyhow::Result<()>) -> Case {
     Case { name, prepare: |_| Ok(None), run, restarts: false }
 }
 
-const fn restarting(name: &'static str, run: fn(&mut Scene) -> anyhow::Result<()>) -> Case {
+const fn restarting(name: &'static str, run: fn(&mut GarbageFixture) -> anyhow::Result<()>) -> Case {
     Case { name, prepare: |_| Ok(None), run, restarts: true }
 }
 
 /// Skips a case on Dovecot, because it tests a Roost-specific guarantee.
-fn only_ours(setup: &mut Setup) -> anyhow::Result<Option<String>> {
+fn roost_only(setup: &mut Setup) -> anyhow::Result<Option<String>> {
     Ok((setup.kind == Kind::Dovecot).then(|| "Dovecot does not make this guarantee".to_owned()))
 }
 
 pub const CASES: &[Case] = &[
     plain("malformed-commands", protocol::malformed_commands),
     plain("endless-lines", protocol::endless_lines),
-    Case { name: "oversize-literals", prepare: only_ours, run: protocol::oversize_literals, restarts: false },
+    Case {
+        name: "oversize-literals",
+        prepare: roost_only,
+        run: protocol::oversize_literals,
+        restarts: false,
+    },
     plain("nuls", protocol::nuls),
     plain("deep-parentheses", protocol::deep_parentheses),
     plain("bad-names", protocol::bad_names),
@@ -81,7 +86,7 @@ pub const CASES: &[Case] = &[
     plain("unwritable-directory", resources::unwritable_directory),
     Case {
         name: "stepped-clock",
-        prepare: resources::own_clock,
+        prepare: resources::fake_clock,
         run: resources::stepped_clock,
         restarts: false,
     },
@@ -90,7 +95,7 @@ pub const CASES: &[Case] = &[
     restarting("index-garbled", damage::index_garbled),
     Case {
         name: "journal-tail-garbled",
-        prepare: only_ours,
+        prepare: roost_only,
         run: damage::journal_tail_garbled,
         restarts: true,
     },
@@ -108,16 +113,16 @@ pub fn run(case: &Case, mut setup: Setup) -> anyhow::Result<Verdict> {
         return Ok(Verdict::Skipped(why));
     }
     let server = Server::start(setup)?;
-    let mut scene = Scene { server, uids: Vec::new() };
-    let outcome = scene.play(case);
+    let mut scene = GarbageFixture { server, uids: Vec::new() };
+    let outcome = scene.run_case(case);
     let tail = || format!("case {}; the server's log ends:\n{}", case.name, scene.server.log_tail());
     let outcome = outcome.with_context(tail);
     resources::clean_up(&scene);
     outcome.map(|()| Verdict::Passed)
 }
 
-impl Scene {
-    fn play(&mut self, case: &Case) -> anyhow::Result<()> {
+impl GarbageFixture {
+    fn run_case(&mut self, case: &Case) -> anyhow::Result<()> {
         for account in [VICTIM, NEIGHBOUR] {
             let mut imap = self.server.imap(account)?;
             for number in 0..MESSAGES {
@@ -133,36 +138,37 @@ impl Scene {
         if case.restarts {
             (case.run)(self)?;
         } else {
-            self.beside_neighbour(case)?;
+            self.run_with_neighbour(case)?;
             ensure!(self.server.pid() == pid, "the server was restarted");
         }
         self.server.alive()?;
-        self.nothing_is_lost()?;
-        look(self.server.ports(), NEIGHBOUR).context("the neighbour cannot read mail after the case")?;
+        self.check_messages()?;
+        read_inbox(self.server.ports(), NEIGHBOUR)
+            .context("the neighbour cannot read mail after the case")?;
         Ok(())
     }
 
-    fn beside_neighbour(&mut self, case: &Case) -> anyhow::Result<()> {
+    fn run_with_neighbour(&mut self, case: &Case) -> anyhow::Result<()> {
         let (ports, stopping) = (self.server.ports(), AtomicBool::new(false));
         std::thread::scope(|scope| {
-            let neighbour = scope.spawn(|| live_on(ports, &stopping));
+            let neighbour = scope.spawn(|| run_neighbour(ports, &stopping));
             let outcome = (case.run)(self);
             stopping.store(true, Ordering::Release);
             let Ok(noticed) = neighbour.join() else { bail!("the neighbour's thread panicked") };
             outcome?;
             let slowest = noticed.context("the neighbour's session failed during the case")?;
-            testkit::time_limit("another user's slowest answer", slowest, NOTICED);
+            testkit::time_limit("another user's slowest answer", slowest, NEIGHBOUR_LATENCY_MAX);
             Ok(())
         })
     }
 
     /// Checks that the victim's messages still have their UIDs and contents.
-    pub fn nothing_is_lost(&self) -> anyhow::Result<()> {
-        self.all_but(&[])
+    pub fn check_messages(&self) -> anyhow::Result<()> {
+        self.check_messages_except(&[])
     }
 
     /// Checks the victim's messages, except those that the case destroyed.
-    pub fn all_but(&self, destroyed: &[u32]) -> anyhow::Result<()> {
+    pub fn check_messages_except(&self, destroyed: &[u32]) -> anyhow::Result<()> {
         let mut imap = self.server.imap(VICTIM)?;
         imap.select("INBOX")?;
         for (uid, number) in self.uids.iter().zip(0..).filter(|(uid, _)| !destroyed.contains(uid)) {
@@ -177,7 +183,7 @@ impl Scene {
 }
 
 /// Reads the neighbour's mail until `stopping` is set. Returns the duration of the slowest iteration.
-fn live_on(ports: Ports, stopping: &AtomicBool) -> anyhow::Result<Duration> {
+fn run_neighbour(ports: Ports, stopping: &AtomicBool) -> anyhow::Result<Duration> {
     let mut slowest = Duration::ZERO;
     let mut imap = ports.imap(NEIGHBOUR)?;
     imap.select("INBOX")?;
@@ -186,7 +192,7 @@ fn live_on(ports: Ports, stopping: &AtomicBool) -> anyhow::Result<Duration> {
         let fetched = imap.uid_fetch("1:*", "(UID FLAGS BODY.PEEK[])")?;
         ensure!(fetched.len() as u64 == MESSAGES, "{} messages instead of {MESSAGES}", fetched.len());
         imap.command("NOOP")?;
-        look(ports, NEIGHBOUR)?;
+        read_inbox(ports, NEIGHBOUR)?;
         slowest = slowest.max(begun.elapsed());
     }
     imap.logout()?;
@@ -194,7 +200,7 @@ fn live_on(ports: Ports, stopping: &AtomicBool) -> anyhow::Result<Duration> {
 }
 
 /// Logs in, fetches all of INBOX and logs out.
-fn look(ports: Ports, account: usize) -> Result<()> {
+fn read_inbox(ports: Ports, account: usize) -> Result<()> {
     let mut imap = ports.imap(account)?;
     imap.select("INBOX")?;
     imap.uid_fetch("1:*", "(UID BODY.PEEK[])")?;

@@ -4,31 +4,36 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 
-use super::{Scene, VICTIM, login_line};
+use super::{GarbageFixture, VICTIM, login_line};
 use crate::client::imap::Imap;
-use crate::client::{Failure, Wire, shown};
+use crate::client::{Failure, Wire, printable_prefix};
 use crate::server::user;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 const MEBIBYTE: usize = 1 << 20;
 
 /// Sends a line and expects BAD, NO or BYE. Unless the response is BYE, the session must remain usable.
-fn refused(imap: &mut Imap, line: &[u8]) -> anyhow::Result<()> {
+fn expect_refusal(imap: &mut Imap, line: &[u8]) -> anyhow::Result<()> {
     imap.wire().send(&[line, b"\r\n"].concat())?;
     let answer = loop {
-        let answer = imap.wire().line().with_context(|| format!("no answer to {}", shown(line)))?;
+        let answer =
+            imap.wire().line().with_context(|| format!("no answer to {}", printable_prefix(line)))?;
         let word = String::from_utf8_lossy(&answer).into_owned();
         if !word.starts_with("* ") || word.starts_with("* BAD") || word.starts_with("* BYE") {
             break word;
         }
     };
     let second = answer.split(' ').nth(1).unwrap_or_default();
-    ensure!(matches!(second, "BAD" | "NO" | "BYE"), "{} was answered {answer}", shown(line));
-    ensure!(second == "BYE" || imap.command("NOOP").is_ok(), "the session ended after {}", shown(line));
+    ensure!(matches!(second, "BAD" | "NO" | "BYE"), "{} was answered {answer}", printable_prefix(line));
+    ensure!(
+        second == "BYE" || imap.command("NOOP").is_ok(),
+        "the session ended after {}",
+        printable_prefix(line)
+    );
     Ok(())
 }
 
-pub(super) fn malformed_commands(scene: &mut Scene) -> anyhow::Result<()> {
+pub(super) fn malformed_commands(scene: &mut GarbageFixture) -> anyhow::Result<()> {
     let lines: [&[u8]; 21] = [
         b"a",
         b"a ",
@@ -55,7 +60,7 @@ pub(super) fn malformed_commands(scene: &mut Scene) -> anyhow::Result<()> {
     for line in lines {
         let mut imap = scene.server.imap(VICTIM)?;
         imap.select("INBOX")?;
-        refused(&mut imap, line)?;
+        expect_refusal(&mut imap, line)?;
     }
     for line in ["", "RETR", "RETR 0", "RETR 99999999999999999999", "TOP 1", "DELE -1", "NONSENSE", "LIST x"]
     {
@@ -73,7 +78,7 @@ pub(super) fn malformed_commands(scene: &mut Scene) -> anyhow::Result<()> {
 }
 
 /// Sends 64 MiB without a line ending. The server may disconnect or discard the data, but must not buffer it.
-pub(super) fn endless_lines(scene: &mut Scene) -> anyhow::Result<()> {
+pub(super) fn endless_lines(scene: &mut GarbageFixture) -> anyhow::Result<()> {
     let ports = scene.server.ports();
     let flood = vec![b'x'; MEBIBYTE];
     let starts =
@@ -81,12 +86,12 @@ pub(super) fn endless_lines(scene: &mut Scene) -> anyhow::Result<()> {
     let pid = scene.server.pid().context("not started")?;
     let before = crate::server::resident_kib(pid)?;
     for (protocol, address, start) in starts {
-        let mut wire = Wire::connect(address, PATIENCE)?;
+        let mut wire = Wire::connect(address, TIMEOUT)?;
         wire.line()?;
         wire.send(start.as_bytes())?;
         let mut taken = 0;
         while taken < 64 * MEBIBYTE {
-            let sent = wire.send_while_taken(&flood);
+            let sent = wire.send_until_error(&flood);
             taken += sent;
             if sent < flood.len() {
                 break;
@@ -98,17 +103,17 @@ pub(super) fn endless_lines(scene: &mut Scene) -> anyhow::Result<()> {
     Ok(())
 }
 
-pub(super) fn oversize_literals(scene: &mut Scene) -> anyhow::Result<()> {
+pub(super) fn oversize_literals(scene: &mut GarbageFixture) -> anyhow::Result<()> {
     for line in
         ["a APPEND INBOX {99999999999}", "a APPEND INBOX {99999999999999999999999}", "a SELECT {50000000}"]
     {
-        refused(&mut scene.server.imap(VICTIM)?, line.as_bytes())?;
+        expect_refusal(&mut scene.server.imap(VICTIM)?, line.as_bytes())?;
     }
-    refused(&mut Imap::connect(scene.server.ports().imap, PATIENCE)?, b"a LOGIN {100000000}")?;
+    expect_refusal(&mut Imap::connect(scene.server.ports().imap, TIMEOUT)?, b"a LOGIN {100000000}")?;
     // For a non-synchronizing literal (RFC 7888 §4), the server may disconnect, or discard the data and
     // refuse.
     let mut imap = scene.server.imap(VICTIM)?;
-    imap.wire().set_patience(PATIENCE)?;
+    imap.wire().set_read_timeout(TIMEOUT)?;
     imap.wire().send(b"a APPEND INBOX {99999999999+}\r\n")?;
     let answer = imap.wire().line();
     let said = answer.map(|line| String::from_utf8_lossy(&line).into_owned());
@@ -124,9 +129,9 @@ pub(super) fn oversize_literals(scene: &mut Scene) -> anyhow::Result<()> {
     Ok(())
 }
 
-pub(super) fn nuls(scene: &mut Scene) -> anyhow::Result<()> {
+pub(super) fn nuls(scene: &mut GarbageFixture) -> anyhow::Result<()> {
     for line in [&b"a NOOP\0"[..], b"\0\0\0\0", b"a SELECT \"IN\0BOX\"", b"a SEARCH SUBJECT \"\0\""] {
-        refused(&mut scene.server.imap(VICTIM)?, line)?;
+        expect_refusal(&mut scene.server.imap(VICTIM)?, line)?;
     }
     // The server may refuse or store a message that contains NUL, but it must respond.
     let message = b"Subject: nul\r\n\r\na\0b\r\n";
@@ -147,7 +152,7 @@ pub(super) fn nuls(scene: &mut Scene) -> anyhow::Result<()> {
     Ok(())
 }
 
-pub(super) fn deep_parentheses(scene: &mut Scene) -> anyhow::Result<()> {
+pub(super) fn deep_parentheses(scene: &mut GarbageFixture) -> anyhow::Result<()> {
     let (open, close) = ("(".repeat(10_000), ")".repeat(10_000));
     let not = "NOT ".repeat(10_000);
     for line in [
@@ -159,7 +164,7 @@ pub(super) fn deep_parentheses(scene: &mut Scene) -> anyhow::Result<()> {
     ] {
         let mut imap = scene.server.imap(VICTIM)?;
         imap.select("INBOX")?;
-        refused(&mut imap, line.as_bytes())?;
+        expect_refusal(&mut imap, line.as_bytes())?;
     }
     // These queries are valid, so the server may either run them or enforce a limit.
     for line in [format!("SEARCH {open}ALL{close}"), format!("SEARCH {not}ALL")] {
@@ -171,7 +176,7 @@ pub(super) fn deep_parentheses(scene: &mut Scene) -> anyhow::Result<()> {
     Ok(())
 }
 
-pub(super) fn bad_names(scene: &mut Scene) -> anyhow::Result<()> {
+pub(super) fn bad_names(scene: &mut GarbageFixture) -> anyhow::Result<()> {
     let never = ["..", "../evil", "../../evil", "a/../../../evil", "/evil", "a/./b", "a/../b", "."];
     // Some formats accept some of these names, but the mailbox must stay inside the account.
     let broken = ["~/evil", "&", "&&", "&AAA-x&", "&2D0-", "a\u{1}b", "\u{fffd}", ""];
@@ -197,7 +202,11 @@ pub(super) fn bad_names(scene: &mut Scene) -> anyhow::Result<()> {
     for bytes in [&b"CREATE \"\xff\xfe\""[..], b"CREATE \"\xc3\""] {
         let tag = imap.send(bytes)?;
         let answer = imap.answer(&tag);
-        ensure!(matches!(answer, Err(Failure::Refused(_))), "{} was answered {answer:?}", shown(bytes));
+        ensure!(
+            matches!(answer, Err(Failure::Refused(_))),
+            "{} was answered {answer:?}",
+            printable_prefix(bytes)
+        );
     }
     let mut long = scene.server.imap(VICTIM)?;
     let answer = long.command(&format!("CREATE {}", "n".repeat(5000)));
@@ -220,7 +229,7 @@ pub(super) fn bad_names(scene: &mut Scene) -> anyhow::Result<()> {
     Ok(())
 }
 
-pub(super) fn many_recipients(scene: &mut Scene) -> anyhow::Result<()> {
+pub(super) fn many_recipients(scene: &mut GarbageFixture) -> anyhow::Result<()> {
     const COUNT: usize = 100_000;
     const BATCH: usize = 500;
     let mut lmtp = scene.server.lmtp()?;
@@ -248,7 +257,7 @@ pub(super) fn many_recipients(scene: &mut Scene) -> anyhow::Result<()> {
     Ok(())
 }
 
-pub(super) fn deep_mime(scene: &mut Scene) -> anyhow::Result<()> {
+pub(super) fn deep_mime(scene: &mut GarbageFixture) -> anyhow::Result<()> {
     const DEPTH: usize = 10_000;
     let mut multipart = b"Subject: deep\r\nMIME-Version: 1.0\r\n".to_vec();
     for level in 0..DEPTH {
@@ -274,7 +283,7 @@ pub(super) fn deep_mime(scene: &mut Scene) -> anyhow::Result<()> {
     Ok(())
 }
 
-pub(super) fn long_header(scene: &mut Scene) -> anyhow::Result<()> {
+pub(super) fn long_header(scene: &mut GarbageFixture) -> anyhow::Result<()> {
     let value = "v".repeat(10 * MEBIBYTE);
     let message = format!("Subject: {value}\r\nX-Short: yes\r\n\r\nbody\r\n").into_bytes();
     scene.server.deliver(VICTIM, &message)?;
@@ -290,7 +299,7 @@ pub(super) fn long_header(scene: &mut Scene) -> anyhow::Result<()> {
     let body = fetched.first().and_then(|one| one.body()).unwrap_or_default();
     ensure!(body.ends_with(&message), "changed");
     // Check that the server still responds to a login on a new connection.
-    let mut wire = Wire::connect(scene.server.ports().imap, PATIENCE)?;
+    let mut wire = Wire::connect(scene.server.ports().imap, TIMEOUT)?;
     wire.line()?;
     wire.send(login_line().as_bytes())?;
     wire.line()?;

@@ -9,23 +9,23 @@ use anyhow::{Context as _, ensure};
 use nix::mount::{MntFlags, MsFlags};
 
 use super::damage::maildir;
-use super::{Scene, VICTIM};
+use super::{GarbageFixture, VICTIM};
 use crate::client::{Failure, Wire};
-use crate::dice::Dice;
+use crate::dice::SeedRng;
 use crate::server::{Kind, Setup, open_files, resident_kib, unprivileged};
 use crate::strangers::run;
 use crate::wait;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// Enough space for the journal and some messages of 100 KiB.
 const DISK: &str = "size=6m";
 
-pub(super) fn half_open(scene: &mut Scene) -> anyhow::Result<()> {
+pub(super) fn half_open(scene: &mut GarbageFixture) -> anyhow::Result<()> {
     let ports = scene.server.ports();
     let mut open = Vec::new();
     for (address, half) in [(ports.imap, "a LOG"), (ports.pop3, "US"), (ports.lmtp, "LHL")] {
         for _ in 0..20 {
-            let mut wire = Wire::connect(address, PATIENCE)?;
+            let mut wire = Wire::connect(address, TIMEOUT)?;
             wire.line()?;
             wire.send(half.as_bytes())?;
             open.push(wire);
@@ -33,10 +33,13 @@ pub(super) fn half_open(scene: &mut Scene) -> anyhow::Result<()> {
     }
     // Other clients must still be able to connect and deliver.
     scene.server.deliver(VICTIM, b"Subject: beside\r\n\r\nx\r\n")?;
-    scene.nothing_is_lost()?;
+    scene.check_messages()?;
     for wire in &mut open {
         wire.half_close()?;
-        ensure!(wire.is_closed(), "the server kept the connection open after the client closed it mid-command");
+        ensure!(
+            wire.is_closed(),
+            "the server kept the connection open after the client closed it mid-command"
+        );
     }
     // A disconnect in the middle of a message must deliver nothing.
     let mut imap = scene.server.imap(VICTIM)?;
@@ -61,7 +64,7 @@ pub(super) fn short_stall(setup: &mut Setup) -> anyhow::Result<Option<String>> {
 }
 
 /// Requests a lot of data and reads none. The server must use bounded memory and then disconnect.
-pub(super) fn slow_reader(scene: &mut Scene) -> anyhow::Result<()> {
+pub(super) fn slow_reader(scene: &mut GarbageFixture) -> anyhow::Result<()> {
     const ROUNDS: usize = 200;
     const GROWN_KIB_MAX: u64 = 48 << 10;
     let pid = scene.server.pid().context("not started")?;
@@ -75,7 +78,7 @@ pub(super) fn slow_reader(scene: &mut Scene) -> anyhow::Result<()> {
     }
     // Track the server's peak memory growth until it disconnects.
     let mut most = 0;
-    let closed = wait::until(PATIENCE, || {
+    let closed = wait::until(TIMEOUT, || {
         most = most.max(resident_kib(pid).unwrap_or(0).saturating_sub(before));
         // A write to a closed socket causes a reset, so the next write fails.
         imap.send(b"NOOP").is_err().then_some(())
@@ -92,8 +95,8 @@ pub(super) fn small_disk(setup: &mut Setup) -> anyhow::Result<Option<String>> {
     let Some(owner) = unprivileged()? else {
         return Ok(Some("mounting a small disk requires root".to_owned()));
     };
-    let mut dice = Dice::new(u64::from(std::process::id()));
-    let path = std::env::temp_dir().join(format!("jepsen-disk-{:x}", dice.throw()));
+    let mut dice = SeedRng::new(u64::from(std::process::id()));
+    let path = std::env::temp_dir().join(format!("jepsen-disk-{:x}", dice.next_u64()));
     fs::create_dir_all(&path)?;
     let mounted = nix::mount::mount(Some("tmpfs"), &path, Some("tmpfs"), MsFlags::empty(), Some(DISK));
     if let Err(error) = mounted {
@@ -106,7 +109,7 @@ pub(super) fn small_disk(setup: &mut Setup) -> anyhow::Result<Option<String>> {
 }
 
 /// Unmounts and removes the tmpfs that `small_disk` created.
-pub(super) fn clean_up(scene: &Scene) {
+pub(super) fn clean_up(scene: &GarbageFixture) {
     if let Some(path) =
         scene.server.setup().mail_root.as_deref().filter(|path| path.starts_with(std::env::temp_dir()))
     {
@@ -115,7 +118,7 @@ pub(super) fn clean_up(scene: &Scene) {
     }
 }
 
-pub(super) fn full_disk(scene: &mut Scene) -> anyhow::Result<()> {
+pub(super) fn full_disk(scene: &mut GarbageFixture) -> anyhow::Result<()> {
     let ballast = scene.server.mail_root().join("ballast");
     fs::write(&ballast, vec![b'x'; 1 << 20])?;
     let body = "0123456789abcde\r\n".repeat(6000);
@@ -146,11 +149,11 @@ pub(super) fn full_disk(scene: &mut Scene) -> anyhow::Result<()> {
     }
     let answer = imap.append("INBOX", "", body.as_bytes());
     ensure!(matches!(answer, Err(Failure::Refused(_))), "APPEND to a full disk: {answer:?}");
-    scene.nothing_is_lost().context("reading while the disk is full")?;
+    scene.check_messages().context("reading while the disk is full")?;
     // Once space is free, the server must recover without a restart.
     fs::remove_file(&filler)?;
     fs::remove_file(&ballast)?;
-    let again = wait::until(PATIENCE, || scene.server.deliver(VICTIM, b"Subject: again\r\n\r\nx\r\n").ok());
+    let again = wait::until(TIMEOUT, || scene.server.deliver(VICTIM, b"Subject: again\r\n\r\nx\r\n").ok());
     ensure!(again.is_some(), "deliveries still fail after space was freed");
     scene.server.kill();
     scene.server.restart().context("after a full disk")?;
@@ -170,20 +173,23 @@ fn set_mode(dir: &Path, mode: u32) -> anyhow::Result<()> {
     Ok(())
 }
 
-pub(super) fn unwritable_directory(scene: &mut Scene) -> anyhow::Result<()> {
+pub(super) fn unwritable_directory(scene: &mut GarbageFixture) -> anyhow::Result<()> {
     let dir = maildir(scene, VICTIM)?;
     set_mode(&dir, 0o500)?;
     let verdict = scene.server.deliver(VICTIM, b"Subject: closed\r\n\r\nx\r\n");
-    let read = scene.nothing_is_lost();
+    let read = scene.check_messages();
     set_mode(&dir, 0o700)?;
     match verdict {
-        Err(Failure::Refused(why)) => ensure!(why.starts_with('4'), "an unwritable directory was reported as a permanent failure: {why}"),
+        Err(Failure::Refused(why)) => ensure!(
+            why.starts_with('4'),
+            "an unwritable directory was reported as a permanent failure: {why}"
+        ),
         Ok(()) | Err(Failure::Lost(_) | Failure::Broken(_)) => {
             ensure!(false, "a delivery to an unwritable directory was not refused: {verdict:?}");
         }
     }
     read.context("reading while the directory is unwritable")?;
-    let again = wait::until(PATIENCE, || scene.server.deliver(VICTIM, b"Subject: open\r\n\r\nx\r\n").ok());
+    let again = wait::until(TIMEOUT, || scene.server.deliver(VICTIM, b"Subject: open\r\n\r\nx\r\n").ok());
     ensure!(again.is_some(), "deliveries still fail after the directory became writable");
     Ok(())
 }
@@ -192,7 +198,7 @@ fn clock_file(setup: &Setup) -> Option<PathBuf> {
     setup.wrapper.iter().find_map(|word| word.strip_prefix("FAKETIME_TIMESTAMP_FILE=")).map(PathBuf::from)
 }
 
-pub(super) fn own_clock(setup: &mut Setup) -> anyhow::Result<Option<String>> {
+pub(super) fn fake_clock(setup: &mut Setup) -> anyhow::Result<Option<String>> {
     let places =
         ["/usr/lib/x86_64-linux-gnu/faketime", "/usr/lib/aarch64-linux-gnu/faketime", "/usr/lib/faketime"];
     let mut libraries = places.iter().map(|dir| Path::new(dir).join("libfaketimeMT.so.1"));
@@ -211,12 +217,12 @@ pub(super) fn own_clock(setup: &mut Setup) -> anyhow::Result<Option<String>> {
         // Only the wall clock can step.
         "FAKETIME_DONT_FAKE_MONOTONIC=1".to_owned(),
     ];
-    let works = run("env", &[&wrapper[1..], &["date".to_owned()]].concat(), PATIENCE)?.status.success();
+    let works = run("env", &[&wrapper[1..], &["date".to_owned()]].concat(), TIMEOUT)?.status.success();
     setup.wrapper = wrapper.to_vec();
     Ok((!works).then(|| "libfaketime does not work here".to_owned()))
 }
 
-pub(super) fn stepped_clock(scene: &mut Scene) -> anyhow::Result<()> {
+pub(super) fn stepped_clock(scene: &mut GarbageFixture) -> anyhow::Result<()> {
     let clock = clock_file(scene.server.setup()).context("no libfaketime timestamp file is configured")?;
     let mut imap = scene.server.imap(VICTIM)?;
     let mut uidnext = imap.select("INBOX")?.uidnext;

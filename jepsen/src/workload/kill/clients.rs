@@ -11,11 +11,11 @@ use std::thread::Scope;
 
 use super::ACCOUNTS;
 use super::message::{compose, token_of};
-use crate::client::imap::{Imap, Placed};
+use crate::client::imap::{Imap, UidPlusId};
 use crate::client::lmtp::Lmtp;
 use crate::client::{Failure, Result};
-use crate::dice::Dice;
-use crate::history::{MailboxView, Op, Outcome, Place, Recorder};
+use crate::dice::SeedRng;
+use crate::history::{MailboxView, Op, Outcome, Recorder, UidLocation};
 use crate::server::{Ports, user};
 
 /// Above this many messages in an account, clients expunge instead of moving, to keep rounds short.
@@ -32,14 +32,14 @@ struct Undelivered {
 
 /// State shared by all clients of a run.
 #[derive(Debug)]
-pub(super) struct Arena {
+pub(super) struct KillClients {
     pub(super) ports: Ports,
     pub(super) recorder: Recorder,
     pub(super) stopping: AtomicBool,
     /// If true, LMTP clients deliver some messages twice.
     repeating: bool,
     acknowledged: AtomicUsize,
-    places: Mutex<BTreeMap<(usize, String), Place>>,
+    places: Mutex<BTreeMap<(usize, String), UidLocation>>,
     undelivered: Mutex<Vec<Undelivered>>,
     faults: Mutex<Vec<String>>,
 }
@@ -48,7 +48,7 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl Arena {
+impl KillClients {
     pub(super) fn new(ports: Ports, repeating: bool, recorder: Recorder) -> Self {
         Self {
             ports,
@@ -89,7 +89,7 @@ impl Arena {
             (1, Work::Shift),
         ];
         for (client, (account, work)) in (1_u32..).zip(works) {
-            let dice = Dice::part(seed, (u64::from(round) << 8) + u64::from(client));
+            let dice = SeedRng::substream(seed, (u64::from(round) << 8) + u64::from(client));
             let mut worker = Worker { arena: self, client, account, round, dice, made: 0 };
             scope.spawn(move || {
                 if let Err(Failure::Broken(what)) = worker.work(work) {
@@ -100,13 +100,16 @@ impl Arena {
     }
 
     /// Replaces an account's known message locations with the result of a complete read.
-    pub(super) fn place_all(&self, account: usize, mailboxes: &[MailboxView]) {
+    pub(super) fn reset_locations(&self, account: usize, mailboxes: &[MailboxView]) {
         let mut places = locked(&self.places);
         places.retain(|(of, _), _| *of != account);
         for view in mailboxes {
             for seen in &view.messages {
                 let (mailbox, uidvalidity) = (view.mailbox.clone(), view.uidvalidity);
-                places.insert((account, seen.token.clone()), Place { mailbox, uidvalidity, uid: seen.uid });
+                places.insert(
+                    (account, seen.token.clone()),
+                    UidLocation { mailbox, uidvalidity, uid: seen.uid },
+                );
             }
         }
     }
@@ -143,14 +146,15 @@ impl Arena {
         };
         let mut unknown = Vec::new();
         let mut worst = Ok(());
-        let each = verdicts.unwrap_or_else(|failure| accounts.iter().map(|_| Err(again(&failure))).collect());
+        let each = verdicts
+            .unwrap_or_else(|failure| accounts.iter().map(|_| Err(clone_failure(&failure))).collect());
         for (account, verdict) in accounts.iter().zip(each) {
             let outcome = outcome_of(&verdict);
             if outcome == Outcome::Info {
                 unknown.push(*account);
             }
             let op = Op::Add { token: token.to_owned(), mailbox: "INBOX".to_owned(), placed: None };
-            self.told(client, *account, begun, outcome, op);
+            self.record(client, *account, begun, outcome, op);
             if matches!(verdict, Err(Failure::Lost(_) | Failure::Broken(_))) {
                 worst = verdict;
             }
@@ -161,15 +165,15 @@ impl Arena {
         worst
     }
 
-    fn told(&self, client: u32, account: usize, begun: u64, outcome: Outcome, op: Op) {
-        self.recorder.told(client, account, begun, outcome, op);
+    fn record(&self, client: u32, account: usize, begun: u64, outcome: Outcome, op: Op) {
+        self.recorder.record(client, account, begun, outcome, op);
         if outcome == Outcome::Ok {
             self.acknowledged.fetch_add(1, Ordering::AcqRel);
         }
     }
 }
 
-fn again(failure: &Failure) -> Failure {
+fn clone_failure(failure: &Failure) -> Failure {
     match failure {
         Failure::Refused(why) => Failure::Refused(why.clone()),
         Failure::Lost(why) => Failure::Lost(why.clone()),
@@ -203,16 +207,16 @@ enum Work {
 }
 
 struct Worker<'a> {
-    arena: &'a Arena,
+    arena: &'a KillClients,
     client: u32,
     account: usize,
     round: u32,
-    dice: Dice,
+    dice: SeedRng,
     made: u32,
 }
 
 /// An IMAP session that tracks its selected mailbox and the next UID to fetch.
-struct Eye {
+struct TrackingSession {
     imap: Imap,
     selected: Option<(String, u32)>,
     next: u32,
@@ -224,7 +228,7 @@ impl Worker<'_> {
             Work::Deliver => self.deliver(),
             Work::Append => self.append(),
             Work::Flag => self.flag(),
-            Work::Shift => self.shift(),
+            Work::Shift => self.move_and_expunge(),
         }
     }
 
@@ -238,7 +242,7 @@ impl Worker<'_> {
     }
 
     fn told(&self, begun: u64, outcome: Outcome, op: Op) {
-        self.arena.told(self.client, self.account, begun, outcome, op);
+        self.arena.record(self.client, self.account, begun, outcome, op);
     }
 
     fn deliver(&mut self) -> Result<()> {
@@ -284,11 +288,11 @@ impl Worker<'_> {
     }
 
     fn flag(&mut self) -> Result<()> {
-        let mut eye = self.eye()?;
+        let mut eye = self.open_session()?;
         while self.working() {
-            self.look(&mut eye)?;
+            self.fetch_new(&mut eye)?;
             let Some((token, place)) = self.any_message() else { continue };
-            if !self.turn_to(&mut eye, &place)? {
+            if !self.select_for(&mut eye, &place)? {
                 continue;
             }
             let flag = self.dice.pick(&FLAGS).copied().unwrap_or("\\Seen");
@@ -308,16 +312,16 @@ impl Worker<'_> {
         Ok(())
     }
 
-    fn shift(&mut self) -> Result<()> {
-        let mut eye = self.eye()?;
+    fn move_and_expunge(&mut self) -> Result<()> {
+        let mut eye = self.open_session()?;
         while self.working() {
-            self.look(&mut eye)?;
+            self.fetch_new(&mut eye)?;
             let count =
                 locked(&self.arena.places).keys().filter(|(account, _)| *account == self.account).count();
             let Some((token, place)) = self.any_message() else { continue };
             if self.dice.once_in(12) {
                 self.pop()?;
-            } else if !self.turn_to(&mut eye, &place)? {
+            } else if !self.select_for(&mut eye, &place)? {
                 continue;
             } else if count > MESSAGES_MAX || self.dice.once_in(4) {
                 self.expunge(&mut eye, token, &place)?;
@@ -328,7 +332,7 @@ impl Worker<'_> {
         Ok(())
     }
 
-    fn expunge(&mut self, eye: &mut Eye, token: String, place: &Place) -> Result<()> {
+    fn expunge(&mut self, eye: &mut TrackingSession, token: String, place: &UidLocation) -> Result<()> {
         let (uid, mailbox) = (place.uid, place.mailbox.clone());
         let marked = unless_refused(eye.imap.command(&format!("UID STORE {uid} +FLAGS (\\Deleted)")))?;
         // No FETCH response means that the UID does not exist. EXPUNGE would not reveal that.
@@ -343,7 +347,7 @@ impl Worker<'_> {
         unless_refused(verdict).map(drop)
     }
 
-    fn move_away(&mut self, eye: &mut Eye, token: String, from: &Place) -> Result<()> {
+    fn move_away(&mut self, eye: &mut TrackingSession, token: String, from: &UidLocation) -> Result<()> {
         let to = if from.mailbox == ARCHIVE { "INBOX" } else { ARCHIVE };
         let begun = self.arena.recorder.now_us();
         let verdict = eye.imap.uid_move(from.uid, to);
@@ -389,19 +393,19 @@ impl Worker<'_> {
         locked(&self.arena.places).remove(&(self.account, token.to_owned()));
     }
 
-    fn any_message(&mut self) -> Option<(String, Place)> {
+    fn any_message(&mut self) -> Option<(String, UidLocation)> {
         let places = locked(&self.arena.places);
         let ours: Vec<_> = places.iter().filter(|((account, _), _)| *account == self.account).collect();
         self.dice.pick(&ours).map(|((_, token), place)| (token.clone(), (*place).clone()))
     }
 
-    fn eye(&self) -> Result<Eye> {
+    fn open_session(&self) -> Result<TrackingSession> {
         let mut imap = self.arena.ports.imap(self.account)?;
         let _there_already = unless_refused(imap.command(&format!("CREATE {ARCHIVE}")))?;
-        Ok(Eye { imap, selected: None, next: 1 })
+        Ok(TrackingSession { imap, selected: None, next: 1 })
     }
 
-    fn select(&self, eye: &mut Eye, mailbox: &str) -> Result<()> {
+    fn select(&self, eye: &mut TrackingSession, mailbox: &str) -> Result<()> {
         let selected = eye.imap.select(mailbox)?;
         eye.selected = Some((mailbox.to_owned(), selected.uidvalidity));
         // Older messages are known from the last complete read, so fetch only the newest.
@@ -410,7 +414,7 @@ impl Worker<'_> {
     }
 
     /// Selects the message's mailbox if necessary. Returns whether its UIDVALIDITY still matches.
-    fn turn_to(&self, eye: &mut Eye, place: &Place) -> Result<bool> {
+    fn select_for(&self, eye: &mut TrackingSession, place: &UidLocation) -> Result<bool> {
         if eye.selected.as_ref().is_none_or(|(mailbox, _)| *mailbox != place.mailbox) {
             self.select(eye, &place.mailbox)?;
         }
@@ -418,7 +422,7 @@ impl Worker<'_> {
     }
 
     /// Fetches new messages and records their UIDs.
-    fn look(&self, eye: &mut Eye) -> Result<()> {
+    fn fetch_new(&self, eye: &mut TrackingSession) -> Result<()> {
         if eye.selected.is_none() {
             self.select(eye, "INBOX")?;
         }
@@ -430,15 +434,15 @@ impl Worker<'_> {
             let (Some(uid), Some(body)) = (one.uid(), one.body()) else { continue };
             let Some(token) = token_of(body).filter(|_| uid >= eye.next) else { continue };
             eye.next = uid + 1;
-            let place = Place { mailbox: mailbox.clone(), uidvalidity, uid };
+            let place = UidLocation { mailbox: mailbox.clone(), uidvalidity, uid };
             let op = Op::Met { token: token.clone(), place: place.clone() };
-            self.arena.recorder.told(self.client, self.account, begun, Outcome::Ok, op);
+            self.arena.recorder.record(self.client, self.account, begun, Outcome::Ok, op);
             locked(&self.arena.places).entry((self.account, token)).or_insert(place);
         }
         Ok(())
     }
 }
 
-fn place(mailbox: &str, placed: Option<Placed>) -> Option<Place> {
-    placed.map(|(uidvalidity, uid)| Place { mailbox: mailbox.to_owned(), uidvalidity, uid })
+fn place(mailbox: &str, placed: Option<UidPlusId>) -> Option<UidLocation> {
+    placed.map(|(uidvalidity, uid)| UidLocation { mailbox: mailbox.to_owned(), uidvalidity, uid })
 }

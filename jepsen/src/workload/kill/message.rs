@@ -1,11 +1,11 @@
 //! Test messages that contain a token and are derived from it, so that a reader can identify and verify them.
 
-use crate::dice::Dice;
+use crate::dice::SeedRng;
 
 /// Builds the message for a token. It includes a queue id, which an MTA keeps across retries.
 pub(crate) fn compose(token: &str) -> Vec<u8> {
     let seed = token.bytes().fold(7_u64, |sum, byte| sum.wrapping_mul(131).wrapping_add(u64::from(byte)));
-    let mut dice = Dice::new(seed);
+    let mut dice = SeedRng::new(seed);
     let mut message = format!(
         "Received: from client.example (client.example [192.0.2.7])\r\n\tby mx.example.net (Postfix) with ESMTP id \
          Q{token}\r\n\tfor <user@example.org>; Mon, 1 Jan 2024 12:00:00 +0000 (UTC)\r\nFrom: s@example.net\r\n\
@@ -14,7 +14,7 @@ pub(crate) fn compose(token: &str) -> Vec<u8> {
     .into_bytes();
     let lines = if dice.once_in(30) { 3000 } else { dice.between(0, 40) };
     for line in 0..lines {
-        message.extend_from_slice(format!("{line} {:x}\r\n", dice.throw()).as_bytes());
+        message.extend_from_slice(format!("{line} {:x}\r\n", dice.next_u64()).as_bytes());
     }
     message
 }
@@ -33,7 +33,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_message_follows_from_its_token_and_names_it() {
+    fn a_message_is_derived_from_its_token_and_contains_it() {
         let message = compose("r1-c2-3");
         assert_eq!(message, compose("r1-c2-3"));
         assert_ne!(message, compose("r1-c2-4"));

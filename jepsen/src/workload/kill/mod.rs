@@ -18,12 +18,12 @@ use std::time::{Duration, Instant};
 use anyhow::bail;
 
 use crate::checker;
-use crate::dice::Dice;
+use crate::dice::SeedRng;
 use crate::history::{Entry, Op, Outcome, Recorder, to_edn, to_json};
 use crate::server::{Format, Kind, Server, Setup};
 use crate::timeline;
 use crate::wait;
-use clients::Arena;
+use clients::KillClients;
 
 /// Accounts under load.
 pub const ACCOUNTS: usize = 2;
@@ -65,7 +65,7 @@ pub fn run(options: Options) -> anyhow::Result<Report> {
     setup.users = ACCOUNTS;
     let mut server = Server::start(setup)?;
     let recorder = Recorder::writing_to(&server.dir().join(HISTORY))?;
-    let arena = Arena::new(server.ports(), !options.gentle, recorder);
+    let arena = KillClients::new(server.ports(), !options.gentle, recorder);
     let mut report = Report::default();
     for round in 0..options.rounds {
         let outcome = one_round(&mut server, &arena, options, round, &mut report);
@@ -79,7 +79,7 @@ pub fn run(options: Options) -> anyhow::Result<Report> {
         wrong.extend(checker::check(&history).iter().map(ToString::to_string));
         wrong.extend(outcome.err().map(|error| format!("{error:#}")));
         if !wrong.is_empty() {
-            return Err(evidence(server, options, round, &history, &wrong)?);
+            return Err(failure_report(server, options, round, &history, &wrong)?);
         }
         report.rounds += 1;
     }
@@ -93,12 +93,12 @@ pub fn run(options: Options) -> anyhow::Result<Report> {
 
 fn one_round(
     server: &mut Server,
-    arena: &Arena,
+    arena: &KillClients,
     options: Options,
     round: u32,
     report: &mut Report,
 ) -> anyhow::Result<()> {
-    let mut dice = Dice::part(options.seed, u64::from(round) << 8);
+    let mut dice = SeedRng::substream(options.seed, u64::from(round) << 8);
     let told = arena.acknowledged() + dice.index(80);
     let after = Duration::from_micros(dice.below(8000));
     arena.stopping.store(false, Ordering::Release);
@@ -113,7 +113,7 @@ fn one_round(
         }
         let begun = arena.recorder.now_us();
         server.kill();
-        arena.recorder.told(0, 0, begun, Outcome::Ok, Op::Kill);
+        arena.recorder.record(0, 0, begun, Outcome::Ok, Op::Kill);
         alive
     })?;
     if options.gentle {
@@ -146,7 +146,7 @@ fn count(report: &mut Report, history: &[Entry]) {
 }
 
 /// Saves the history and timeline, and builds an error that points to them.
-fn evidence(
+fn failure_report(
     server: Server,
     options: Options,
     round: u32,

@@ -1,19 +1,19 @@
 //! Reads a whole account over IMAP and POP3 while no other client is active.
 
-use super::clients::Arena;
+use super::clients::KillClients;
 use super::message::{compose, token_of};
 use crate::client::imap::Imap;
 use crate::client::{Failure, Result};
-use crate::history::{MailboxView, Op, Outcome, Seen};
-use crate::strangers::is_below_trace;
+use crate::history::{MailboxView, ObservedMessage, Op, Outcome};
+use crate::strangers::equals_ignoring_trace;
 
 const READER: u32 = 0;
 
-pub(super) fn read_account(arena: &Arena, account: usize) -> Result<()> {
+pub(super) fn read_account(arena: &KillClients, account: usize) -> Result<()> {
     let begun = arena.recorder.now_us();
     let mailboxes = all_mailboxes(arena.ports.imap(account)?)?;
-    arena.place_all(account, &mailboxes);
-    arena.recorder.told(READER, account, begun, Outcome::Ok, Op::Read { mailboxes });
+    arena.reset_locations(account, &mailboxes);
+    arena.recorder.record(READER, account, begun, Outcome::Ok, Op::Read { mailboxes });
     pop_account(arena, account)
 }
 
@@ -26,9 +26,9 @@ pub(crate) fn all_mailboxes(mut imap: Imap) -> Result<Vec<MailboxView>> {
         if selected.exists > 0 {
             for fetched in imap.uid_fetch("1:*", "(UID FLAGS BODY.PEEK[])")? {
                 let broken = || Failure::Broken(format!("FETCH without UID, FLAGS or BODY[]: {fetched:?}"));
-                let (intact, token) = seen(fetched.body().ok_or_else(broken)?)?;
+                let (intact, token) = verify_message(fetched.body().ok_or_else(broken)?)?;
                 let (uid, flags) = (fetched.uid().ok_or_else(broken)?, fetched.flags().ok_or_else(broken)?);
-                messages.push(Seen { uid, token, flags, intact });
+                messages.push(ObservedMessage { uid, token, flags, intact });
             }
         }
         if messages.len() != usize::try_from(selected.exists).unwrap_or(usize::MAX) {
@@ -43,23 +43,23 @@ pub(crate) fn all_mailboxes(mut imap: Imap) -> Result<Vec<MailboxView>> {
 }
 
 /// Returns whether the message is intact, and its token.
-fn seen(message: &[u8]) -> Result<(bool, String)> {
+fn verify_message(message: &[u8]) -> Result<(bool, String)> {
     let token = token_of(message).ok_or_else(|| Failure::Broken("a message without token".to_owned()))?;
-    Ok((is_below_trace(message, &compose(&token)), token))
+    Ok((equals_ignoring_trace(message, &compose(&token)), token))
 }
 
-fn pop_account(arena: &Arena, account: usize) -> Result<()> {
+fn pop_account(arena: &KillClients, account: usize) -> Result<()> {
     let begun = arena.recorder.now_us();
     let mut pop3 = arena.ports.pop3(account)?;
     let mut messages = Vec::new();
     for (number, id) in pop3.uidl()? {
-        let (intact, token) = seen(&pop3.retr(number)?)?;
+        let (intact, token) = verify_message(&pop3.retr(number)?)?;
         if !intact {
             return Err(Failure::Broken(format!("POP3 returned corrupt contents for {token}")));
         }
         messages.push((id, token));
     }
     pop3.quit()?;
-    arena.recorder.told(READER, account, begun, Outcome::Ok, Op::Popped { messages });
+    arena.recorder.record(READER, account, begun, Outcome::Ok, Op::Popped { messages });
     Ok(())
 }

@@ -10,31 +10,31 @@ use std::net::{SocketAddr, TcpStream};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use crate::dice::Dice;
+use crate::dice::SeedRng;
 use crate::history::lock::{LockOp, Witness};
 use crate::history::{Outcome, Recorder};
 
 /// The request timeout: longer than a leader election, but shorter than the longest pause.
-const PATIENCE: Duration = Duration::from_millis(2500);
+const TIMEOUT: Duration = Duration::from_millis(2500);
 const SUBKEYS: u64 = 2;
 /// Maximum pause between two requests of one client.
-const BREATH_MS: u64 = 12;
+const PAUSE_MAX_MS: u64 = 12;
 
 /// A connection to a voter. Each request and each response is one line.
-struct Line {
+struct VoterConnection {
     reader: BufReader<TcpStream>,
 }
 
-impl Line {
+impl VoterConnection {
     fn connect(address: SocketAddr) -> std::io::Result<Self> {
-        let stream = TcpStream::connect_timeout(&address, PATIENCE)?;
+        let stream = TcpStream::connect_timeout(&address, TIMEOUT)?;
         stream.set_nodelay(true)?;
-        stream.set_read_timeout(Some(PATIENCE))?;
-        stream.set_write_timeout(Some(PATIENCE))?;
+        stream.set_read_timeout(Some(TIMEOUT))?;
+        stream.set_write_timeout(Some(TIMEOUT))?;
         Ok(Self { reader: BufReader::new(stream) })
     }
 
-    fn ask(&mut self, question: &str) -> std::io::Result<String> {
+    fn request(&mut self, question: &str) -> std::io::Result<String> {
         self.reader.get_mut().write_all(format!("{question}\n").as_bytes())?;
         let mut answer = String::new();
         self.reader.read_line(&mut answer)?;
@@ -47,7 +47,7 @@ impl Line {
 }
 
 /// State shared by all clients of a run.
-pub(super) struct Arena {
+pub(super) struct LockClients {
     pub(super) addresses: Vec<SocketAddr>,
     pub(super) recorder: Recorder<LockOp>,
     pub(super) stopping: AtomicBool,
@@ -56,7 +56,7 @@ pub(super) struct Arena {
     pub(super) granted: AtomicU64,
 }
 
-impl Arena {
+impl LockClients {
     pub(super) fn new(addresses: Vec<SocketAddr>, recorder: Recorder<LockOp>, buckets: usize) -> Self {
         Self {
             addresses,
@@ -70,7 +70,7 @@ impl Arena {
 }
 
 /// The result of one request.
-enum Told {
+enum VoterReply {
     Answer(String),
     /// The node responded, but it does not know the outcome.
     Unknown,
@@ -78,19 +78,19 @@ enum Told {
 }
 
 pub(super) struct Client<'a> {
-    arena: &'a Arena,
+    arena: &'a LockClients,
     number: u32,
     bucket: usize,
-    dice: Dice,
+    dice: SeedRng,
     node: usize,
-    line: Option<Line>,
+    line: Option<VoterConnection>,
     epoch: Option<u64>,
     faults: Vec<String>,
 }
 
 impl<'a> Client<'a> {
-    pub(super) fn new(arena: &'a Arena, number: u32, bucket: usize, seed: u64) -> Self {
-        let mut dice = Dice::part(seed, u64::from(number));
+    pub(super) fn new(arena: &'a LockClients, number: u32, bucket: usize, seed: u64) -> Self {
+        let mut dice = SeedRng::substream(seed, u64::from(number));
         let node = dice.index(arena.addresses.len());
         Self { arena, number, bucket, dice, node, line: None, epoch: None, faults: Vec::new() }
     }
@@ -98,7 +98,7 @@ impl<'a> Client<'a> {
     /// Sends random requests until the run stops. Returns the malformed responses.
     pub(super) fn work(mut self) -> Vec<String> {
         while !self.arena.stopping.load(Ordering::Acquire) {
-            std::thread::sleep(Duration::from_millis(self.dice.below(BREATH_MS)));
+            std::thread::sleep(Duration::from_millis(self.dice.below(PAUSE_MAX_MS)));
             match (self.dice.below(100), self.epoch) {
                 (0..60, Some(epoch)) => self.witness(epoch),
                 (60..85, _) => {
@@ -132,22 +132,24 @@ impl<'a> Client<'a> {
             self.witness(epoch);
             (self.arena.accepted.load(Ordering::Acquire) > before).then_some(())
         });
-        done.ok_or_else(|| format!("bucket {}: no grant and witness succeeded within {patience:?}", self.bucket))
+        done.ok_or_else(|| {
+            format!("bucket {}: no grant and witness succeeded within {patience:?}", self.bucket)
+        })
     }
 
-    fn ask(&mut self, question: &str) -> Told {
+    fn request(&mut self, question: &str) -> VoterReply {
         if self.line.is_none() {
             let address = self.arena.addresses.get(self.node);
-            self.line = address.and_then(|address| Line::connect(*address).ok());
+            self.line = address.and_then(|address| VoterConnection::connect(*address).ok());
         }
-        let answer = self.line.as_mut().map(|line| line.ask(question));
+        let answer = self.line.as_mut().map(|line| line.request(question));
         match answer {
-            Some(Ok(answer)) if answer.starts_with("unknown") => Told::Unknown,
-            Some(Ok(answer)) => Told::Answer(answer),
+            Some(Ok(answer)) if answer.starts_with("unknown") => VoterReply::Unknown,
+            Some(Ok(answer)) => VoterReply::Answer(answer),
             Some(Err(_)) | None => {
                 self.line = None;
                 self.node = self.dice.index(self.arena.addresses.len());
-                Told::Lost
+                VoterReply::Lost
             }
         }
     }
@@ -162,16 +164,16 @@ impl<'a> Client<'a> {
         // If connecting fails, no request is sent and nothing is recorded.
         if self.line.is_none() {
             let address = self.arena.addresses.get(self.node);
-            self.line = address.and_then(|address| Line::connect(*address).ok());
+            self.line = address.and_then(|address| VoterConnection::connect(*address).ok());
             if self.line.is_none() {
                 self.node = self.dice.index(self.arena.addresses.len());
                 return Outcome::Fail;
             }
         }
         let begun = self.arena.recorder.begin(self.number, self.bucket, &op);
-        let (outcome, op) = match self.ask(question) {
-            Told::Unknown | Told::Lost => (Outcome::Info, op),
-            Told::Answer(answer) => {
+        let (outcome, op) = match self.request(question) {
+            VoterReply::Unknown | VoterReply::Lost => (Outcome::Info, op),
+            VoterReply::Answer(answer) => {
                 let words: Vec<&str> = answer.split(' ').collect();
                 judge(&words).unwrap_or_else(|| {
                     self.faults.push(format!("{question} was answered {answer}"));

@@ -15,18 +15,18 @@ use anyhow::{Context as _, bail};
 use nix::sys::signal::Signal;
 
 use crate::checker::{self, Violation};
-use crate::dice::Dice;
+use crate::dice::SeedRng;
 use crate::history::lock::LockOp;
 use crate::history::{Entry, Fault, Outcome, Phase, Recorder, to_edn, to_json};
 use crate::timeline;
 use crate::wait;
-use clients::{Arena, Client};
+use clients::{Client, LockClients};
 use node::{NODES, Site};
 
 const LEASE: Duration = Duration::from_millis(1500);
 const CLIENTS_PER_BUCKET: u32 = 4;
 /// Time allowed for recovery after healing. It covers a lease and an election on a slow machine.
-const AGAIN: Duration = Duration::from_secs(60);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 const HISTORY: &str = "history.json";
 const SHOWN_MAX: usize = 10;
 
@@ -71,9 +71,9 @@ pub fn run(options: &Options) -> anyhow::Result<Report> {
     }
     let recorder = Recorder::writing_to(&dir.join(HISTORY))?;
     let addresses = site.nodes.iter().map(|node| node.address).collect();
-    let arena = Arena::new(addresses, recorder, options.buckets);
+    let arena = LockClients::new(addresses, recorder, options.buckets);
     let mut wrong: Vec<String> = Vec::new();
-    let outcome = play(&mut site, &arena, options, &mut wrong);
+    let outcome = run_workload(&mut site, &arena, options, &mut wrong);
     wrong.extend(outcome.err().map(|error| format!("{error:#}")));
     wrong.extend(arena.recorder.failure().map(|why| format!("the history is not complete: {why}")));
     let history = arena.recorder.history();
@@ -83,7 +83,7 @@ pub fn run(options: &Options) -> anyhow::Result<Report> {
     wrong.extend(violations.iter().map(ToString::to_string));
     if !wrong.is_empty() || options.keep.is_some() {
         temporary.disable_cleanup(options.keep.is_none());
-        evidence(&dir, &history, &violations)?;
+        save_artifacts(&dir, &history, &violations)?;
     }
     if !wrong.is_empty() {
         let shown = wrong.get(..SHOWN_MAX).unwrap_or(&wrong).join("\n  ");
@@ -108,7 +108,12 @@ pub fn run(options: &Options) -> anyhow::Result<Report> {
     Ok(report)
 }
 
-fn play(site: &mut Site, arena: &Arena, options: &Options, wrong: &mut Vec<String>) -> anyhow::Result<()> {
+fn run_workload(
+    site: &mut Site,
+    arena: &LockClients,
+    options: &Options,
+    wrong: &mut Vec<String>,
+) -> anyhow::Result<()> {
     let everybody = |bucket: usize| (0..CLIENTS_PER_BUCKET).map(move |client| (bucket, client));
     std::thread::scope(|scope| {
         let working: Vec<_> = (0..options.buckets)
@@ -120,8 +125,8 @@ fn play(site: &mut Site, arena: &Arena, options: &Options, wrong: &mut Vec<Strin
             })
             .collect();
         let until = Instant::now() + Duration::from_secs(options.seconds);
-        let struck = Nemesis { site, arena, dice: Dice::part(options.seed, 1 << 32), until }.run();
-        let revived = revive(arena, options);
+        let struck = Nemesis { site, arena, dice: SeedRng::substream(options.seed, 1 << 32), until }.run();
+        let revived = check_recovery(arena, options);
         arena.stopping.store(true, Ordering::Release);
         for client in working {
             wrong.extend(client.join().unwrap_or_else(|_| vec!["a client panicked".to_owned()]));
@@ -132,7 +137,7 @@ fn play(site: &mut Site, arena: &Arena, options: &Options, wrong: &mut Vec<Strin
     for bucket in 0..options.buckets {
         for (node, number) in (0..NODES.len()).zip(first..) {
             let reader = Client::new(arena, number, bucket, options.seed);
-            reader.read_all(node, AGAIN).map_err(anyhow::Error::msg)?;
+            reader.read_all(node, RECOVERY_TIMEOUT).map_err(anyhow::Error::msg)?;
         }
     }
     for node in &mut site.nodes {
@@ -142,24 +147,24 @@ fn play(site: &mut Site, arena: &Arena, options: &Options, wrong: &mut Vec<Strin
 }
 
 /// Checks that every bucket can be granted and witnessed after the faults are healed.
-fn revive(arena: &Arena, options: &Options) -> anyhow::Result<()> {
+fn check_recovery(arena: &LockClients, options: &Options) -> anyhow::Result<()> {
     for (bucket, number) in (0..options.buckets).zip(1_u32 << 16..) {
         let client = Client::new(arena, number, bucket, options.seed);
-        client.grant_and_witness(AGAIN).map_err(anyhow::Error::msg)?;
+        client.grant_and_witness(RECOVERY_TIMEOUT).map_err(anyhow::Error::msg)?;
     }
     Ok(())
 }
 
 struct Nemesis<'a> {
     site: &'a mut Site,
-    arena: &'a Arena,
-    dice: Dice,
+    arena: &'a LockClients,
+    dice: SeedRng,
     until: Instant,
 }
 
 impl Nemesis<'_> {
     fn run(mut self) -> anyhow::Result<()> {
-        while self.lasts(500, 3000) {
+        while self.sleep_between(500, 3000) {
             let node = self.dice.pick(&NODES).copied().unwrap_or(1);
             match self.dice.below(10) {
                 0..3 => self.kill(&[node])?,
@@ -180,42 +185,42 @@ impl Nemesis<'_> {
     }
 
     /// Sleeps for a random time in the range. Returns false as soon as the run ends.
-    fn lasts(&mut self, low_ms: u64, high_ms: u64) -> bool {
+    fn sleep_between(&mut self, low_ms: u64, high_ms: u64) -> bool {
         let time = Duration::from_millis(self.dice.between(low_ms, high_ms));
         let until = self.until;
         wait::until(time, || (Instant::now() >= until).then_some(())).is_none()
     }
 
-    fn told(&self, kind: &str, nodes: &[u8], phase: Phase) {
+    fn record(&self, kind: &str, nodes: &[u8], phase: Phase) {
         let nodes = nodes.iter().map(|node| format!("node{node}")).collect();
         let fault = LockOp::Nemesis(Fault { kind: kind.to_owned(), nodes, phase });
         let recorder = &self.arena.recorder;
-        recorder.told(0, 0, recorder.now_us(), Outcome::Ok, fault);
+        recorder.record(0, 0, recorder.now_us(), Outcome::Ok, fault);
     }
 
     fn kill(&mut self, nodes: &[u8]) -> anyhow::Result<()> {
-        self.told("kill", nodes, Phase::Begins);
+        self.record("kill", nodes, Phase::Begins);
         for node in self.site.nodes.iter_mut().filter(|node| nodes.contains(&node.number)) {
             node.kill();
         }
-        self.lasts(0, 3000);
+        self.sleep_between(0, 3000);
         for node in self.site.nodes.iter_mut().filter(|node| nodes.contains(&node.number)) {
             node.start()?;
         }
-        self.told("kill", nodes, Phase::Ends);
+        self.record("kill", nodes, Phase::Ends);
         Ok(())
     }
 
     /// Pauses a voter for up to three leases, so that others can take over.
     fn pause(&mut self, number: u8) -> anyhow::Result<()> {
-        self.told("pause", &[number], Phase::Begins);
+        self.record("pause", &[number], Phase::Begins);
         let node = self.site.nodes.iter().find(|node| node.number == number).context("no such node")?;
         node.signal(Signal::SIGSTOP);
         let longest = u64::try_from(LEASE.as_millis())? * 3;
-        self.lasts(200, longest);
+        self.sleep_between(200, longest);
         let node = self.site.nodes.iter().find(|node| node.number == number).context("no such node")?;
         node.signal(Signal::SIGCONT);
-        self.told("pause", &[number], Phase::Ends);
+        self.record("pause", &[number], Phase::Ends);
         Ok(())
     }
 
@@ -232,16 +237,16 @@ impl Nemesis<'_> {
                 inward.iter().map(move |inward| if *inward { (other, number) } else { (number, other) })
             })
             .collect();
-        self.told(kind, &[number], Phase::Begins);
+        self.record(kind, &[number], Phase::Begins);
         self.site.cut(&ways, true)?;
-        self.lasts(500, 6000);
+        self.sleep_between(500, 6000);
         self.site.cut(&ways, false)?;
-        self.told(kind, &[number], Phase::Ends);
+        self.record(kind, &[number], Phase::Ends);
         Ok(())
     }
 }
 
-fn count(arena: &Arena, history: &[Entry<LockOp>]) -> Report {
+fn count(arena: &LockClients, history: &[Entry<LockOp>]) -> Report {
     let mut report = Report {
         granted: arena.granted.load(Ordering::Acquire),
         accepted: arena.accepted.load(Ordering::Acquire),
@@ -259,7 +264,7 @@ fn count(arena: &Arena, history: &[Entry<LockOp>]) -> Report {
 }
 
 /// Writes the history and its timeline to `dir`.
-fn evidence(dir: &Path, history: &[Entry<LockOp>], violations: &[Violation]) -> anyhow::Result<()> {
+fn save_artifacts(dir: &Path, history: &[Entry<LockOp>], violations: &[Violation]) -> anyhow::Result<()> {
     fs::write(dir.join(HISTORY), to_json(history)?)?;
     fs::write(dir.join("history.edn"), to_edn(history)?)?;
     fs::write(dir.join("timeline.html"), timeline::page("jepsen lock", history, violations))?;

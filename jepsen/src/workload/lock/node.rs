@@ -1,5 +1,5 @@
 //! Runs three voter processes with links that can be cut. On separate hosts the links are the simulated
-//! network, and on loopback each is a [`Way`].
+//! network, and on loopback each is a [`PartitionProxy`].
 
 use std::collections::BTreeMap;
 use std::fs::{self, OpenOptions};
@@ -14,8 +14,8 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use crate::hosts::{self, network::Network};
-use crate::server::end_of;
-use crate::ways::Way;
+use crate::server::tail_of;
+use crate::ways::PartitionProxy;
 
 pub(super) const NODES: [u8; 3] = [1, 2, 3];
 /// The client port on a separate host. A peer connects to this port plus its own node number.
@@ -47,20 +47,20 @@ pub(super) struct Node {
 }
 
 /// The links between the voters.
-enum Joined {
+enum VoterLinks {
     /// One proxy for each (from, to) pair.
-    Ways(BTreeMap<(u8, u8), Way>),
+    Ways(BTreeMap<(u8, u8), PartitionProxy>),
     Network(Network),
 }
 
 pub(super) struct Site {
     pub(super) nodes: Vec<Node>,
-    joined: Joined,
+    joined: VoterLinks,
 }
 
 /// The voters' addresses. For each (from, to) pair, `to` listens on `doors` and `from` dials `reached`.
 /// Clients connect to `asked`.
-struct Map {
+struct VoterAddresses {
     doors: BTreeMap<(u8, u8), SocketAddr>,
     reached: BTreeMap<(u8, u8), SocketAddr>,
     asked: BTreeMap<u8, SocketAddr>,
@@ -70,12 +70,12 @@ fn pairs() -> impl Iterator<Item = (u8, u8)> {
     NODES.into_iter().flat_map(|from| NODES.map(|to| (from, to))).filter(|(from, to)| from != to)
 }
 
-impl Map {
-    fn of_ways(ways: &mut BTreeMap<(u8, u8), Way>) -> anyhow::Result<Self> {
+impl VoterAddresses {
+    fn with_proxies(ways: &mut BTreeMap<(u8, u8), PartitionProxy>) -> anyhow::Result<Self> {
         let (mut doors, mut reached, mut asked) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
         for pair in pairs() {
             let door = testkit::reserve_port();
-            let way = Way::open(testkit::reserve_port(), door)?;
+            let way = PartitionProxy::open(testkit::reserve_port(), door)?;
             doors.insert(pair, door);
             reached.insert(pair, way.address());
             ways.insert(pair, way);
@@ -86,7 +86,7 @@ impl Map {
         Ok(Self { doors, reached, asked })
     }
 
-    fn of_hosts() -> Self {
+    fn on_hosts() -> Self {
         let at = |(from, to): (u8, u8)| ((from, to), (hosts::address(to), PORT + u16::from(from)).into());
         let doors: BTreeMap<_, SocketAddr> = pairs().map(at).collect();
         let asked = NODES.map(|node| (node, (hosts::address(node), PORT).into()));
@@ -103,8 +103,9 @@ impl Site {
     ) -> anyhow::Result<Self> {
         let program = binary()?;
         let mut ways = BTreeMap::new();
-        let map = if on_hosts { Map::of_hosts() } else { Map::of_ways(&mut ways)? };
-        let joined = if on_hosts { Joined::Network(hosts::make(3)?) } else { Joined::Ways(ways) };
+        let map =
+            if on_hosts { VoterAddresses::on_hosts() } else { VoterAddresses::with_proxies(&mut ways)? };
+        let joined = if on_hosts { VoterLinks::Network(hosts::make(3)?) } else { VoterLinks::Ways(ways) };
         let mut nodes = Vec::new();
         for (number, address) in map.asked {
             let state = dir.join(format!("node{number}"));
@@ -127,12 +128,12 @@ impl Site {
     /// Cuts or heals these (from, to) directions.
     pub(super) fn cut(&self, directions: &[(u8, u8)], cut: bool) -> anyhow::Result<()> {
         match &self.joined {
-            Joined::Network(network) => network.change(|from, to, link| {
+            VoterLinks::Network(network) => network.change(|from, to, link| {
                 if directions.contains(&(from, to)) {
                     link.cut = cut;
                 }
             }),
-            Joined::Ways(ways) => {
+            VoterLinks::Ways(ways) => {
                 for way in directions.iter().filter_map(|direction| ways.get(direction)) {
                     if cut { way.cut() } else { way.heal() }
                 }
@@ -144,7 +145,7 @@ impl Site {
     pub(super) fn log_tails(&self) -> String {
         let tail = |node: &Node| {
             let log = fs::read(&node.log).unwrap_or_default();
-            let tail = end_of(&String::from_utf8_lossy(&log));
+            let tail = tail_of(&String::from_utf8_lossy(&log));
             format!("--- the log of node {} ends:\n{tail}\n", node.number)
         };
         self.nodes.iter().map(tail).collect()

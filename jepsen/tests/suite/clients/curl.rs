@@ -1,9 +1,6 @@
 //! Tests curl as an IMAP and POP3 client.
 
-#![expect(
-    clippy::disallowed_methods,
-    reason = "black-box tests use sockets, files and clocks directly"
-)]
+#![expect(clippy::disallowed_methods, reason = "black-box tests use sockets, files and clocks directly")]
 
 use std::fs;
 use std::time::Duration;
@@ -12,13 +9,13 @@ use jepsen::corpus;
 use jepsen::server::{Setup, password, user};
 use jepsen::strangers::{run_ok, server_for};
 
-const PATIENCE: Duration = Duration::from_secs(240);
+const TIMEOUT: Duration = Duration::from_secs(240);
 
 fn curl(arguments: &[&str]) -> anyhow::Result<Vec<u8>> {
     let login = format!("{}:{}", user(0), password(0));
     let mut words = vec!["-sS", "--fail", "-u", &login];
     words.extend_from_slice(arguments);
-    Ok(run_ok("curl", &words, PATIENCE)?.stdout)
+    Ok(run_ok("curl", &words, TIMEOUT)?.stdout)
 }
 
 #[test]

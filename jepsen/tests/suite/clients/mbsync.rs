@@ -1,9 +1,6 @@
 //! Tests two-way synchronization with mbsync (isync). A second run must transfer nothing.
 
-#![expect(
-    clippy::disallowed_methods,
-    reason = "black-box tests use sockets, files and clocks directly"
-)]
+#![expect(clippy::disallowed_methods, reason = "black-box tests use sockets, files and clocks directly")]
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -15,7 +12,7 @@ use jepsen::corpus::{self, Kind, Message};
 use jepsen::server::{Server, Setup, password, user};
 use jepsen::strangers::{run_ok, server_for, with_lf};
 
-const PATIENCE: Duration = Duration::from_secs(240);
+const TIMEOUT: Duration = Duration::from_secs(240);
 
 struct Local {
     root: PathBuf,
@@ -42,7 +39,7 @@ impl Local {
 
     fn sync(&self) -> anyhow::Result<()> {
         let config = self.config.display().to_string();
-        run_ok("mbsync", &["-c", &config, "all"], PATIENCE).map(drop)
+        run_ok("mbsync", &["-c", &config, "all"], TIMEOUT).map(drop)
     }
 
     /// Files of a mailbox by UID, which mbsync keeps in the name.
@@ -67,13 +64,13 @@ fn messages(seed: u64, count: u64) -> Vec<Message> {
 }
 
 /// Removes the `X-TUID` header field that mbsync adds.
-fn without_mark(bytes: &[u8]) -> Vec<u8> {
+fn without_tuid(bytes: &[u8]) -> Vec<u8> {
     let lines = bytes.split_inclusive(|byte| *byte == b'\n');
     lines.filter(|line| !line.starts_with(b"X-TUID: ")).flatten().copied().collect()
 }
 
 /// Captures the server and local state that a sync could change.
-fn picture(server: &Server, local: &Local) -> anyhow::Result<(Vec<String>, Vec<PathBuf>)> {
+fn snapshot(server: &Server, local: &Local) -> anyhow::Result<(Vec<String>, Vec<PathBuf>)> {
     let mut imap = server.imap(0)?;
     let selected = imap.select("INBOX")?;
     let fetched = imap.uid_fetch("1:*", "(UID FLAGS MODSEQ)")?;
@@ -84,7 +81,7 @@ fn picture(server: &Server, local: &Local) -> anyhow::Result<(Vec<String>, Vec<P
 }
 
 #[test]
-fn mbsync_pulls_every_message_as_it_is_and_moves_nothing_twice() -> anyhow::Result<()> {
+fn mbsync_pulls_every_message_unchanged_and_only_once() -> anyhow::Result<()> {
     let Some(server) = server_for(&["mbsync"], Setup::from_environment())? else { return Ok(()) };
     let messages = messages(11, super::message_count());
     let mut imap = server.imap(0)?;
@@ -99,17 +96,17 @@ fn mbsync_pulls_every_message_as_it_is_and_moves_nothing_twice() -> anyhow::Resu
     assert_eq!(near.len(), messages.len());
     for (uid, path) in &near {
         let message = by_uid.get(uid).with_context(|| format!("UID {uid} is not on the server"))?;
-        let same = without_mark(&fs::read(path)?) == with_lf(&message.bytes);
+        let same = without_tuid(&fs::read(path)?) == with_lf(&message.bytes);
         assert!(same, "message {}, {:?}, has changed: {}", message.number, message.kind, path.display());
     }
-    let before = picture(&server, &local)?;
+    let before = snapshot(&server, &local)?;
     local.sync()?;
-    assert_eq!(picture(&server, &local)?, before, "the second run moved something");
+    assert_eq!(snapshot(&server, &local)?, before, "the second run moved something");
     Ok(())
 }
 
 #[test]
-fn mbsync_pushes_messages_and_carries_flags_and_expunges_both_ways() -> anyhow::Result<()> {
+fn mbsync_pushes_messages_and_syncs_flags_and_expunges_both_ways() -> anyhow::Result<()> {
     let Some(server) = server_for(&["mbsync"], Setup::from_environment())? else { return Ok(()) };
     let local = Local::new(&server, "near")?;
     for part in ["cur", "new", "tmp"] {
@@ -126,7 +123,7 @@ fn mbsync_pushes_messages_and_carries_flags_and_expunges_both_ways() -> anyhow::
     let fetched = imap.uid_fetch("1:*", "(UID FLAGS BODY.PEEK[])")?;
     assert_eq!(fetched.len(), messages.len());
     let mut far: Vec<Vec<u8>> =
-        fetched.iter().map(|one| without_mark(one.body().unwrap_or_default())).collect();
+        fetched.iter().map(|one| without_tuid(one.body().unwrap_or_default())).collect();
     let mut sent: Vec<Vec<u8>> = messages.iter().map(|message| message.bytes.clone()).collect();
     far.sort();
     sent.sort();

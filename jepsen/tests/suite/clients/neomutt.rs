@@ -1,9 +1,6 @@
 //! Tests neomutt in a terminal, with keystrokes that read, flag, copy and move messages.
 
-#![expect(
-    clippy::disallowed_methods,
-    reason = "black-box tests use sockets, files and clocks directly"
-)]
+#![expect(clippy::disallowed_methods, reason = "black-box tests use sockets, files and clocks directly")]
 
 use std::fs;
 use std::time::Duration;
@@ -12,7 +9,7 @@ use anyhow::Context as _;
 use jepsen::server::{Setup, password, user};
 use jepsen::strangers::{run_with, server_for};
 
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 fn message(number: u32) -> Vec<u8> {
     format!(
@@ -56,12 +53,12 @@ fn neomutt_copies_flags_and_moves() -> anyhow::Result<()> {
     let line = format!("neomutt -n -F {}", rc.display());
     let mut command = std::process::Command::new("script");
     command.args(["-qec", &line, "/dev/null"]).env("TERM", "xterm").env("HOME", &home).env("LANG", "C.UTF-8");
-    let ran = run_with(&mut command, b"", PATIENCE)?;
-    assert!(ran.status.success(), "neomutt ended with {}: {}", ran.status, ran.said());
+    let ran = run_with(&mut command, b"", TIMEOUT)?;
+    assert!(ran.status.success(), "neomutt ended with {}: {}", ran.status, ran.combined_output());
 
     let mut copied = Vec::new();
     for part in ["new", "cur"] {
-        for entry in fs::read_dir(out.join(part)).with_context(|| ran.said())? {
+        for entry in fs::read_dir(out.join(part)).with_context(|| ran.combined_output())? {
             copied.push(fs::read_to_string(entry?.path())?);
         }
     }

@@ -3,12 +3,12 @@
 use jepsen::client::Failure;
 use jepsen::corpus;
 use jepsen::server::{Setup, user};
-use jepsen::strangers::{is_below_trace, is_ours, server_for};
+use jepsen::strangers::{equals_ignoring_trace, is_roost, server_for};
 
 const SEED: u64 = 2;
 
 #[test]
-fn what_is_appended_comes_back_byte_for_byte() -> anyhow::Result<()> {
+fn appended_messages_are_returned_byte_for_byte() -> anyhow::Result<()> {
     let Some(server) = server_for(&[], Setup::from_environment())? else { return Ok(()) };
     let messages = corpus::messages(SEED, super::message_count());
     let mut imap = server.imap(0)?;
@@ -41,13 +41,13 @@ fn what_is_appended_comes_back_byte_for_byte() -> anyhow::Result<()> {
 }
 
 #[test]
-fn what_is_delivered_comes_back_byte_for_byte() -> anyhow::Result<()> {
+fn delivered_messages_are_returned_byte_for_byte() -> anyhow::Result<()> {
     let Some(server) = server_for(&[], Setup::from_environment())? else { return Ok(()) };
     let messages = corpus::messages(SEED, super::message_count());
     let (ada, grace) = (user(0), user(1));
     let mut lmtp = server.lmtp()?;
     let chunking = lmtp.offers("CHUNKING");
-    assert!(chunking || !is_ours(&server), "LHLO does not offer CHUNKING");
+    assert!(chunking || !is_roost(&server), "LHLO does not offer CHUNKING");
     for message in &messages {
         let chunked = chunking && message.number % 2 == 1;
         let to = [ada.as_str(), "nobody-here@example.org", grace.as_str()];
@@ -68,7 +68,7 @@ fn what_is_delivered_comes_back_byte_for_byte() -> anyhow::Result<()> {
             let sent = if chunked { message.bytes.clone() } else { message.with_final_newline() };
             let stored = fetched.body().unwrap_or_default();
             assert!(
-                is_below_trace(stored, &sent),
+                equals_ignoring_trace(stored, &sent),
                 "message {}, {:?}, has changed",
                 message.number,
                 message.kind

@@ -1,9 +1,6 @@
 //! Tests getmail6 and fetchmail as POP3 clients.
 
-#![expect(
-    clippy::disallowed_methods,
-    reason = "black-box tests use sockets, files and clocks directly"
-)]
+#![expect(clippy::disallowed_methods, reason = "black-box tests use sockets, files and clocks directly")]
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -11,12 +8,12 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{bail, ensure};
-use jepsen::client::shown;
+use jepsen::client::printable_prefix;
 use jepsen::corpus::{self, Kind};
 use jepsen::server::{Server, Setup, password, user};
-use jepsen::strangers::{Ran, run_with, server_for, unprivileged_command, with_lf};
+use jepsen::strangers::{ProgramOutput, run_with, server_for, unprivileged_command, with_lf};
 
-const PATIENCE: Duration = Duration::from_secs(240);
+const TIMEOUT: Duration = Duration::from_secs(240);
 /// The corpus size. getmail, which forks for each message, retrieves about a third of it.
 const CORPUS: u64 = 320;
 const GETMAIL_ATTEMPTS: u32 = 6;
@@ -53,20 +50,20 @@ impl Getmail {
         );
         fs::write(home.join("getmailrc"), config)?;
         for dir in [&home, &out, &out.join("new"), &out.join("cur"), &out.join("tmp")] {
-            server.own(dir)?;
+            server.chown(dir)?;
         }
         Ok(Self { home, out })
     }
 
-    fn run(&self) -> anyhow::Result<Ran> {
+    fn run(&self) -> anyhow::Result<ProgramOutput> {
         // getmail refuses to deliver as root.
         let mut command = unprivileged_command("getmail")?;
         command.arg("--getmaildir").arg(&self.home).args(["--rcfile", "getmailrc"]).env("HOME", &self.home);
-        run_with(&mut command, b"", PATIENCE)
+        run_with(&mut command, b"", TIMEOUT)
     }
 
     /// Returns the retrieved messages, without the Return-Path that getmail prepends.
-    fn taken(&self) -> anyhow::Result<Vec<Vec<u8>>> {
+    fn retrieved(&self) -> anyhow::Result<Vec<Vec<u8>>> {
         let mut taken = Vec::new();
         for entry in fs::read_dir(self.out.join("new"))? {
             let bytes = fs::read(entry?.path())?;
@@ -89,17 +86,17 @@ fn first_getmail(server: &Server) -> anyhow::Result<Getmail> {
             return Ok(getmail);
         }
         ensure!(
-            ran.said().contains("waiting child pid"),
+            ran.combined_output().contains("waiting child pid"),
             "getmail ended with {}: {}",
             ran.status,
-            ran.said()
+            ran.combined_output()
         );
     }
     bail!("getmail missed the end of its child in {GETMAIL_ATTEMPTS} attempts");
 }
 
 #[test]
-fn getmail_takes_every_message_as_it_is_and_only_once() -> anyhow::Result<()> {
+fn getmail_retrieves_every_message_unchanged_and_only_once() -> anyhow::Result<()> {
     let Some(server) = server_for(&["getmail"], Setup::from_environment())? else { return Ok(()) };
     // getmail passes messages through Python's email parser, which reformats the other kinds.
     let kept = |message: &corpus::Message| {
@@ -110,22 +107,22 @@ fn getmail_takes_every_message_as_it_is_and_only_once() -> anyhow::Result<()> {
     let messages: Vec<corpus::Message> = corpus::messages(31, CORPUS).into_iter().filter(kept).collect();
     fill(&server, &messages)?;
     let getmail = first_getmail(&server)?;
-    let taken = getmail.taken()?;
+    let taken = getmail.retrieved()?;
     let mut sent: Vec<Vec<u8>> = messages.iter().map(|message| with_lf(&message.bytes)).collect();
     sent.sort();
     assert_eq!(taken.len(), sent.len());
     for (taken, sent) in taken.iter().zip(&sent) {
-        assert!(taken == sent, "changed: {} for {}", shown(taken), shown(sent));
+        assert!(taken == sent, "changed: {} for {}", printable_prefix(taken), printable_prefix(sent));
     }
     // Unique ids are stable, so a second run retrieves nothing.
     let again = getmail.run()?;
-    assert!(again.status.success(), "{}", again.said());
-    assert_eq!(getmail.taken()?.len(), sent.len());
+    assert!(again.status.success(), "{}", again.combined_output());
+    assert_eq!(getmail.retrieved()?.len(), sent.len());
     Ok(())
 }
 
 #[test]
-fn fetchmail_takes_and_deletes_every_message() -> anyhow::Result<()> {
+fn fetchmail_retrieves_and_deletes_every_message() -> anyhow::Result<()> {
     let Some(server) = server_for(&["fetchmail"], Setup::from_environment())? else { return Ok(()) };
     let all = corpus::messages(32, CORPUS);
     let messages: Vec<corpus::Message> = all.into_iter().filter(|one| one.kind.survives_mailers()).collect();
@@ -145,14 +142,14 @@ fn fetchmail_takes_and_deletes_every_message() -> anyhow::Result<()> {
     fs::write(&rc, config)?;
     fs::set_permissions(&rc, fs::Permissions::from_mode(0o600))?;
     for path in [&home, &rc] {
-        server.own(path)?;
+        server.chown(path)?;
     }
     let mut command = unprivileged_command("fetchmail")?;
     command.arg("-f").arg(&rc).arg("--nodetach").arg("--nosyslog");
     command.arg("--pidfile").arg(home.join("pid")).arg("--idfile").arg(home.join("ids"));
     command.env("HOME", &home).env("FETCHMAILHOME", &home);
-    let ran = run_with(&mut command, b"", PATIENCE)?;
-    assert!(ran.status.success(), "fetchmail ended with {}: {}", ran.status, ran.said());
+    let ran = run_with(&mut command, b"", TIMEOUT)?;
+    assert!(ran.status.success(), "fetchmail ended with {}: {}", ran.status, ran.combined_output());
     let taken = fs::read(&out)?;
     let text = String::from_utf8_lossy(&taken);
     for message in &messages {

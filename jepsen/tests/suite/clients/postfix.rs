@@ -1,9 +1,6 @@
 //! Tests a private Postfix instance that delivers over LMTP (`virtual_transport = lmtp:inet:...`).
 
-#![expect(
-    clippy::disallowed_methods,
-    reason = "black-box tests use sockets, files and clocks directly"
-)]
+#![expect(clippy::disallowed_methods, reason = "black-box tests use sockets, files and clocks directly")]
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -17,11 +14,11 @@ use jepsen::client::Failure;
 use jepsen::client::lmtp::Lmtp;
 use jepsen::corpus;
 use jepsen::server::{Server, Setup, password, user};
-use jepsen::strangers::{find, is_below_trace, run_with, server_for};
+use jepsen::strangers::{equals_ignoring_trace, find, run_with, server_for};
 use jepsen::wait;
 
-const PATIENCE: Duration = Duration::from_secs(60);
-const DELIVERY_PATIENCE: Duration = Duration::from_secs(240);
+const TIMEOUT: Duration = Duration::from_secs(60);
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(240);
 
 struct Postfix {
     config: PathBuf,
@@ -50,17 +47,16 @@ impl Postfix {
         fs::write(config.join("master.cf"), master_cf(smtp.port()))?;
         let postfix = Self { config, smtp };
         postfix.run("postfix", &["start"], b"")?;
-        wait::until(PATIENCE, || Lmtp::connect_smtp(smtp, PATIENCE).ok())
-            .context("Postfix does not answer")?;
+        wait::until(TIMEOUT, || Lmtp::connect_smtp(smtp, TIMEOUT).ok()).context("Postfix does not answer")?;
         Ok(postfix)
     }
 
     fn run(&self, program: &str, arguments: &[&str], input: &[u8]) -> anyhow::Result<String> {
         let mut command = Command::new(find(program).with_context(|| format!("no {program}"))?);
         command.arg(if program == "sendmail" { "-C" } else { "-c" }).arg(&self.config).args(arguments);
-        let ran = run_with(&mut command, input, PATIENCE)?;
-        ensure!(ran.status.success(), "{program} ended with {}: {}", ran.status, ran.said());
-        Ok(ran.said())
+        let ran = run_with(&mut command, input, TIMEOUT)?;
+        ensure!(ran.status.success(), "{program} ended with {}: {}", ran.status, ran.combined_output());
+        Ok(ran.combined_output())
     }
 
     fn log(&self) -> String {
@@ -122,7 +118,7 @@ fn master_cf(port: u16) -> String {
 }
 
 /// Starts the server and Postfix. Returns `None` if the test is skipped.
-fn both() -> anyhow::Result<Option<(Server, Postfix)>> {
+fn start_with_postfix() -> anyhow::Result<Option<(Server, Postfix)>> {
     if !nix::unistd::Uid::effective().is_root() {
         testkit::skip("Postfix is started by root only");
         return Ok(None);
@@ -136,7 +132,7 @@ fn both() -> anyhow::Result<Option<(Server, Postfix)>> {
 
 fn wait_for(server: &Server, account: usize, count: u64, postfix: &Postfix) -> anyhow::Result<()> {
     let mut imap = server.imap(account)?;
-    let arrived = wait::until(DELIVERY_PATIENCE, || match imap.select("INBOX") {
+    let arrived = wait::until(DELIVERY_TIMEOUT, || match imap.select("INBOX") {
         Ok(selected) if u64::from(selected.exists) >= count => Some(Ok(())),
         Ok(_) => None,
         Err(failure) => Some(Err(failure)),
@@ -146,8 +142,8 @@ fn wait_for(server: &Server, account: usize, count: u64, postfix: &Postfix) -> a
 }
 
 #[test]
-fn postfix_delivers_varied_messages_as_it_has_them() -> anyhow::Result<()> {
-    let Some((server, postfix)) = both()? else {
+fn postfix_delivers_varied_messages_unchanged() -> anyhow::Result<()> {
+    let Some((server, postfix)) = start_with_postfix()? else {
         return Ok(());
     };
     // Leave out the kinds that Postfix repairs, such as a body without a header.
@@ -155,7 +151,7 @@ fn postfix_delivers_varied_messages_as_it_has_them() -> anyhow::Result<()> {
         .into_iter()
         .filter(|one| one.kind.survives_mailers());
     let messages: Vec<corpus::Message> = kinds.take(usize::try_from(super::message_count())?).collect();
-    let mut smtp = Lmtp::connect_smtp(postfix.smtp, PATIENCE)?;
+    let mut smtp = Lmtp::connect_smtp(postfix.smtp, TIMEOUT)?;
     for message in &messages {
         for verdict in smtp.deliver("sender@example.net", &[&user(0)], &message.bytes)? {
             verdict?;
@@ -180,7 +176,7 @@ fn postfix_delivers_varied_messages_as_it_has_them() -> anyhow::Result<()> {
         let stored =
             came.get(&key(&message.bytes)).with_context(|| format!("no message {}", message.number))?;
         assert!(
-            is_below_trace(stored, &message.bytes),
+            equals_ignoring_trace(stored, &message.bytes),
             "message {}, {:?}, has changed",
             message.number,
             message.kind
@@ -190,10 +186,10 @@ fn postfix_delivers_varied_messages_as_it_has_them() -> anyhow::Result<()> {
 }
 
 #[test]
-fn postfix_has_its_clients_passwords_checked() -> anyhow::Result<()> {
-    let Some((_server, postfix)) = both()? else { return Ok(()) };
+fn postfix_authenticates_clients_through_the_sasl_socket() -> anyhow::Result<()> {
+    let Some((_server, postfix)) = start_with_postfix()? else { return Ok(()) };
     let login = |password: &str| -> anyhow::Result<_> {
-        let mut smtp = Lmtp::connect_smtp(postfix.smtp, PATIENCE)?;
+        let mut smtp = Lmtp::connect_smtp(postfix.smtp, TIMEOUT)?;
         ensure!(smtp.offers("AUTH"), "Postfix offers no AUTH:\n{}", postfix.log());
         let response = STANDARD.encode(format!("\0{}\0{password}", user(0)));
         Ok(smtp.command(&format!("AUTH PLAIN {response}")))
@@ -206,7 +202,7 @@ fn postfix_has_its_clients_passwords_checked() -> anyhow::Result<()> {
 
 #[test]
 fn postfix_sendmail_reaches_every_recipient_once_and_bounces_nobody() -> anyhow::Result<()> {
-    let Some((server, postfix)) = both()? else { return Ok(()) };
+    let Some((server, postfix)) = start_with_postfix()? else { return Ok(()) };
     let text = b"From: root@example.net\nTo: list@example.org\nSubject: by sendmail\nDate: Mon, 1 Jan 2024 10:00:00 +0000\n\
                  Message-ID: <sm@example.net>\n\n.leading dot\nlast line\n";
     let to = [user(0), user(1), user(2)];

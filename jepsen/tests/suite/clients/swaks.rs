@@ -1,21 +1,18 @@
 //! Tests swaks as an LMTP client.
 
-#![expect(
-    clippy::disallowed_methods,
-    reason = "black-box tests use sockets, files and clocks directly"
-)]
+#![expect(clippy::disallowed_methods, reason = "black-box tests use sockets, files and clocks directly")]
 
 use std::fs;
 use std::time::Duration;
 
 use jepsen::corpus;
 use jepsen::server::{Setup, user};
-use jepsen::strangers::{is_below_trace, run, run_ok, server_for};
+use jepsen::strangers::{equals_ignoring_trace, run, run_ok, server_for};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[test]
-fn swaks_delivers_by_lmtp_as_it_is() -> anyhow::Result<()> {
+fn swaks_delivers_messages_unchanged_over_lmtp() -> anyhow::Result<()> {
     let Some(server) = server_for(&["swaks"], Setup::from_environment())? else { return Ok(()) };
     let messages = corpus::messages(41, 16);
     let address = server.ports().lmtp.to_string();
@@ -32,8 +29,8 @@ fn swaks_delivers_by_lmtp_as_it_is() -> anyhow::Result<()> {
         fs::write(&path, &wire)?;
         let data = format!("@{}", path.display());
         let words = ["--protocol", "LMTP", "--server", &address, "--from", "s@example.net", "--to", &both];
-        let said =
-            run_ok("swaks", &[&words[..], &["--no-data-fixup", "--data", &data]].concat(), PATIENCE)?.said();
+        let said = run_ok("swaks", &[&words[..], &["--no-data-fixup", "--data", &data]].concat(), TIMEOUT)?
+            .combined_output();
         // LMTP replies once per recipient (RFC 2033 §4.2).
         let dot = said.find(" -> .").or_else(|| said.find("\n.\n")).unwrap_or(0);
         let answers = said.get(dot..).unwrap_or_default().matches("<-  250").count();
@@ -46,7 +43,7 @@ fn swaks_delivers_by_lmtp_as_it_is() -> anyhow::Result<()> {
         assert_eq!(fetched.len(), messages.len());
         for (message, one) in messages.iter().zip(&fetched) {
             let stored = one.body().unwrap_or_default();
-            let same = is_below_trace(stored, &message.with_final_newline());
+            let same = equals_ignoring_trace(stored, &message.with_final_newline());
             assert!(
                 same,
                 "message {}, {:?}: {}",
@@ -60,7 +57,7 @@ fn swaks_delivers_by_lmtp_as_it_is() -> anyhow::Result<()> {
 }
 
 #[test]
-fn swaks_is_told_that_a_user_does_not_exist() -> anyhow::Result<()> {
+fn swaks_gets_550_for_an_unknown_user() -> anyhow::Result<()> {
     let Some(server) = server_for(&["swaks"], Setup::from_environment())? else { return Ok(()) };
     let address = server.ports().lmtp.to_string();
     let words = [
@@ -73,8 +70,8 @@ fn swaks_is_told_that_a_user_does_not_exist() -> anyhow::Result<()> {
         "--to",
         "nobody-here@example.org",
     ];
-    let ran = run("swaks", &words, PATIENCE)?;
+    let ran = run("swaks", &words, TIMEOUT)?;
     assert!(!ran.status.success());
-    assert!(ran.said().contains("<** 550"), "{}", ran.said());
+    assert!(ran.combined_output().contains("<** 550"), "{}", ran.combined_output());
     Ok(())
 }

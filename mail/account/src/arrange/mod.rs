@@ -1,6 +1,6 @@
 //! SORT and THREAD (RFC 5256, RFC 5957).
 //!
-//! A reader examines each message once and extracts a small [`Place`]. [`Arrangement::arrange`] then works on
+//! A reader examines each message once and extracts a small [`SortValues`]. [`SortSpec::sort`] then works on
 //! those values alone. Both steps run on threads that may block, and neither keeps more than the extracted
 //! values.
 //!
@@ -14,14 +14,14 @@ mod thread;
 use std::cmp::Ordering;
 
 use model::Uid;
-use place::Measure;
+use place::SortData;
 
-pub use place::Place;
+pub use place::SortValues;
 pub use thread::{Forest, Node};
 
 /// A sort criterion.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum By {
+pub enum SortField {
     /// Internal date.
     Arrival,
     /// The mailbox part of the first address.
@@ -41,14 +41,14 @@ pub enum By {
 /// One key of a sort.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SortKey {
-    pub by: By,
+    pub by: SortField,
     /// Sort in descending order.
     pub reverse: bool,
 }
 
 /// A sort order or a threading algorithm.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Arrangement {
+pub enum SortSpec {
     Sorted(Vec<SortKey>),
     /// `ORDEREDSUBJECT`: the first message with each subject is the parent of all the others.
     BySubject,
@@ -58,32 +58,32 @@ pub enum Arrangement {
 
 /// The result of sorting or threading.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Arranged {
+pub enum SortOutput {
     Sorted(Vec<Uid>),
     Threads(Forest),
 }
 
-impl Arrangement {
+impl SortSpec {
     /// Sorts or threads the messages.
-    pub fn arrange(&self, mut places: Vec<Place>) -> Arranged {
+    pub fn sort(&self, mut places: Vec<SortValues>) -> SortOutput {
         match self {
             Self::Sorted(keys) => {
                 places.sort_by(|one, other| compare(keys, one, other));
-                Arranged::Sorted(places.into_iter().map(|place| place.uid).collect())
+                SortOutput::Sorted(places.into_iter().map(|place| place.uid).collect())
             }
-            Self::BySubject => Arranged::Threads(thread::by_subject(&places)),
-            Self::ByReferences => Arranged::Threads(thread::by_references(&places)),
+            Self::BySubject => SortOutput::Threads(thread::by_subject(&places)),
+            Self::ByReferences => SortOutput::Threads(thread::by_references(&places)),
         }
     }
 }
 
-fn compare(keys: &[SortKey], one: &Place, other: &Place) -> Ordering {
+fn compare(keys: &[SortKey], one: &SortValues, other: &SortValues) -> Ordering {
     let turned = |key: &SortKey, order: Ordering| if key.reverse { order.reverse() } else { order };
     let order = match (&one.by, &other.by) {
-        (Measure::Number(one), Measure::Number(other)) => {
+        (SortData::Number(one), SortData::Number(other)) => {
             keys.first().map_or(Ordering::Equal, |key| turned(key, one.cmp(other)))
         }
-        (Measure::Values(one), Measure::Values(other)) => {
+        (SortData::Values(one), SortData::Values(other)) => {
             let mut by_key = keys.iter().zip(one.iter().zip(other.iter()));
             by_key
                 .find_map(|(key, (one, other))| {
@@ -92,7 +92,7 @@ fn compare(keys: &[SortKey], one: &Place, other: &Place) -> Ordering {
                 .unwrap_or(Ordering::Equal)
         }
         // All values of one sort have the same variant.
-        (Measure::Number(_) | Measure::Values(_) | Measure::Said(_), _) => Ordering::Equal,
+        (SortData::Number(_) | SortData::Values(_) | SortData::Said(_), _) => Ordering::Equal,
     };
     order.then(one.uid.cmp(&other.uid))
 }

@@ -6,7 +6,7 @@ use std::sync::{Arc, LazyLock};
 use message::{Address, Envelope, Subject};
 use model::Uid;
 
-use super::{Arrangement, By};
+use super::{SortField, SortSpec};
 use crate::snapshot::MessageView;
 
 /// Maximum ids kept from a `References:` field. The newest are kept, because they are the nearest ancestors.
@@ -15,20 +15,20 @@ pub(super) const REFERENCES_MAX: usize = 500;
 /// The hash of a Message-ID; threading only needs equality. The key is random for each process, so a sender
 /// cannot construct a collision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) struct Id(u64);
+pub(super) struct MessageIdHash(u64);
 
-impl Id {
+impl MessageIdHash {
     fn of(id: &[u8]) -> Self {
         static KEY: LazyLock<RandomState> = LazyLock::new(RandomState::new);
         Self(KEY.hash_one(id))
     }
 }
 
-/// Pass-through hasher for [`Id`], which is already a hash.
+/// Pass-through hasher for [`MessageIdHash`], which is already a hash.
 #[derive(Default)]
-pub(super) struct AsItIs(u64);
+pub(super) struct PassThroughHasher(u64);
 
-impl Hasher for AsItIs {
+impl Hasher for PassThroughHasher {
     fn write(&mut self, octets: &[u8]) {
         octets.iter().for_each(|octet| self.0 = self.0.rotate_left(8) ^ u64::from(*octet));
     }
@@ -44,24 +44,24 @@ impl Hasher for AsItIs {
 
 /// The UID and sort values of one message. Cloning is cheap.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Place {
+pub struct SortValues {
     pub(super) uid: Uid,
-    pub(super) by: Measure,
+    pub(super) by: SortData,
 }
 
 /// The values that messages are compared by.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Measure {
+pub(super) enum SortData {
     /// The common case of a single numeric key.
     Number(i64),
     /// One value for each sort key.
-    Values(Arc<[Value]>),
-    Said(Arc<Said>),
+    Values(Arc<[SortScalar]>),
+    Said(Arc<ThreadFields>),
 }
 
 /// The value of one sort key. All values of a key have the same variant.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Value {
+pub(super) enum SortScalar {
     Number(i64),
     /// Text, already folded for collation.
     Text(Box<str>),
@@ -69,39 +69,41 @@ pub(super) enum Value {
 
 /// The header values that threading uses.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Said {
+pub(super) struct ThreadFields {
     /// UNIX seconds.
     pub sent: i64,
     pub subject: Subject,
-    pub id: Option<Id>,
+    pub id: Option<MessageIdHash>,
     /// The ids of the message's ancestors, oldest first.
-    pub references: Box<[Id]>,
+    pub references: Box<[MessageIdHash]>,
 }
 
-impl Place {
+impl SortValues {
     /// The same values under the message's current UID.
-    pub(crate) fn of(&self, uid: Uid) -> Self {
+    pub(crate) fn with_uid(&self, uid: Uid) -> Self {
         Self { uid, ..self.clone() }
     }
 
     /// Approximate memory use in bytes.
     pub(crate) fn weight(&self) -> usize {
-        let text = |value: &Value| match value {
-            Value::Number(_) => 0,
-            Value::Text(text) => text.len(),
+        let text = |value: &SortScalar| match value {
+            SortScalar::Number(_) => 0,
+            SortScalar::Text(text) => text.len(),
         };
         let apart = match &self.by {
-            Measure::Number(_) => 0,
-            Measure::Values(values) => values.iter().map(|value| size_of::<Value>() + text(value)).sum(),
-            Measure::Said(said) => {
-                size_of::<Said>() + said.subject.base.len() + size_of_val(&*said.references)
+            SortData::Number(_) => 0,
+            SortData::Values(values) => {
+                values.iter().map(|value| size_of::<SortScalar>() + text(value)).sum()
+            }
+            SortData::Said(said) => {
+                size_of::<ThreadFields>() + said.subject.base.len() + size_of_val(&*said.references)
             }
         };
         size_of::<Self>() + apart
     }
 }
 
-impl Arrangement {
+impl SortSpec {
     /// The header fields needed, in lower case. Empty if the snapshot has all the values.
     pub(crate) fn fields(&self) -> Vec<&'static [u8]> {
         match self {
@@ -117,45 +119,53 @@ impl Arrangement {
 
     /// Extracts a message's sort values. `envelope` may be `None` if no header field is needed. `references`
     /// is the unfolded `References:` field.
-    pub fn place(&self, view: &MessageView, envelope: Option<&Envelope>, references: &[u8]) -> Place {
+    pub fn sort_values(
+        &self,
+        view: &MessageView,
+        envelope: Option<&Envelope>,
+        references: &[u8],
+    ) -> SortValues {
         let none = Envelope::default();
         let envelope = envelope.unwrap_or(&none);
         let by = match self {
             Self::Sorted(keys) => {
-                let values: Arc<[Value]> = keys.iter().map(|key| value(key.by, view, envelope)).collect();
+                let values: Arc<[SortScalar]> =
+                    keys.iter().map(|key| value(key.by, view, envelope)).collect();
                 match *values {
-                    [Value::Number(number)] => Measure::Number(number),
-                    _ => Measure::Values(values),
+                    [SortScalar::Number(number)] => SortData::Number(number),
+                    _ => SortData::Values(values),
                 }
             }
-            Self::BySubject | Self::ByReferences => Measure::Said(Arc::new(said(view, envelope, references))),
+            Self::BySubject | Self::ByReferences => {
+                SortData::Said(Arc::new(thread_fields(view, envelope, references)))
+            }
         };
-        Place { uid: view.uid, by }
+        SortValues { uid: view.uid, by }
     }
 }
 
-fn field(by: By) -> Option<&'static [u8]> {
+fn field(by: SortField) -> Option<&'static [u8]> {
     match by {
-        By::Arrival | By::Size => None,
-        By::Date => Some(b"date"),
-        By::Subject => Some(b"subject"),
-        By::Cc => Some(b"cc"),
-        By::From | By::DisplayFrom => Some(b"from"),
-        By::To | By::DisplayTo => Some(b"to"),
+        SortField::Arrival | SortField::Size => None,
+        SortField::Date => Some(b"date"),
+        SortField::Subject => Some(b"subject"),
+        SortField::Cc => Some(b"cc"),
+        SortField::From | SortField::DisplayFrom => Some(b"from"),
+        SortField::To | SortField::DisplayTo => Some(b"to"),
     }
 }
 
-fn value(by: By, view: &MessageView, envelope: &Envelope) -> Value {
+fn value(by: SortField, view: &MessageView, envelope: &Envelope) -> SortScalar {
     match by {
-        By::Arrival => Value::Number(view.internal_date),
-        By::Date => Value::Number(sent(view, envelope)),
-        By::Size => Value::Number(i64::try_from(view.wire_size).unwrap_or(i64::MAX)),
-        By::Subject => Value::Text(subject(envelope).base.into()),
-        By::Cc => mailbox(&envelope.cc),
-        By::From => mailbox(&envelope.from),
-        By::To => mailbox(&envelope.to),
-        By::DisplayFrom => display(&envelope.from),
-        By::DisplayTo => display(&envelope.to),
+        SortField::Arrival => SortScalar::Number(view.internal_date),
+        SortField::Date => SortScalar::Number(sent(view, envelope)),
+        SortField::Size => SortScalar::Number(i64::try_from(view.wire_size).unwrap_or(i64::MAX)),
+        SortField::Subject => SortScalar::Text(subject(envelope).base.into()),
+        SortField::Cc => mailbox(&envelope.cc),
+        SortField::From => mailbox(&envelope.from),
+        SortField::To => mailbox(&envelope.to),
+        SortField::DisplayFrom => display(&envelope.from),
+        SortField::DisplayTo => display(&envelope.to),
     }
 }
 
@@ -169,16 +179,16 @@ fn subject(envelope: &Envelope) -> Subject {
     envelope.subject.as_deref().map(Subject::of).unwrap_or_default()
 }
 
-fn text(octets: &[u8]) -> Value {
-    Value::Text(message::collation::folded(&message::decode::undeclared(octets)).into())
+fn text(octets: &[u8]) -> SortScalar {
+    SortScalar::Text(message::collation::folded(&message::decode::undeclared(octets)).into())
 }
 
-fn mailbox(addresses: &[Address]) -> Value {
+fn mailbox(addresses: &[Address]) -> SortScalar {
     text(addresses.first().and_then(|address| address.mailbox.as_deref()).unwrap_or_default())
 }
 
 /// RFC 5957 §3: the decoded display name if there is one, otherwise `mailbox@host`.
-fn display(addresses: &[Address]) -> Value {
+fn display(addresses: &[Address]) -> SortScalar {
     let Some(address) = addresses.first() else { return text(b"") };
     let name = address.name.as_deref().map(message::words::decode).filter(|name| !name.trim().is_empty());
     if let Some(name) = name {
@@ -192,14 +202,19 @@ fn display(addresses: &[Address]) -> Value {
 }
 
 /// RFC 5256 §3: without usable `References:`, the first identifier of `In-Reply-To:` is the only one.
-fn said(view: &MessageView, envelope: &Envelope, references: &[u8]) -> Said {
-    let id = |id: Vec<u8>| Id::of(&id);
-    let mut ids: Vec<Id> = message::ids(references).map(id).collect();
+fn thread_fields(view: &MessageView, envelope: &Envelope, references: &[u8]) -> ThreadFields {
+    let id = |id: Vec<u8>| MessageIdHash::of(&id);
+    let mut ids: Vec<MessageIdHash> = message::ids(references).map(id).collect();
     ids.drain(..ids.len().saturating_sub(REFERENCES_MAX));
     if ids.is_empty() {
         let answered = envelope.in_reply_to.as_deref().and_then(|value| message::ids(value).next());
         ids.extend(answered.map(id));
     }
     let own = envelope.message_id.as_deref().and_then(|value| message::ids(value).next());
-    Said { sent: sent(view, envelope), subject: subject(envelope), id: own.map(id), references: ids.into() }
+    ThreadFields {
+        sent: sent(view, envelope),
+        subject: subject(envelope),
+        id: own.map(id),
+        references: ids.into(),
+    }
 }

@@ -26,7 +26,7 @@ pub(crate) fn view(uid: u32) -> MessageView {
     }
 }
 
-fn place(arrangement: &Arrangement, line: &str) -> Place {
+fn parse_line(arrangement: &SortSpec, line: &str) -> SortValues {
     let mut parts = line.trim().split('|').map(str::trim);
     let first = parts.next().unwrap();
     let (uid, subject) = first.split_once(' ').unwrap_or((first, ""));
@@ -37,18 +37,20 @@ fn place(arrangement: &Arrangement, line: &str) -> Place {
     };
     let references: String =
         parts.next().unwrap_or_default().split_whitespace().map(|id| format!("<{id}> ")).collect();
-    arrangement.place(&view(uid.parse().unwrap()), Some(&envelope), references.as_bytes())
+    arrangement.sort_values(&view(uid.parse().unwrap()), Some(&envelope), references.as_bytes())
 }
 
-fn threads(arrangement: &Arrangement, messages: &str) -> String {
+fn threads(arrangement: &SortSpec, messages: &str) -> String {
     let lines = messages.lines().filter(|line| !line.trim().is_empty());
-    match arrangement.arrange(lines.map(|line| place(arrangement, line)).collect()) {
-        Arranged::Threads(forest) => forest.roots.iter().map(|root| written(&forest, *root)).collect(),
-        Arranged::Sorted(uids) => panic!("{uids:?}"),
+    match arrangement.sort(lines.map(|line| parse_line(arrangement, line)).collect()) {
+        SortOutput::Threads(forest) => {
+            forest.roots.iter().map(|root| format_thread(&forest, *root)).collect()
+        }
+        SortOutput::Sorted(uids) => panic!("{uids:?}"),
     }
 }
 
-fn written(forest: &Forest, at: u32) -> String {
+fn format_thread(forest: &Forest, at: u32) -> String {
     format!("({})", inner(forest, at))
 }
 
@@ -59,14 +61,14 @@ fn inner(forest: &Forest, at: u32) -> String {
         [] => own,
         [only] => format!("{own} {}", inner(forest, *only)),
         several => {
-            let below: String = several.iter().map(|child| written(forest, *child)).collect();
+            let below: String = several.iter().map(|child| format_thread(forest, *child)).collect();
             if own.is_empty() { below } else { format!("{own} {below}") }
         }
     }
 }
 
 #[test]
-fn answers_stand_below_what_they_answer() {
+fn replies_are_children_of_their_parent() {
     let messages = "
         1 Plan | a
         2 Re: Plan | b | a
@@ -74,31 +76,31 @@ fn answers_stand_below_what_they_answer() {
         4 Re: Plan | d | a
         5 Other | e
     ";
-    assert_eq!(threads(&Arrangement::ByReferences, messages), "(1 (2 3)(4))(5)");
-    assert_eq!(threads(&Arrangement::BySubject, messages), "(1 (2)(3)(4))(5)");
+    assert_eq!(threads(&SortSpec::ByReferences, messages), "(1 (2 3)(4))(5)");
+    assert_eq!(threads(&SortSpec::BySubject, messages), "(1 (2)(3)(4))(5)");
 }
 
 #[test]
-fn a_message_that_is_not_here_still_holds_its_answers_together() {
+fn a_missing_root_still_groups_its_replies() {
     let messages = "
         1 Re: Plan | b | a
         2 Re: Plan | c | a
         3 Re: Talk | e | d
     ";
-    assert_eq!(threads(&Arrangement::ByReferences, messages), "((1)(2))(3)");
+    assert_eq!(threads(&SortSpec::ByReferences, messages), "((1)(2))(3)");
 }
 
 #[test]
-fn one_that_is_missing_in_the_middle_is_stepped_over() {
+fn a_missing_intermediate_message_is_skipped() {
     assert_eq!(
-        threads(&Arrangement::ByReferences, "1 Plan | a\n2 Re: Plan | c | a b\n3 Re: Plan | d | a b"),
+        threads(&SortSpec::ByReferences, "1 Plan | a\n2 Re: Plan | c | a b\n3 Re: Plan | d | a b"),
         "(1 (2)(3))"
     );
 }
 
 #[test]
 fn conversations_without_references_are_joined_by_their_subject() {
-    let of = |messages| threads(&Arrangement::ByReferences, messages);
+    let of = |messages| threads(&SortSpec::ByReferences, messages);
     assert_eq!(of("1 Plan | a\n2 Re: Plan | b"), "(1 2)");
     assert_eq!(of("1 Re: Plan | b\n2 Plan | a"), "(2 1)");
     assert_eq!(of("1 Plan | a\n2 Plan | b\n3 Plan | c"), "((1)(2)(3))");
@@ -107,30 +109,31 @@ fn conversations_without_references_are_joined_by_their_subject() {
 }
 
 #[test]
-fn two_messages_with_one_identifier_are_two() {
-    assert_eq!(threads(&Arrangement::ByReferences, "1 Plan | a\n2 Talk | a\n3 Re: Plan | b | a"), "(1 3)(2)");
+fn messages_with_the_same_id_stay_distinct() {
+    assert_eq!(threads(&SortSpec::ByReferences, "1 Plan | a\n2 Talk | a\n3 Re: Plan | b | a"), "(1 3)(2)");
 }
 
 #[test]
-fn who_answers_himself_answers_nothing() {
-    assert_eq!(threads(&Arrangement::ByReferences, "1 A | a | a\n2 B | b | c\n3 C | c | b"), "(1)(3 2)");
+fn references_that_would_form_a_loop_are_ignored() {
+    assert_eq!(threads(&SortSpec::ByReferences, "1 A | a | a\n2 B | b | c\n3 C | c | b"), "(1)(3 2)");
 }
 
 #[test]
 fn the_old_link_to_a_parent_is_broken_even_if_the_new_one_would_close_a_loop() {
-    assert_eq!(threads(&Arrangement::ByReferences, "1 A | a | x c\n2 B | x\n3 C | c | a"), "(2)(3 1)");
+    assert_eq!(threads(&SortSpec::ByReferences, "1 A | a | x c\n2 B | x\n3 C | c | a"), "(2)(3 1)");
 }
 
 #[test]
-fn a_conversation_may_be_a_hundred_thousand_answers_deep() {
-    let arrangement = Arrangement::ByReferences;
+fn a_thread_can_be_a_hundred_thousand_replies_deep() {
+    let arrangement = SortSpec::ByReferences;
     let line = |uid: u32| format!("{uid} Re: x | {uid} | {}", uid + 1);
     for order in [false, true] {
-        let mut places: Vec<Place> = (1..=100_000).map(|uid| place(&arrangement, &line(uid))).collect();
+        let mut places: Vec<SortValues> =
+            (1..=100_000).map(|uid| parse_line(&arrangement, &line(uid))).collect();
         if order {
             places.reverse();
         }
-        let Arranged::Threads(forest) = arrangement.arrange(places) else { panic!("no threads") };
+        let SortOutput::Threads(forest) = arrangement.sort(places) else { panic!("no threads") };
         let messages = forest.nodes.iter().filter(|node| node.uid.is_some()).count();
         assert_eq!(messages, 100_000);
     }
@@ -141,25 +144,25 @@ fn messages_are_sorted_by_one_key_after_the_other() {
     let from = |name: &str| Envelope { from: addresses(name.as_bytes(), 9), ..Envelope::default() };
     let key = |by, reverse| SortKey { by, reverse };
     let sorted = |keys: &[SortKey]| {
-        let arrangement = Arrangement::Sorted(keys.to_vec());
+        let arrangement = SortSpec::Sorted(keys.to_vec());
         let envelopes = [from("Zoe <b@x>"), from("\"\" <A@x>"), from("b@x"), Envelope::default()];
-        let place = |(uid, envelope)| arrangement.place(&view(uid), Some(envelope), b"");
-        match arrangement.arrange((1..).zip(&envelopes).map(place).collect()) {
-            Arranged::Sorted(uids) => uids.into_iter().map(Uid::get).collect::<Vec<_>>(),
-            Arranged::Threads(forest) => panic!("{forest:?}"),
+        let place = |(uid, envelope)| arrangement.sort_values(&view(uid), Some(envelope), b"");
+        match arrangement.sort((1..).zip(&envelopes).map(place).collect()) {
+            SortOutput::Sorted(uids) => uids.into_iter().map(Uid::get).collect::<Vec<_>>(),
+            SortOutput::Threads(forest) => panic!("{forest:?}"),
         }
     };
-    assert_eq!(sorted(&[key(By::From, false)]), [4, 2, 1, 3]);
-    assert_eq!(sorted(&[key(By::From, true), key(By::Arrival, true)]), [3, 1, 2, 4]);
-    assert_eq!(sorted(&[key(By::DisplayFrom, false)]), [4, 2, 3, 1]);
-    assert_eq!(sorted(&[key(By::Size, false)]), [4, 3, 2, 1]);
-    assert_eq!(sorted(&[key(By::Date, true)]), [4, 3, 2, 1]);
-    assert_eq!(sorted(&[key(By::Cc, true)]), [1, 2, 3, 4]);
+    assert_eq!(sorted(&[key(SortField::From, false)]), [4, 2, 1, 3]);
+    assert_eq!(sorted(&[key(SortField::From, true), key(SortField::Arrival, true)]), [3, 1, 2, 4]);
+    assert_eq!(sorted(&[key(SortField::DisplayFrom, false)]), [4, 2, 3, 1]);
+    assert_eq!(sorted(&[key(SortField::Size, false)]), [4, 3, 2, 1]);
+    assert_eq!(sorted(&[key(SortField::Date, true)]), [4, 3, 2, 1]);
+    assert_eq!(sorted(&[key(SortField::Cc, true)]), [1, 2, 3, 4]);
 }
 
 proptest! {
     #[test]
-    fn nobody_is_lost_and_nobody_is_doubled(
+    fn every_message_appears_exactly_once(
         said in proptest::collection::vec((0..6u8, 0..4u8, proptest::collection::vec(0..9u8, 0..4)), 0..12),
     ) {
         let subjects = ["A", "Re: A", "B", "Re: B", "", "Re:"];
@@ -167,7 +170,7 @@ proptest! {
             let references: String = references.iter().map(|id| format!("{id} ")).collect();
             format!("{uid} {} | {id} | {references}\n", subjects[usize::from(*subject)])
         }).collect();
-        for arrangement in [Arrangement::BySubject, Arrangement::ByReferences] {
+        for arrangement in [SortSpec::BySubject, SortSpec::ByReferences] {
             let written = threads(&arrangement, &lines);
             let mut shown: Vec<usize> =
                 written.split(|sign: char| !sign.is_ascii_digit()).filter_map(|uid| uid.parse().ok()).collect();

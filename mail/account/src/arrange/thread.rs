@@ -10,7 +10,7 @@ use std::hash::BuildHasherDefault;
 
 use model::Uid;
 
-use super::place::{AsItIs, Id, Measure, Place, Said};
+use super::place::{MessageIdHash, PassThroughHasher, SortData, SortValues, ThreadFields};
 
 /// Maximum ancestors checked for a loop before linking a node that already has children. Beyond this depth
 /// the link is omitted: real threads do not reach it, and a full check would take quadratic time.
@@ -35,8 +35,8 @@ pub struct Node {
 
 /// `ORDEREDSUBJECT`: sorts by subject, then by date. The first message of each subject is the parent of the
 /// others.
-pub(super) fn by_subject(places: &[Place]) -> Forest {
-    let mut messages: Vec<(Uid, &Said)> = with_said(places).collect();
+pub(super) fn by_subject(places: &[SortValues]) -> Forest {
+    let mut messages: Vec<(Uid, &ThreadFields)> = with_thread_fields(places).collect();
     messages.sort_by(|(uid, said), (other_uid, other)| {
         (&said.subject.base, said.sent, uid).cmp(&(&other.subject.base, other.sent, other_uid))
     });
@@ -62,13 +62,13 @@ pub(super) fn by_subject(places: &[Place]) -> Forest {
 }
 
 /// `REFERENCES`.
-pub(super) fn by_references(places: &[Place]) -> Forest {
+pub(super) fn by_references(places: &[SortValues]) -> Forest {
     let mut threading = Threading::default();
     // Most referenced messages are in the mailbox, so few dummies are needed.
     threading.by_id.reserve(places.len());
     threading.nodes.reserve(places.len());
     threading.wanted.reserve(places.len());
-    for (uid, said) in with_said(places) {
+    for (uid, said) in with_thread_fields(places) {
         threading.add(uid, said);
     }
     threading.link();
@@ -85,16 +85,16 @@ pub(super) fn by_references(places: &[Place]) -> Forest {
     }
 }
 
-fn with_said(places: &[Place]) -> impl Iterator<Item = (Uid, &Said)> {
+fn with_thread_fields(places: &[SortValues]) -> impl Iterator<Item = (Uid, &ThreadFields)> {
     places.iter().filter_map(|place| match &place.by {
-        Measure::Said(said) => Some((place.uid, &**said)),
-        Measure::Number(_) | Measure::Values(_) => None,
+        SortData::Said(said) => Some((place.uid, &**said)),
+        SortData::Number(_) | SortData::Values(_) => None,
     })
 }
 
 /// A message, or a dummy for an id that is only referenced.
 #[derive(Default)]
-struct Knot<'a> {
+struct ThreadContainer<'a> {
     uid: Option<Uid>,
     parent: Option<u32>,
     /// Set during linking, before `children` is filled in.
@@ -108,39 +108,39 @@ struct Knot<'a> {
 
 #[derive(Default)]
 struct Threading<'a> {
-    nodes: Vec<Knot<'a>>,
-    by_id: HashMap<Id, u32, BuildHasherDefault<AsItIs>>,
+    nodes: Vec<ThreadContainer<'a>>,
+    by_id: HashMap<MessageIdHash, u32, BuildHasherDefault<PassThroughHasher>>,
     /// Each message with the references that are still to be linked.
-    wanted: Vec<(u32, &'a [Id])>,
+    wanted: Vec<(u32, &'a [MessageIdHash])>,
     roots: Vec<u32>,
 }
 
 impl<'a> Threading<'a> {
-    fn new_knot(&mut self, knot: Knot<'a>) -> u32 {
+    fn new_container(&mut self, knot: ThreadContainer<'a>) -> u32 {
         let at = u32::try_from(self.nodes.len()).unwrap_or(u32::MAX);
         self.nodes.push(knot);
         at
     }
 
-    fn knot(&self, at: u32) -> &Knot<'a> {
+    fn container(&self, at: u32) -> &ThreadContainer<'a> {
         &self.nodes[at as usize]
     }
 
-    fn knot_mut(&mut self, at: u32) -> &mut Knot<'a> {
+    fn container_mut(&mut self, at: u32) -> &mut ThreadContainer<'a> {
         &mut self.nodes[at as usize]
     }
 
     /// Adds a message. If several share an id, the first keeps it and the others are treated as having none.
-    fn add(&mut self, uid: Uid, said: &'a Said) {
-        let Said { sent, subject, id, references } = said;
-        let knot = Knot {
+    fn add(&mut self, uid: Uid, said: &'a ThreadFields) {
+        let ThreadFields { sent, subject, id, references } = said;
+        let knot = ThreadContainer {
             uid: Some(uid),
             sent: *sent,
             subject: &subject.base,
             is_reply: subject.is_reply,
-            ..Knot::default()
+            ..ThreadContainer::default()
         };
-        let at = self.new_knot(knot);
+        let at = self.new_container(knot);
         if let Some(id) = id {
             self.by_id.entry(*id).or_insert(at);
         }
@@ -156,33 +156,33 @@ impl<'a> Threading<'a> {
                     Entry::Occupied(known) => *known.get(),
                     Entry::Vacant(unknown) => {
                         let at = u32::try_from(self.nodes.len()).unwrap_or(u32::MAX);
-                        self.nodes.push(Knot::default());
+                        self.nodes.push(ThreadContainer::default());
                         *unknown.insert(at)
                     }
                 };
                 // 1.A: an existing link is not changed.
-                if let Some(above) = above.filter(|_| self.knot(next).parent.is_none()) {
-                    self.put_below(above, next);
+                if let Some(above) = above.filter(|_| self.container(next).parent.is_none()) {
+                    self.link_child(above, next);
                 }
                 above = Some(next);
             }
             // 1.B: the message's own references replace an existing link, even if the new link would close a loop.
-            if self.knot(message).parent != above {
-                self.knot_mut(message).parent = None;
+            if self.container(message).parent != above {
+                self.container_mut(message).parent = None;
                 if let Some(above) = above {
-                    self.put_below(above, message);
+                    self.link_child(above, message);
                 }
             }
         }
     }
 
     /// Makes the link unless it would close a loop.
-    fn put_below(&mut self, above: u32, below: u32) {
-        if above == below || (self.knot(below).has_children && self.may_be_below(above, below)) {
+    fn link_child(&mut self, above: u32, below: u32) {
+        if above == below || (self.container(below).has_children && self.may_be_below(above, below)) {
             return;
         }
-        self.knot_mut(below).parent = Some(above);
-        self.knot_mut(above).has_children = true;
+        self.container_mut(below).parent = Some(above);
+        self.container_mut(above).has_children = true;
     }
 
     /// Whether the node descends from `ancestor`, or is too deep to check.
@@ -192,7 +192,7 @@ impl<'a> Threading<'a> {
             match at {
                 None => return false,
                 Some(here) if here == ancestor => return true,
-                Some(here) => at = self.knot(here).parent,
+                Some(here) => at = self.container(here).parent,
             }
         }
         true
@@ -203,27 +203,27 @@ impl<'a> Threading<'a> {
         let count = u32::try_from(self.nodes.len()).unwrap_or(u32::MAX);
         let mut roots = Vec::new();
         for at in 0..count {
-            match self.knot(at).parent {
-                Some(parent) => self.knot_mut(parent).children.push(at),
+            match self.container(at).parent {
+                Some(parent) => self.container_mut(parent).children.push(at),
                 None => roots.push(at),
             }
         }
-        for at in self.lowest_first(&roots) {
-            if self.knot(at).children.iter().all(|child| self.knot(*child).uid.is_some()) {
+        for at in self.post_order(&roots) {
+            if self.container(at).children.iter().all(|child| self.container(*child).uid.is_some()) {
                 continue;
             }
-            let children = std::mem::take(&mut self.knot_mut(at).children);
+            let children = std::mem::take(&mut self.container_mut(at).children);
             let mut kept = Vec::with_capacity(children.len());
             for child in children {
-                match self.knot(child).uid {
+                match self.container(child).uid {
                     Some(_) => kept.push(child),
-                    None => kept.append(&mut self.knot_mut(child).children),
+                    None => kept.append(&mut self.container_mut(child).children),
                 }
             }
-            self.knot_mut(at).children = kept;
+            self.container_mut(at).children = kept;
         }
         for root in roots {
-            let knot = self.knot_mut(root);
+            let knot = self.container_mut(root);
             match (knot.uid, knot.children.as_slice()) {
                 (None, []) => {}
                 (None, [only]) => {
@@ -236,40 +236,40 @@ impl<'a> Threading<'a> {
     }
 
     /// All nodes of these trees, each after its descendants.
-    fn lowest_first(&self, roots: &[u32]) -> Vec<u32> {
+    fn post_order(&self, roots: &[u32]) -> Vec<u32> {
         let mut order = Vec::with_capacity(self.nodes.len());
         let mut todo = roots.to_vec();
         while let Some(at) = todo.pop() {
             order.push(at);
-            todo.extend(&self.knot(at).children);
+            todo.extend(&self.container(at).children);
         }
         order.reverse();
         order
     }
 
-    fn when(&self, at: u32) -> (i64, Option<Uid>) {
-        let knot = self.knot(at);
+    fn sort_key(&self, at: u32) -> (i64, Option<Uid>) {
+        let knot = self.container(at);
         match (knot.uid, knot.children.first()) {
             // After pruning, no child of a dummy is a dummy.
-            (None, Some(first)) => (self.knot(*first).sent, self.knot(*first).uid),
+            (None, Some(first)) => (self.container(*first).sent, self.container(*first).uid),
             (uid, _) => (knot.sent, uid),
         }
     }
 
     fn sort_children(&mut self, at: u32) {
-        if self.knot(at).children.len() < 2 {
+        if self.container(at).children.len() < 2 {
             return;
         }
-        let mut children = std::mem::take(&mut self.knot_mut(at).children);
-        children.sort_by_key(|child| self.when(*child));
-        self.knot_mut(at).children = children;
+        let mut children = std::mem::take(&mut self.container_mut(at).children);
+        children.sort_by_key(|child| self.sort_key(*child));
+        self.container_mut(at).children = children;
     }
 
     /// The subject of a thread's root, or of its first child if the root is a dummy.
     fn thread_subject(&self, root: u32) -> &'a str {
-        let knot = self.knot(root);
+        let knot = self.container(root);
         match (knot.uid, knot.children.first()) {
-            (None, Some(first)) => self.knot(*first).subject,
+            (None, Some(first)) => self.container(*first).subject,
             (_, _) => knot.subject,
         }
     }
@@ -278,12 +278,12 @@ impl<'a> Threading<'a> {
     fn join_subjects(&mut self) {
         let mut roots = std::mem::take(&mut self.roots);
         for root in &roots {
-            if self.knot(*root).uid.is_none() {
+            if self.container(*root).uid.is_none() {
                 self.sort_children(*root);
             }
         }
-        roots.sort_by_key(|root| self.when(*root));
-        let mut first = self.first_of_subjects(&roots);
+        roots.sort_by_key(|root| self.sort_key(*root));
+        let mut first = self.subject_table(&roots);
         let mut gone = vec![false; self.nodes.len()];
         for root in &roots {
             // This root may already have been merged into another.
@@ -304,7 +304,7 @@ impl<'a> Threading<'a> {
     }
 
     /// Step 5.B: for each non-empty subject, the thread that the others are merged into.
-    fn first_of_subjects(&self, roots: &[u32]) -> HashMap<&'a str, u32> {
+    fn subject_table(&self, roots: &[u32]) -> HashMap<&'a str, u32> {
         let mut first: HashMap<&str, u32> = HashMap::new();
         for root in roots {
             let subject = self.thread_subject(*root);
@@ -312,7 +312,7 @@ impl<'a> Threading<'a> {
                 continue;
             }
             let known = first.entry(subject).or_insert(*root);
-            let (knot, before) = (self.knot(*root), self.knot(*known));
+            let (knot, before) = (self.container(*root), self.container(*known));
             let is_original = before.is_reply && !knot.is_reply;
             if before.uid.is_some() && (knot.uid.is_none() || is_original) {
                 *known = *root;
@@ -323,32 +323,35 @@ impl<'a> Threading<'a> {
 
     /// Step 5.C: merges two threads and returns the resulting root.
     fn join(&mut self, known: u32, other: u32) -> u32 {
-        let (knot, before) = (self.knot(other), self.knot(known));
+        let (knot, before) = (self.container(other), self.container(known));
         match (before.uid, knot.uid) {
             (None, None) => {
-                let mut children = std::mem::take(&mut self.knot_mut(other).children);
-                self.knot_mut(known).children.append(&mut children);
+                let mut children = std::mem::take(&mut self.container_mut(other).children);
+                self.container_mut(known).children.append(&mut children);
                 known
             }
             (None, Some(_)) => {
-                self.knot_mut(known).children.push(other);
+                self.container_mut(known).children.push(other);
                 known
             }
             (Some(_), _) if knot.is_reply && !before.is_reply => {
-                self.knot_mut(known).children.push(other);
+                self.container_mut(known).children.push(other);
                 known
             }
-            (Some(_), _) => self.new_knot(Knot { children: vec![known, other], ..Knot::default() }),
+            (Some(_), _) => self.new_container(ThreadContainer {
+                children: vec![known, other],
+                ..ThreadContainer::default()
+            }),
         }
     }
 
     /// Step 6: sorts every set of siblings by date.
     fn sort_all(&mut self) {
         let mut roots = std::mem::take(&mut self.roots);
-        for at in self.lowest_first(&roots) {
+        for at in self.post_order(&roots) {
             self.sort_children(at);
         }
-        roots.sort_by_key(|root| self.when(*root));
+        roots.sort_by_key(|root| self.sort_key(*root));
         self.roots = roots;
     }
 }

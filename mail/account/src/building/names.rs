@@ -5,7 +5,7 @@
 //! parents form a cycle. While that lasts, every change computes all names again.
 //!
 //! Invariants
-//! - After [`Names::update`], the index equals [`view::mailboxes`].
+//! - After [`MailboxIndex::update`], the index equals [`view::mailboxes`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,16 +15,16 @@ use model::{AccountState, MailboxId, MailboxName, SpecialUse, view};
 
 /// An entry in the mailbox hierarchy, as LIST shows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Named {
+pub(crate) struct NamedMailbox {
     pub(crate) id: MailboxId,
     /// False if the name is only a parent of other mailboxes.
     pub(crate) exists: bool,
     pub(crate) special_use: Option<SpecialUse>,
 }
 
-pub(crate) struct Names {
+pub(crate) struct MailboxIndex {
     inbox: MailboxId,
-    by_name: BTreeMap<MailboxName, Named>,
+    by_name: BTreeMap<MailboxName, NamedMailbox>,
     by_id: BTreeMap<MailboxId, MailboxName>,
     /// The number of names whose mailbox exists.
     existing: usize,
@@ -38,17 +38,17 @@ pub(crate) struct Names {
     pub(super) moved: BTreeSet<MailboxId>,
 }
 
-impl Names {
+impl MailboxIndex {
     pub(super) fn new(inbox: MailboxId) -> Self {
         let (by_name, by_id, changed, moved) = Default::default();
         Self { inbox, by_name, by_id, existing: 0, is_regular: false, stale: [inbox].into(), changed, moved }
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (&MailboxName, &Named)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&MailboxName, &NamedMailbox)> {
         self.by_name.iter()
     }
 
-    pub(crate) fn get(&self, name: &MailboxName) -> Option<Named> {
+    pub(crate) fn get(&self, name: &MailboxName) -> Option<NamedMailbox> {
         self.by_name.get(name).copied()
     }
 
@@ -168,13 +168,13 @@ impl Names {
             || state.mailbox(id).is_some_and(|mailbox| mailbox.is_live() || state.has_entries(id))
     }
 
-    fn describe(&self, state: &AccountState, id: MailboxId) -> Named {
+    fn describe(&self, state: &AccountState, id: MailboxId) -> NamedMailbox {
         let mailbox = state.mailbox(id).filter(|_| self.is_selectable(state, id));
         let exists = mailbox.and_then(Mailbox::uid_validity).is_some();
-        Named { id, exists, special_use: mailbox.and_then(Mailbox::special_use) }
+        NamedMailbox { id, exists, special_use: mailbox.and_then(Mailbox::special_use) }
     }
 
-    fn insert(&mut self, name: MailboxName, named: Named) {
+    fn insert(&mut self, name: MailboxName, named: NamedMailbox) {
         self.remove(&name);
         self.existing += usize::from(named.exists);
         self.changed.insert(name.clone());
@@ -199,9 +199,9 @@ impl Names {
     }
 }
 
-fn from_view(state: &AccountState) -> impl Iterator<Item = (MailboxName, Named)> {
+fn from_view(state: &AccountState) -> impl Iterator<Item = (MailboxName, NamedMailbox)> {
     view::mailboxes(state).into_iter().map(|shown| {
         let exists = shown.selectable && shown.uid_validity.is_some();
-        (shown.name, Named { id: shown.id, exists, special_use: shown.special_use })
+        (shown.name, NamedMailbox { id: shown.id, exists, special_use: shown.special_use })
     })
 }

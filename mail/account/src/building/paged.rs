@@ -1,23 +1,23 @@
-//! The parts of a [`Building`] that can be paged out: the messages of its views, and the index from entry to
+//! The parts of a [`ViewBuilder`] that can be paged out: the messages of its views, and the index from entry to
 //! mailbox and UID.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use model::paged::{self, Paged};
+use model::paged::{self, PagedMap};
 use model::spill::{Pageable, Spill};
 use model::{AccountState, EntryId, MailboxId, Uid};
 use serde::{Deserialize, Serialize};
 
-use super::{Building, Draft, KeptView, KeywordUses};
-use crate::chunks::{self, Messages};
+use super::{Draft, KeywordUses, SavedView, ViewBuilder};
+use crate::chunks::{self, MessageList};
 use crate::snapshot::{MailboxView, Vanished};
 
 /// Maps each visible entry to its mailbox and UID.
 #[derive(Default)]
-pub(super) struct Places(Paged<{ EntryId::BYTES }>);
+pub(super) struct VisibleIndex(PagedMap<{ EntryId::BYTES }>);
 
-impl Places {
+impl VisibleIndex {
     pub(super) fn len(&self) -> usize {
         self.0.len()
     }
@@ -41,8 +41,8 @@ impl Places {
 
 /// The location of the builder's pages in a spill file.
 #[derive(Serialize, Deserialize)]
-pub(crate) struct Spilled {
-    shown: paged::Spilled,
+pub(crate) struct SpilledViews {
+    shown: paged::SpilledMap,
     views: BTreeMap<MailboxId, SpilledView>,
 }
 
@@ -53,44 +53,45 @@ struct SpilledView {
     unseen: u32,
     size_bytes: u64,
     keyword_uses: KeywordUses,
-    messages: chunks::Spilled,
+    messages: chunks::SpilledChunks,
 }
 
-impl Building {
+impl ViewBuilder {
     pub(crate) fn pageable(&self) -> impl Iterator<Item = &dyn Pageable> {
         let views = self.drafts.values().map(|draft| &draft.view.messages as &dyn Pageable);
         views.chain([&self.shown.0 as &dyn Pageable])
     }
 
     /// Whether every message that has a mailbox and a body is visible.
-    pub(crate) fn shows_all(&self) -> bool {
-        self.awaited.unshown().next().is_none() && self.awaited.late.is_empty() && self.displaced.is_empty()
+    pub(crate) fn all_visible(&self) -> bool {
+        self.awaited.withheld().next().is_none() && self.awaited.late.is_empty() && self.displaced.is_empty()
     }
 
     /// Writes any pages that the spill file lacks. Returns `None` if it is full. No edits may be pending.
-    pub(crate) fn copy_to(&self, spill: &Arc<dyn Spill>) -> Option<Spilled> {
+    pub(crate) fn copy_to(&self, spill: &Arc<dyn Spill>) -> Option<SpilledViews> {
         let view = |(id, draft): (&MailboxId, &Draft)| {
             let MailboxView { uid_next, unseen, size_bytes, ref messages, .. } = *draft.view;
             let (keyword_uses, messages) = (draft.keyword_uses.clone(), messages.copy_to(spill)?);
             Some((*id, SpilledView { uid_next, unseen, size_bytes, keyword_uses, messages }))
         };
-        Some(Spilled {
+        Some(SpilledViews {
             views: self.drafts.iter().map(view).collect::<Option<_>>()?,
             shown: self.shown.0.copy_to(spill)?,
         })
     }
 
     /// Restores a builder without reading any page. The result equals that of [`load`](Self::load), provided
-    /// that [`Self::shows_all`] held for the original.
-    pub(crate) fn at(
+    /// that [`Self::all_visible`] held for the original.
+    pub(crate) fn from_spill(
         spill: &Arc<dyn Spill>,
         state: &AccountState,
-        mut kept: BTreeMap<MailboxId, KeptView>,
+        mut kept: BTreeMap<MailboxId, SavedView>,
         hollow: BTreeSet<EntryId>,
-        Spilled { shown, views }: Spilled,
+        SpilledViews { shown, views }: SpilledViews,
     ) -> Self {
         let mut building = Self::new(state.account());
-        (building.shown, building.awaited.hollow) = (Places(Paged::at(spill, &shown)), hollow);
+        (building.shown, building.awaited.hollow) =
+            (VisibleIndex(PagedMap::from_spill(spill, &shown)), hollow);
         for (id, SpilledView { uid_next, unseen, size_bytes, keyword_uses, messages }) in views {
             let Some(uid_validity) = state.mailbox(id).and_then(|mailbox| mailbox.uid_validity()) else {
                 continue;
@@ -102,7 +103,7 @@ impl Building {
                 unseen,
                 size_bytes,
                 keywords: Arc::new(keyword_uses.keys().cloned().collect()),
-                messages: Messages::at(spill, messages),
+                messages: MessageList::from_spill(spill, messages),
                 vanished: Vanished::new(kept.forgotten_to, kept.vanished),
                 ..MailboxView::empty(id, uid_validity, kept.recent)
             };

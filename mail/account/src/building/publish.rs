@@ -8,23 +8,23 @@ use std::sync::Arc;
 
 use model::{AccountState, Epoch, MailboxId, MailboxName, ModSeq, Op};
 
-use super::{Building, uid_next};
+use super::{ViewBuilder, uid_next};
 use crate::access::AccessLists;
 use crate::metadata::Metadata;
 use crate::scripts::Scripts;
-use crate::snapshot::{MailboxEntry, Shown, Snapshot};
+use crate::snapshot::{MailboxEntry, Snapshot, VisibleVersion};
 
 /// User data other than mail.
 #[derive(Clone)]
-pub(super) struct Notes {
+pub(super) struct AuxiliaryData {
     metadata: Arc<Metadata>,
     scripts: Arc<Scripts>,
     access: Arc<AccessLists>,
 }
 
-impl Building {
+impl ViewBuilder {
     /// Marks what an operation changes beyond its [`Effects`](model::state::Effects).
-    pub(crate) fn join_op(&mut self, state: &AccountState, op: &Op) {
+    pub(crate) fn invalidate_op(&mut self, state: &AccountState, op: &Op) {
         match op {
             // These can raise UIDNEXT without showing a message.
             Op::Append(append) | Op::Copy { append, .. } => self.unpublished.extend([append.mailbox]),
@@ -62,7 +62,7 @@ impl Building {
     }
 
     /// Marks everything as changed, after another site's state was merged in.
-    pub(crate) fn join_merged(&mut self) {
+    pub(crate) fn invalidate_all(&mut self) {
         (self.notes, self.subscriptions) = (None, None);
         self.unpublished.extend(self.drafts.keys());
     }
@@ -73,7 +73,7 @@ impl Building {
     }
 
     pub(crate) fn metadata(&mut self, state: &AccountState) -> Arc<Metadata> {
-        self.notes(state).metadata
+        self.auxiliary_data(state).metadata
     }
 
     /// Builds the next snapshot, sharing unchanged parts with the previous one. `modseq` is the highest
@@ -87,7 +87,7 @@ impl Building {
         self.publish_mailboxes(state);
         #[cfg(test)]
         self.check_published(state);
-        let Notes { metadata, scripts, access } = self.notes(state);
+        let AuxiliaryData { metadata, scripts, access } = self.auxiliary_data(state);
         Arc::new(Snapshot {
             account: self.account,
             epoch,
@@ -103,7 +103,10 @@ impl Building {
             last_own: state.version().last_of(state.clock().site()),
             unnumbered: self.awaited.unnumbered.len(),
             unnumbered_room: self.awaited.unnumbered.amounts().clone(),
-            shown: self.awaited.is_whole(state).then(|| Shown { modseq, seen: state.version().clone() }),
+            shown: self
+                .awaited
+                .is_complete(state)
+                .then(|| VisibleVersion { modseq, seen: state.version().clone() }),
         })
     }
 
@@ -148,18 +151,18 @@ impl Building {
         }
     }
 
-    fn notes(&mut self, state: &AccountState) -> Notes {
+    fn auxiliary_data(&mut self, state: &AccountState) -> AuxiliaryData {
         let mut stale = std::mem::take(&mut self.stale_notes);
         let notes = self.notes.get_or_insert_with(|| {
             stale.extend(state.mailboxes().map(|(id, _)| Some(id)).chain([None]));
-            Notes { metadata: Arc::default(), scripts: Arc::default(), access: Arc::default() }
+            AuxiliaryData { metadata: Arc::default(), scripts: Arc::default(), access: Arc::default() }
         });
         stale.into_iter().for_each(|of| notes.update(state, of));
         notes.clone()
     }
 }
 
-impl Notes {
+impl AuxiliaryData {
     /// Reloads the data of one mailbox, or of the account if `of` is `None`.
     fn update(&mut self, state: &AccountState, of: Option<MailboxId>) {
         Arc::make_mut(&mut self.metadata).update(state, of);

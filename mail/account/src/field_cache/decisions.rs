@@ -7,7 +7,7 @@
 //! |---|---|---|
 //! | not cached | temporary | requested |
 //! | temporary | permanent | requested again for old mail |
-//! | permanent | temporary | not requested for old mail in [`UNASKED_DAYS`] |
+//! | permanent | temporary | not requested for old mail in [`UNUSED_DAYS`] |
 //! | temporary | not cached | not requested at all for the same period |
 
 use std::collections::BTreeMap;
@@ -21,13 +21,13 @@ pub(crate) type Day = u32;
 
 /// The age at which mail is old, and the lifetime of a temporary field.
 pub(super) const NEW_DAYS: Day = 7;
-const UNASKED_DAYS: Day = 30;
+const UNUSED_DAYS: Day = 30;
 /// Time allowed for a client's initial download of a large account.
-const FIRST_DAYS: Day = 2;
+const INITIAL_SYNC_DAYS: Day = 2;
 
 /// The age of the messages in a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Mail {
+pub(super) enum RequestedAge {
     New,
     Old,
     /// Old messages, some of which already had the fields cached.
@@ -41,15 +41,15 @@ enum Decision {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Decisions {
+pub(super) struct CacheDecisions {
     /// Has no entry for fields that are not cached.
     fields: BTreeMap<Fields, Decision>,
     purged: Day,
 }
 
-impl Decisions {
+impl CacheDecisions {
     /// Records a request. Returns whether the decisions changed.
-    pub(super) fn learn(&mut self, fields: Fields, how: Mail, today: Day) -> bool {
+    pub(super) fn learn(&mut self, fields: Fields, how: RequestedAge, today: Day) -> bool {
         if self.fields.is_empty() {
             self.purged = today;
         }
@@ -57,16 +57,16 @@ impl Decisions {
         for field in fields.each() {
             let before = self.fields.get(&field).copied();
             let is_again = |since: Day| match how {
-                Mail::New => false,
-                Mail::Old => today.saturating_sub(since) >= FIRST_DAYS,
-                Mail::KnownOld => true,
+                RequestedAge::New => false,
+                RequestedAge::Old => today.saturating_sub(since) >= INITIAL_SYNC_DAYS,
+                RequestedAge::KnownOld => true,
             };
             let after = match before {
                 None => Decision::Temporary { since: today, asked: today },
                 Some(Decision::Temporary { since, .. }) if !is_again(since) => {
                     Decision::Temporary { since, asked: today }
                 }
-                Some(Decision::Permanent { of_old, .. }) if how == Mail::New => {
+                Some(Decision::Permanent { of_old, .. }) if how == RequestedAge::New => {
                     Decision::Permanent { asked: today, of_old }
                 }
                 Some(_) => Decision::Permanent { asked: today, of_old: today },
@@ -78,7 +78,7 @@ impl Decisions {
     }
 
     /// The fields to cache for a message that was read on the given day.
-    pub(super) fn kept(&self, read: Day, today: Day) -> Fields {
+    pub(super) fn fields_to_keep(&self, read: Day, today: Day) -> Fields {
         let is_new = today.saturating_sub(read) < NEW_DAYS;
         let kept = self
             .fields
@@ -95,7 +95,7 @@ impl Decisions {
             return false;
         }
         self.purged = today;
-        let is_long = |since: Day| today.saturating_sub(since) >= UNASKED_DAYS;
+        let is_long = |since: Day| today.saturating_sub(since) >= UNUSED_DAYS;
         let mut may_drop = false;
         self.fields.retain(|_, decision| {
             if let Decision::Permanent { asked, of_old } = *decision
@@ -118,32 +118,32 @@ mod tests {
     const FIELD: Fields = Fields::ENVELOPE;
 
     /// Whether the field is cached for mail read today, and for mail read long ago.
-    fn kept(decisions: &Decisions, today: Day) -> [bool; 2] {
-        [today, 0].map(|read| decisions.kept(read, today).meets(FIELD))
+    fn kept(decisions: &CacheDecisions, today: Day) -> [bool; 2] {
+        [today, 0].map(|read| decisions.fields_to_keep(read, today).intersects(FIELD))
     }
 
     #[test]
-    fn what_a_client_copies_once_is_kept_for_a_week_and_what_it_asks_again_for_good() {
-        let mut decisions = Decisions::default();
+    fn a_field_is_temporary_until_it_is_requested_again() {
+        let mut decisions = CacheDecisions::default();
         assert_eq!(kept(&decisions, 100), [false, false]);
-        assert!(decisions.learn(FIELD, Mail::Old, 100));
-        assert!(!decisions.learn(FIELD, Mail::Old, 100), "nothing is written for each batch");
-        decisions.learn(FIELD, Mail::Old, 101);
-        decisions.learn(FIELD, Mail::New, 120);
+        assert!(decisions.learn(FIELD, RequestedAge::Old, 100));
+        assert!(!decisions.learn(FIELD, RequestedAge::Old, 100), "nothing is written for each batch");
+        decisions.learn(FIELD, RequestedAge::Old, 101);
+        decisions.learn(FIELD, RequestedAge::New, 120);
         assert_eq!(kept(&decisions, 120), [true, false]);
-        for (how, today) in [(Mail::Old, 120), (Mail::KnownOld, 100)] {
+        for (how, today) in [(RequestedAge::Old, 120), (RequestedAge::KnownOld, 100)] {
             let mut decisions = decisions.clone();
             decisions.learn(FIELD, how, today);
             assert_eq!(kept(&decisions, 120), [true, true]);
-            assert_eq!(decisions.kept(120, 120), FIELD, "each field is learnt for itself");
+            assert_eq!(decisions.fields_to_keep(120, 120), FIELD, "each field is learnt for itself");
         }
     }
 
     #[test]
-    fn a_field_that_nobody_asks_for_any_more_decays() {
-        let mut decisions = Decisions::default();
-        (0..2).for_each(|_| _ = decisions.learn(FIELD, Mail::KnownOld, 100));
-        decisions.learn(FIELD, Mail::New, 125);
+    fn an_unused_field_decays() {
+        let mut decisions = CacheDecisions::default();
+        (0..2).for_each(|_| _ = decisions.learn(FIELD, RequestedAge::KnownOld, 100));
+        decisions.learn(FIELD, RequestedAge::New, 125);
         assert!(!decisions.decay(125), "all is permanent: nothing is written anew");
         assert_eq!(kept(&decisions, 125), [true, true]);
         assert!(!decisions.decay(131), "once a week");

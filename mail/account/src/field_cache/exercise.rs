@@ -7,9 +7,9 @@ use bytes::Bytes;
 use model::EntryId;
 use nfs_compat::{Fs, SimFs};
 
-use super::decisions::Mail;
+use super::decisions::RequestedAge;
 use super::{DECISIONS, FieldCache, day};
-use crate::described::Described;
+use crate::described::CachedFields;
 use crate::fields::Fields;
 use crate::setup::Now;
 
@@ -27,20 +27,20 @@ pub fn cache(data: &[u8]) {
     if cache.file.put_all([(DECISIONS, data), (entry, data)]) {
         assert_eq!(cache.file.get_all([entry]), [Some(Bytes::copy_from_slice(data))]);
     }
-    let (mut decisions, today) = (cache.learnt(), day(NOW.unix_s()));
+    let (mut decisions, today) = (cache.load_decisions(), day(NOW.unix_s()));
     decisions.decay(today);
-    decisions.learn(Fields::ENVELOPE, Mail::Old, today);
+    decisions.learn(Fields::ENVELOPE, RequestedAge::Old, today);
     let purged = cache.file.purge(&|_, record| {
-        described(&record);
-        Described::pruned(record, |read| decisions.kept(read, today))
+        check_record(&record);
+        CachedFields::pruned(record, |read| decisions.fields_to_keep(read, today))
     });
     purged.unwrap_or_else(|error| panic!("{error}"));
 }
 
-fn described(record: &Bytes) {
+fn check_record(record: &Bytes) {
     let Some(wire_size) = record.first_chunk().map(|size| u64::from_le_bytes(*size)) else { return };
     for parts in [false, true] {
-        let Some(known) = Described::read(record.clone(), wire_size, parts) else { continue };
+        let Some(known) = CachedFields::read(record.clone(), wire_size, parts) else { continue };
         let told = known.header(known.fields()).map_or(0, |header| header.len());
         assert!(told + known.envelope().len() + known.body_structure().len() <= record.len());
         drop(known.clone().with_body_of(&known));

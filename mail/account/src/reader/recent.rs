@@ -14,7 +14,7 @@ use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
 
 use model::EntryId;
 
-use crate::described::Described;
+use crate::described::CachedFields;
 
 /// Memory budget for one account's small records.
 const ACCOUNT_BYTES_MAX: usize = 256 << 10;
@@ -23,31 +23,31 @@ const SMALL_BYTES_MAX: usize = ACCOUNT_BYTES_MAX / 4;
 /// Memory budget for all large records.
 const LARGE_BYTES_MAX: usize = 32 << 20;
 /// Approximate ratio of memory use to encoded size. A MIME tree consists of many small allocations.
-const IN_MEMORY: usize = 4;
+const MEMORY_FACTOR: usize = 4;
 
 static LARGE: LazyLock<Mutex<Queue>> = LazyLock::new(Mutex::default);
 
 /// The recent records of one account.
-pub(super) struct Recent {
+pub(super) struct RecentFields {
     /// Distinguishes this account's messages in [`LARGE`].
     account: u64,
     small: Mutex<Queue>,
 }
 
-impl Default for Recent {
+impl Default for RecentFields {
     fn default() -> Self {
         static NEXT: AtomicU64 = AtomicU64::new(0);
         Self { account: NEXT.fetch_add(1, Ordering::Relaxed), small: Mutex::default() }
     }
 }
 
-impl Recent {
-    pub(super) fn get(&self, entry: EntryId) -> Option<Described> {
+impl RecentFields {
+    pub(super) fn get(&self, entry: EntryId) -> Option<CachedFields> {
         [&*LARGE, &self.small].iter().find_map(|queue| lock(queue).known.get(&(self.account, entry)).cloned())
     }
 
     /// Inserts a record, replacing any earlier one for the same message.
-    pub(super) fn insert(&self, entry: EntryId, described: &Described) {
+    pub(super) fn insert(&self, entry: EntryId, described: &CachedFields) {
         let key = (self.account, entry);
         lock(&LARGE).remove(key);
         lock(&self.small).remove(key);
@@ -62,14 +62,14 @@ type Key = (u64, EntryId);
 
 #[derive(Default)]
 struct Queue {
-    known: HashMap<Key, Described>,
+    known: HashMap<Key, CachedFields>,
     /// The keys of `known`, oldest first.
     order: VecDeque<Key>,
     bytes: usize,
 }
 
 impl Queue {
-    fn push(&mut self, key: Key, described: &Described, bytes_max: usize) {
+    fn push(&mut self, key: Key, described: &CachedFields, bytes_max: usize) {
         self.remove(key);
         while self.bytes + weight(described) > bytes_max
             && let Some(oldest) = self.order.pop_front()
@@ -89,8 +89,8 @@ impl Queue {
     }
 }
 
-fn weight(described: &Described) -> usize {
-    described.record().len() * IN_MEMORY
+fn weight(described: &CachedFields) -> usize {
+    described.record().len() * MEMORY_FACTOR
 }
 
 fn lock(queue: &Mutex<Queue>) -> MutexGuard<'_, Queue> {
@@ -106,29 +106,29 @@ mod tests {
         EntryId::from_bytes([number; 16])
     }
 
-    fn described(subject_len: usize) -> Described {
+    fn cached_fields(subject_len: usize) -> CachedFields {
         let wire = format!("Subject: {}\r\n\r\n", "x".repeat(subject_len));
-        Described::new(wire.as_bytes(), wire.len() as u64, Fields::ENVELOPE, 0)
+        CachedFields::new(wire.as_bytes(), wire.len() as u64, Fields::ENVELOPE, 0)
     }
 
     #[test]
-    fn the_oldest_descriptions_make_room_and_the_newest_is_always_kept() {
-        let (mut queue, small) = (Queue::default(), described(1));
+    fn the_oldest_records_are_evicted_and_the_newest_is_always_kept() {
+        let (mut queue, small) = (Queue::default(), cached_fields(1));
         let bytes_max = 3 * weight(&small);
         for number in [0, 1, 2, 1, 3] {
             queue.push((0, entry(number)), &small, bytes_max);
         }
         assert_eq!(queue.order, [2, 1, 3].map(|number| (0, entry(number))));
         assert_eq!((queue.known.len(), queue.bytes), (3, bytes_max));
-        queue.push((0, entry(4)), &described(1000), bytes_max);
+        queue.push((0, entry(4)), &cached_fields(1000), bytes_max);
         assert_eq!(queue.order, [(0, entry(4))]);
     }
 
     #[test]
-    fn a_large_description_is_found_only_by_its_own_account() {
-        let (one, other) = (Recent::default(), Recent::default());
-        one.insert(entry(1), &described(1));
-        one.insert(entry(1), &described(SMALL_BYTES_MAX));
+    fn a_large_record_is_found_only_by_its_own_account() {
+        let (one, other) = (RecentFields::default(), RecentFields::default());
+        one.insert(entry(1), &cached_fields(1));
+        one.insert(entry(1), &cached_fields(SMALL_BYTES_MAX));
         assert!(one.get(entry(1)).unwrap().envelope().len() > SMALL_BYTES_MAX);
         assert!(other.get(entry(1)).is_none());
     }

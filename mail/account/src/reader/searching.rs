@@ -7,7 +7,7 @@
 
 use bytes::Bytes;
 use message::search::Needle;
-use message::{Envelope, Limits, Part};
+use message::{Envelope, Limits, MimePart};
 use model::MailboxId;
 
 use super::window::Window;
@@ -31,12 +31,12 @@ impl Reader {
         messages: &[MessageView],
         query: &Query,
     ) -> Vec<Result<bool, ReadError>> {
-        let prepared = Prepared::of(query);
+        let prepared = PreparedQuery::of(query);
         let headers = self.headers(now, mailbox, messages, prepared.fields());
         let each: Vec<_> = messages.iter().zip(headers).collect();
         let holds = |(message, header): &(&MessageView, Result<Bytes, ReadError>)| {
             let header = header.as_deref().map_err(ReadError::clone)?;
-            Search { reader: self, mailbox, message, header, whole: None }.holds(&prepared)
+            Search { reader: self, mailbox, message, header, whole: None }.is_match(&prepared)
         };
         if prepared.cost() < WHOLE_MESSAGE {
             return each.iter().map(holds).collect();
@@ -46,10 +46,10 @@ impl Reader {
 }
 
 /// A query with compiled search strings and its cheapest keys first.
-enum Prepared<'a> {
-    And(Vec<Prepared<'a>>),
-    Or(Vec<Prepared<'a>>),
-    Not(Box<Prepared<'a>>),
+enum PreparedQuery<'a> {
+    And(Vec<PreparedQuery<'a>>),
+    Or(Vec<PreparedQuery<'a>>),
+    Not(Box<PreparedQuery<'a>>),
     Header(&'a str, Needle),
     Body(Needle),
     Text(Needle),
@@ -61,7 +61,7 @@ enum Prepared<'a> {
     Known(&'a Query),
 }
 
-impl<'a> Prepared<'a> {
+impl<'a> PreparedQuery<'a> {
     fn of(query: &'a Query) -> Self {
         match query {
             Query::And(all) => Self::And(Self::cheapest_first(all)),
@@ -125,47 +125,47 @@ struct Search<'a> {
     message: &'a MessageView,
     /// A header with at least the fields that the query needs.
     header: &'a [u8],
-    whole: Option<(Part, Window)>,
+    whole: Option<(MimePart, Window)>,
 }
 
 impl Search<'_> {
     /// Recurses to the depth of the query, which the parser bounds.
-    fn holds(&mut self, query: &Prepared<'_>) -> Result<bool, ReadError> {
+    fn is_match(&mut self, query: &PreparedQuery<'_>) -> Result<bool, ReadError> {
         match query {
-            Prepared::Known(query) => Ok(query.decide(self.message).unwrap_or(false)),
-            Prepared::Not(query) => Ok(!self.holds(query)?),
-            Prepared::And(all) => {
+            PreparedQuery::Known(query) => Ok(query.decide(self.message).unwrap_or(false)),
+            PreparedQuery::Not(query) => Ok(!self.is_match(query)?),
+            PreparedQuery::And(all) => {
                 for query in all {
-                    if !self.holds(query)? {
+                    if !self.is_match(query)? {
                         return Ok(false);
                     }
                 }
                 Ok(true)
             }
-            Prepared::Or(any) => {
+            PreparedQuery::Or(any) => {
                 for query in any {
-                    if self.holds(query)? {
+                    if self.is_match(query)? {
                         return Ok(true);
                     }
                 }
                 Ok(false)
             }
-            Prepared::Sent { day, before } => Ok(self.was_sent(*day, *before)),
-            Prepared::Header(name, needle) => Ok(needle.is_in_field(self.header, name.as_bytes())),
-            Prepared::Body(needle) => self.scan(|root, window| needle.is_in_body(root, window)),
-            Prepared::Text(needle) => self.scan(|root, window| needle.is_in_message(root, window)),
+            PreparedQuery::Sent { day, before } => Ok(self.was_sent(*day, *before)),
+            PreparedQuery::Header(name, needle) => Ok(needle.is_in_field(self.header, name.as_bytes())),
+            PreparedQuery::Body(needle) => self.scan(|root, window| needle.is_in_body(root, window)),
+            PreparedQuery::Text(needle) => self.scan(|root, window| needle.is_in_message(root, window)),
         }
     }
 
     /// RFC 3501 §6.4.4: the date as the header has it, "disregarding time and timezone".
     fn was_sent(&self, day: i64, before: bool) -> bool {
-        let envelope = Envelope::of_fields(self.header, &[b"date"], &Limits::default());
+        let envelope = Envelope::from_fields(self.header, &[b"date"], &Limits::default());
         let sent = envelope.date.as_deref().and_then(message::date::parse).map(message::date::Date::day);
         sent.is_some_and(|sent| if before { sent < day } else { sent >= day })
     }
 
     /// Runs a search over the message's tree of parts and its octets.
-    fn scan(&mut self, search: impl FnOnce(&Part, &mut Window) -> bool) -> Result<bool, ReadError> {
+    fn scan(&mut self, search: impl FnOnce(&MimePart, &mut Window) -> bool) -> Result<bool, ReadError> {
         let (root, window) = match &mut self.whole {
             Some(whole) => whole,
             unread @ None => {

@@ -2,9 +2,9 @@
 //!
 //! Invariants:
 //! - A rebuilt page is used only if its length and checksum match the original's.
-//! - The thread that needs a page reads the mail volume itself ([`Spilling::may_block`]), to fetch the page
+//! - The thread that needs a page reads the mail volume itself ([`PagingOptions::may_block`]), to fetch the page
 //!   from a pack or to rebuild it.
-//! - If the checkpoint is unreadable too, the file is invalidated and the thread unwinds with [`Unreadable`].
+//! - If the checkpoint is unreadable too, the file is invalidated and the thread unwinds with [`PageUnreadable`].
 //!   The account is then reopened.
 
 use std::ops::Range;
@@ -13,22 +13,22 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use journal::CheckpointPin;
-use model::spill::{Extent, Rows, Spill};
+use model::spill::{Extent, PageRows, Spill};
 use store::index::packs::{Pack, Packs};
-use store::index::spill::{SpillFile, is_at};
+use store::index::spill::{SpillFile, matches_extent};
 
-use super::Spilling;
-use crate::image::Image;
+use super::PagingOptions;
+use crate::image::AccountImage;
 use crate::open;
 use crate::setup::Setup;
 
 /// The unwind payload of a thread that needed a lost or unreachable page. The failure has already been
 /// logged.
-pub struct Unreadable;
+pub struct PageUnreadable;
 
-pub(super) struct Copy {
+pub(super) struct PageStore {
     pub(super) file: SpillFile,
-    pub(super) origin: Arc<Origin>,
+    pub(super) origin: Arc<PageOrigin>,
     /// The packs whose pages the file initially lacked, in offset order.
     inherited: Vec<Pack>,
     /// The offset up to which those packs have been fetched.
@@ -39,17 +39,17 @@ pub(super) struct Copy {
 }
 
 /// The checkpoint and packs from which pages can be recovered.
-pub(super) struct Origin {
+pub(super) struct PageOrigin {
     setup: Setup,
-    spilling: Spilling,
+    spilling: PagingOptions,
     pub(super) packs: Packs,
     /// The newest checkpoint and, once loaded, its image. The image is cached because corruption rarely
     /// affects only one page.
-    newest: Mutex<(CheckpointPin, Option<Image>)>,
+    newest: Mutex<(CheckpointPin, Option<AccountImage>)>,
 }
 
-impl Copy {
-    pub(super) fn new(file: SpillFile, origin: Arc<Origin>, inherited: Vec<Pack>) -> Arc<Self> {
+impl PageStore {
+    pub(super) fn new(file: SpillFile, origin: Arc<PageOrigin>, inherited: Vec<Pack>) -> Arc<Self> {
         let (fetched, damaged, is_told) = Default::default();
         Arc::new(Self { file, origin, inherited, fetched, damaged, is_told })
     }
@@ -58,7 +58,7 @@ impl Copy {
         self.damaged.get().is_some()
     }
 
-    pub(super) fn has_untold_damage(&self) -> bool {
+    pub(super) fn has_unreported_damage(&self) -> bool {
         self.is_damaged() && !self.is_told.load(Ordering::Relaxed)
     }
 
@@ -68,15 +68,15 @@ impl Copy {
     }
 
     /// The packs that are not completely fetched.
-    pub(super) fn lacking(&self) -> &[Pack] {
+    pub(super) fn unfetched(&self) -> &[Pack] {
         let fetched = self.fetched.load(Ordering::Acquire);
         &self.inherited[self.inherited.partition_point(|pack| pack.octets.end <= fetched)..]
     }
 
     /// Copies up to `most` more bytes from the packs to the local file. Returns false on failure.
     pub(super) fn fetch(&self, most: u64) -> bool {
-        let Some(pack) = self.lacking().first() else { return true };
-        if !self.origin.spilling.has_room_for(most) {
+        let Some(pack) = self.unfetched().first() else { return true };
+        if !self.origin.spilling.has_space_for(most) {
             return false;
         }
         let from = self.fetched.load(Ordering::Acquire).max(pack.octets.start);
@@ -88,10 +88,10 @@ impl Copy {
         self.file.fill(&octets, from).map(|()| self.fetched.store(to, Ordering::Release)).is_ok()
     }
 
-    fn of_pack(&self, pack: &Pack, at: Extent) -> Option<Vec<u8>> {
-        let page = self.origin.packs.read(pack, range(at)).filter(|page| is_at(page, at))?;
+    fn read_from_pack(&self, pack: &Pack, at: Extent) -> Option<Vec<u8>> {
+        let page = self.origin.packs.read(pack, range(at)).filter(|page| matches_extent(page, at))?;
         // If the page cannot be stored locally, it is fetched again next time.
-        if self.origin.spilling.has_room_for(0) {
+        if self.origin.spilling.has_space_for(0) {
             drop(self.file.fill(&page, at.offset));
         }
         Some(page)
@@ -106,33 +106,33 @@ fn range(at: Extent) -> Range<u64> {
     at.offset..at.offset.saturating_add(at.length.into())
 }
 
-impl Spill for Copy {
+impl Spill for PageStore {
     fn write(&self, octets: &[u8]) -> Option<Extent> {
         self.file.append(octets).ok()
     }
 
-    fn read(&self, at: Extent, rows: Rows<'_>) -> Vec<u8> {
+    fn read(&self, at: Extent, rows: PageRows<'_>) -> Vec<u8> {
         // Look this up before reading the file, because the page may be fetched in between.
-        let pack = self.lacking().iter().find(|pack| pack.octets.contains(&at.offset));
+        let pack = self.unfetched().iter().find(|pack| pack.octets.contains(&at.offset));
         self.file.read(at).unwrap_or_else(|| {
-            let (Origin { packs, spilling, .. }, mut page) = (&*self.origin, None);
+            let (PageOrigin { packs, spilling, .. }, mut page) = (&*self.origin, None);
             (spilling.may_block)(&mut || {
-                page = pack.and_then(|pack| self.of_pack(pack, at)).or_else(|| {
+                page = pack.and_then(|pack| self.read_from_pack(pack, at)).or_else(|| {
                     self.note_damage(
                         pack.map_or_else(|| spilling.path.clone(), |pack| packs.path(pack.name)),
                     );
-                    self.origin.page(at, rows)
+                    self.origin.rebuild_page(at, rows)
                 });
             });
-            page.unwrap_or_else(|| self.origin.give_up())
+            page.unwrap_or_else(|| self.origin.invalidate_and_unwind())
         })
     }
 }
 
-impl Origin {
-    pub(super) fn new(setup: &Setup, spilling: &Spilling, pin: CheckpointPin) -> Arc<Self> {
+impl PageOrigin {
+    pub(super) fn new(setup: &Setup, spilling: &PagingOptions, pin: CheckpointPin) -> Arc<Self> {
         Arc::new(Self {
-            setup: setup.unspilled(),
+            setup: setup.without_paging(),
             spilling: spilling.clone(),
             packs: Packs::new(Arc::clone(&setup.fs), setup.home.packs()),
             newest: Mutex::new((pin, None)),
@@ -144,27 +144,31 @@ impl Origin {
     }
 
     /// Closes the packs and drops the cached image.
-    pub(super) fn let_go(&self) {
-        self.packs.let_go();
+    pub(super) fn release(&self) {
+        self.packs.close_all();
         self.newest().1 = None;
     }
 
-    fn page(&self, at: Extent, rows: Rows<'_>) -> Option<Vec<u8>> {
+    fn rebuild_page(&self, at: Extent, rows: PageRows<'_>) -> Option<Vec<u8>> {
         let (pin, image) = &mut *self.newest();
         if image.is_none() {
-            *image = open::as_of(&self.setup, *pin).ok();
+            *image = open::image_at(&self.setup, *pin).ok();
         }
-        image.as_ref()?.pageable().flat_map(|pages| pages.pages_of(rows)).find(|page| is_at(page, at))
+        image
+            .as_ref()?
+            .pageable()
+            .flat_map(|pages| pages.pages_of(rows))
+            .find(|page| matches_extent(page, at))
     }
 
-    fn give_up(&self) -> ! {
+    fn invalidate_and_unwind(&self) -> ! {
         let (account, user, file) = (self.setup.account, &self.setup.user, self.spilling.path.display());
         tracing::error!(%account, user, %file, "cannot read an index page from the page file or the checkpoint; the account will be reopened");
-        SpillFile::spoil(&*self.spilling.fs, &self.spilling.path);
-        std::panic::resume_unwind(Box::new(Unreadable))
+        SpillFile::invalidate(&*self.spilling.fs, &self.spilling.path);
+        std::panic::resume_unwind(Box::new(PageUnreadable))
     }
 
-    fn newest(&self) -> MutexGuard<'_, (CheckpointPin, Option<Image>)> {
+    fn newest(&self) -> MutexGuard<'_, (CheckpointPin, Option<AccountImage>)> {
         self.newest.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -3,15 +3,15 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use model::spill::{Extent, Rows, Spill};
+use model::spill::{Extent, PageRows, Spill};
 use nfs_compat::{Fs, Result, SimFs};
-use store::format::maildir::Glances;
+use store::format::maildir::DirectoryTimes;
 use store::index::packs::Packs;
 use store::index::spill::{Root, SpillFile};
 
-use super::{Table, decode};
-use crate::image::Image;
-use crate::parting::Place;
+use super::{PageTable, decode};
+use crate::image::AccountImage;
+use crate::parting::StoredMark;
 
 const PAGES: [&[u8]; 3] = [b"a page", b"", &[7; 300]];
 
@@ -51,26 +51,26 @@ fn as_damage(data: &[u8]) -> Result<()> {
 }
 
 fn as_root(octets: &[u8]) {
-    drop(decode::<(Place, Glances)>(octets));
-    if let Some(Table { rest, state, views, lacking, .. }) = decode(octets) {
+    drop(decode::<(StoredMark, DirectoryTimes)>(octets));
+    if let Some(PageTable { rest, state, views, lacking, .. }) = decode(octets) {
         let (fs, directory) = (SimFs::new(1), Path::new("/"));
         let packs = Packs::new(Arc::new(fs.clone()), directory.into());
         for pack in lacking.iter().take(4) {
             drop(SpillFile::create(&fs, &packs.path(pack.name)).and_then(|file| file.append(octets)));
             drop((packs.table(pack.name), packs.read(pack, pack.octets.clone())));
         }
-        drop(Image::decode_paged(&rest, &(Arc::new(Untouched) as Arc<dyn Spill>), state, views));
+        drop(AccountImage::decode_paged(&rest, &(Arc::new(NeverReadSpill) as Arc<dyn Spill>), state, views));
     }
 }
 
-struct Untouched;
+struct NeverReadSpill;
 
-impl Spill for Untouched {
+impl Spill for NeverReadSpill {
     fn write(&self, _: &[u8]) -> Option<Extent> {
         None
     }
 
-    fn read(&self, _: Extent, _: Rows<'_>) -> Vec<u8> {
+    fn read(&self, _: Extent, _: PageRows<'_>) -> Vec<u8> {
         panic!("opening an account must not read any page")
     }
 }

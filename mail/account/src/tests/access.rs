@@ -1,16 +1,16 @@
 //! Who may do what: lists that are written, inherited, and joined with another site's.
 
-use model::rights::{Rights, Who};
+use model::rights::{AclPrincipal, Rights};
 
 use super::neighbours::{dovecot_store, put};
 use super::sites::Pair;
 use super::world::*;
-use crate::access::{Change, Grant, GrantRefused, IDENTIFIER_BYTES_MAX, IDENTIFIERS_MAX};
+use crate::access::{Grant, GrantRefused, IDENTIFIER_BYTES_MAX, IDENTIFIERS_MAX, RightsUpdate};
 use crate::door::{Refused, Request};
 use crate::owner::Owner;
 use crate::tenure::Volume;
 
-fn grant(mailbox: &str, identifier: &str, change: Change, rights: &str) -> Request {
+fn grant(mailbox: &str, identifier: &str, change: RightsUpdate, rights: &str) -> Request {
     let rights = Rights::parse(rights).unwrap();
     Request::Grant {
         mailbox: name(mailbox),
@@ -24,7 +24,7 @@ fn create(world: &mut World, owner: &mut Owner, mailbox: &str) {
 
 /// What a user may do, as letters.
 fn may(owner: &Owner, mailbox: &str, user: &str) -> String {
-    let who = Who { user: user.into(), groups: Vec::new() };
+    let who = AclPrincipal { user: user.into(), groups: Vec::new() };
     let snapshot = owner.snapshot();
     snapshot
         .access
@@ -40,10 +40,10 @@ fn rights_are_granted_changed_and_taken_back() {
     create(&mut world, &mut owner, "Plans");
     assert!(owner.snapshot().access.get(id_of(&owner, "Plans")).is_none());
     for (change, rights, left) in [
-        (Change::Replace, "lrs", "lrs"),
-        (Change::Add, "wi", "lrswi"),
-        (Change::Remove, "sx", "lrwi"),
-        (Change::Replace, "lr", "lr"),
+        (RightsUpdate::Replace, "lrs", "lrs"),
+        (RightsUpdate::Add, "wi", "lrswi"),
+        (RightsUpdate::Remove, "sx", "lrwi"),
+        (RightsUpdate::Replace, "lr", "lr"),
     ] {
         world.done(&mut owner, grant("Plans", "bob", change, rights));
         assert_eq!(may(&owner, "Plans", "bob"), left);
@@ -56,7 +56,7 @@ fn rights_are_granted_changed_and_taken_back() {
         assert_eq!(may(&owner, "Plans", "bob"), "lr");
         world.done(&mut owner, Request::Settle);
     }
-    world.done(&mut owner, grant("Plans", "bob", Change::Remove, "lr"));
+    world.done(&mut owner, grant("Plans", "bob", RightsUpdate::Remove, "lr"));
     assert!(owner.snapshot().access.get(id_of(&owner, "Plans")).is_none());
 }
 
@@ -65,14 +65,14 @@ fn a_mailbox_begins_with_the_list_of_the_one_above_it_and_a_new_one_with_none_of
     let mut world = World::new(Volume::Private);
     let mut owner = world.open();
     create(&mut world, &mut owner, "Plans");
-    world.done(&mut owner, grant("Plans", "bob", Change::Replace, "lr"));
+    world.done(&mut owner, grant("Plans", "bob", RightsUpdate::Replace, "lr"));
     create(&mut world, &mut owner, "Plans/2027");
     assert_eq!(may(&owner, "Plans/2027", "bob"), "lr");
     // What lies between is only a name.
     create(&mut world, &mut owner, "Plans/a/b");
     assert_eq!(may(&owner, "Plans/a/b", "bob"), "lr");
     world.done(&mut owner, Request::Delete { name: name("Plans/a/b") });
-    world.done(&mut owner, grant("Plans/2027", "bob", Change::Replace, "l"));
+    world.done(&mut owner, grant("Plans/2027", "bob", RightsUpdate::Replace, "l"));
     assert_eq!(may(&owner, "Plans", "bob"), "lr", "they are two lists");
     for mailbox in ["Plans/2027", "Plans"] {
         world.done(&mut owner, Request::Delete { name: name(mailbox) });
@@ -87,22 +87,23 @@ fn what_cannot_stand_in_a_list_is_refused_and_changes_nothing() {
     let mut owner = world.open();
     let long = "x".repeat(IDENTIFIER_BYTES_MAX + 1);
     for bad in ["", "-", "a\nb", long.as_str()] {
-        let answer = world.ask(&mut owner, grant("INBOX", bad, Change::Replace, "l"));
+        let answer = world.ask(&mut owner, grant("INBOX", bad, RightsUpdate::Replace, "l"));
         assert!(matches!(answer, Err(Refused::Access(GrantRefused::BadIdentifier(_)))), "{bad:?}");
     }
     let rights = Rights::parse("l").unwrap();
-    let one = |number: usize| Grant { identifier: format!("user{number}"), change: Change::Replace, rights };
+    let one =
+        |number: usize| Grant { identifier: format!("user{number}"), change: RightsUpdate::Replace, rights };
     let grants =
         |count: usize| Request::Grant { mailbox: name("INBOX"), grants: (0..count).map(one).collect() };
     let answer = world.ask(&mut owner, grants(IDENTIFIERS_MAX + 1));
     assert!(matches!(answer, Err(Refused::Access(GrantRefused::TooMany))));
     assert_eq!(may(&owner, "INBOX", "user0"), "");
     world.done(&mut owner, grants(IDENTIFIERS_MAX));
-    let answer = world.ask(&mut owner, grant("INBOX", "one-more", Change::Replace, "l"));
+    let answer = world.ask(&mut owner, grant("INBOX", "one-more", RightsUpdate::Replace, "l"));
     assert!(matches!(answer, Err(Refused::Access(GrantRefused::TooMany))));
     // A full list can still be made shorter.
-    world.done(&mut owner, grant("INBOX", "user0", Change::Replace, ""));
-    world.done(&mut owner, grant("INBOX", "one-more", Change::Replace, "l"));
+    world.done(&mut owner, grant("INBOX", "user0", RightsUpdate::Replace, ""));
+    world.done(&mut owner, grant("INBOX", "one-more", RightsUpdate::Replace, "l"));
 }
 
 #[test]
@@ -111,8 +112,8 @@ fn what_two_sites_grant_at_once_is_no_more_than_each_of_them_did() {
     let mut pair = Pair::new(Volume::Private);
     pair.a.done(Request::Create { name: name("Plans"), special_use: None });
     pair.agree();
-    pair.a.done(grant("Plans", "bob", Change::Replace, "lrswi"));
-    pair.b.done(grant("Plans", "bob", Change::Replace, "lrx"));
+    pair.a.done(grant("Plans", "bob", RightsUpdate::Replace, "lrswi"));
+    pair.b.done(grant("Plans", "bob", RightsUpdate::Replace, "lrx"));
     pair.agree();
     for place in [&mut pair.a, &mut pair.b] {
         assert_eq!(may(place.owner(), "Plans", "bob"), "lr");
@@ -134,7 +135,7 @@ fn whom_dovecot_let_in_comes_along_once() {
     let told: Vec<_> =
         owner.take_healed().into_iter().filter(|told| told.file.ends_with("dovecot-acl:2")).collect();
     assert!(matches!(&told[..], [once] if once.wrong.contains("`q` is no right")), "{told:?}");
-    world.done(&mut owner, grant("Sent", "bob", Change::Replace, ""));
+    world.done(&mut owner, grant("Sent", "bob", RightsUpdate::Replace, ""));
     world.done(&mut owner, Request::Observe { mailbox: None });
     drop(owner);
     assert_eq!(may(&world.open(), "Sent", "bob"), "l");

@@ -8,7 +8,7 @@ use crate::tenure::Volume;
 
 #[test]
 fn what_left_with_its_mailbox_is_read_for_five_minutes_by_who_still_sees_it() {
-    let mut world = World { kind: Kind::Mdbox, ..World::new(Volume::Shared) };
+    let mut world = World { kind: StoreKind::Mdbox, ..World::new(Volume::Shared) };
     // Its room is wanted back as soon as can be.
     world.limits.hold = Duration::ZERO;
     let mut owner = world.open();

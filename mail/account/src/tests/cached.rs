@@ -9,7 +9,7 @@ use nfs_compat::sim::Operation;
 
 use super::world::*;
 use crate::Fields;
-use crate::arrange::Arrangement;
+use crate::arrange::SortSpec;
 use crate::field_cache::FieldCache;
 use crate::owner::Owner;
 use crate::search::Query;
@@ -64,7 +64,7 @@ impl Inbox {
 
     fn fetch(&self, fields: Fields) -> usize {
         self.files_for(|reader, mailbox, messages| {
-            let described = reader.describe(self.world.now, mailbox, messages, fields);
+            let described = reader.fetch_fields(self.world.now, mailbox, messages, fields);
             assert_eq!(
                 described.into_iter().filter(|one| one.as_ref().unwrap().has(fields)).count(),
                 messages.len()
@@ -103,7 +103,7 @@ fn sort_thread_and_header_search_run_from_what_one_of_them_has_read() {
     inbox.after_days(0);
     assert_eq!(inbox.search(&header("From", "")), (vec![], 0));
     let threads = inbox.files_for(|reader, mailbox, messages| {
-        let places = reader.places(inbox.world.now, mailbox, messages, &Arrangement::ByReferences);
+        let places = reader.sort_values(inbox.world.now, mailbox, messages, &SortSpec::ByReferences);
         assert!(places.iter().all(Result::is_ok));
     });
     assert_eq!(threads, 0);

@@ -445,7 +445,7 @@ fn searches_look_into_headers_and_bodies() {
     assert_eq!(found(both), [true, false]);
     assert_eq!(found(Query::ModSeqFrom(ModSeq(1))), [true, true]);
     let described =
-        reader.describe(world.now, view.id, &messages[1..], crate::Fields::HEADER).remove(0).unwrap();
+        reader.fetch_fields(world.now, view.id, &messages[1..], crate::Fields::HEADER).remove(0).unwrap();
     assert_eq!(described.header(crate::Fields::HEADER).as_deref(), Some(&b"Subject: plain\r\n\r\n"[..]));
 }
 

@@ -5,15 +5,15 @@ use rand::rngs::StdRng;
 
 use super::sites::{Pair, act, flagged};
 use super::world::*;
-use crate::conflicts::{KEPT_MAX, KEPT_UNDER, Noted, decode};
+use crate::conflicts::{CONFLICTS_MAX, CONFLICTS_PREFIX, ConflictRecord, decode};
 use crate::door::{EditFlags, FlagEdit, Request};
-use crate::metadata::{Annotation, Key};
+use crate::metadata::{Annotation, MetadataKey};
 use crate::owner::Owner;
 use crate::tenure::Volume;
 
 /// All lists that the account holds.
-fn kept(owner: &Owner) -> Vec<Vec<Noted>> {
-    let metadata = owner.image.state.metadata().filter(|(key, _)| key.starts_with(KEPT_UNDER));
+fn kept(owner: &Owner) -> Vec<Vec<ConflictRecord>> {
+    let metadata = owner.image.state.metadata().filter(|(key, _)| key.starts_with(CONFLICTS_PREFIX));
     metadata.map(|(_, list)| decode(list)).collect()
 }
 
@@ -47,7 +47,7 @@ fn the_last_conflicts_are_kept_at_both_sites_and_no_more_than_that() {
         let (mailbox, flags) = (inbox.into(), vec![model::Flag::parse("\\Flagged").unwrap()]);
         Request::EditFlags(EditFlags { mailbox, uids: uids(&[1]), edit, flags, unchanged_since: None })
     };
-    for _ in 0..KEPT_MAX + 5 {
+    for _ in 0..CONFLICTS_MAX + 5 {
         // Both take the flag off, and site a puts it back, later than anything at site b.
         pair.a.world.later(5);
         for place in [&mut pair.a, &mut pair.b] {
@@ -60,7 +60,7 @@ fn the_last_conflicts_are_kept_at_both_sites_and_no_more_than_that() {
     }
     let lists = kept(pair.a.owner());
     assert_eq!(lists, kept(pair.b.owner()));
-    assert_eq!(lists.iter().map(Vec::len).collect::<Vec<_>>(), [KEPT_MAX]);
+    assert_eq!(lists.iter().map(Vec::len).collect::<Vec<_>>(), [CONFLICTS_MAX]);
     let line = lists[0].last().unwrap().line(&|site| ["a", "b"][usize::from(site.slot())].to_owned());
     assert_eq!(line, "INBOX, UID 1: site a set \\Flagged, site b cleared \\Flagged; it is set (row 6)");
     // An owner that begins anew finds them there.
@@ -71,7 +71,7 @@ fn the_last_conflicts_are_kept_at_both_sites_and_no_more_than_that() {
 #[test]
 fn a_comment_that_is_overruled_is_told_of_once_and_one_that_goes_with_its_mailbox_is_not() {
     let comment = |mailbox: Option<&str>, text: &str| {
-        let key = Key::new("/private/comment").unwrap();
+        let key = MetadataKey::new("/private/comment").unwrap();
         let changes = vec![Annotation::Value { key, value: Some(text.as_bytes().to_vec()) }];
         Request::Annotate { mailbox: mailbox.map(name), changes }
     };

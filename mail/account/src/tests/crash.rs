@@ -96,14 +96,18 @@ fn wrong(found: &Picture, pictures: &[Picture], interrupted: &Interrupted) -> Op
     }
 }
 
-fn world_with((kind, volume): (Kind, Volume), wrap: fn(Arc<dyn Fs>) -> Arc<dyn Fs>) -> World {
+fn world_with((kind, volume): (StoreKind, Volume), wrap: fn(Arc<dyn Fs>) -> Arc<dyn Fs>) -> World {
     let mut world = World { kind, ..World::new(volume) };
     world.fs = wrap(Arc::clone(&world.fs));
     world
 }
 
 /// Kills the node after every operation on the volume in turn. Returns what was found wrong.
-fn crash_everywhere(on: (Kind, Volume), stride: usize, wrap: fn(Arc<dyn Fs>) -> Arc<dyn Fs>) -> Vec<String> {
+fn crash_everywhere(
+    on: (StoreKind, Volume),
+    stride: usize,
+    wrap: fn(Arc<dyn Fs>) -> Arc<dyn Fs>,
+) -> Vec<String> {
     let mut pictures = Vec::new();
     let mut world = world_with(on, wrap);
     assert!(run(&mut world, Some(&mut pictures)).complete, "the history must run when nothing happens");
@@ -178,19 +182,23 @@ fn same(fs: Arc<dyn Fs>) -> Arc<dyn Fs> {
 #[test]
 #[ignore = "soak: the gate does the same on a shared volume and in dbox stores"]
 fn what_was_acknowledged_survives_a_crash_at_every_operation_of_a_private_volume() {
-    let wrong = crash_everywhere((Kind::Maildir, Volume::Private), 1, same);
+    let wrong = crash_everywhere((StoreKind::Maildir, Volume::Private), 1, same);
     assert!(wrong.is_empty(), "{} wrong, first: {}", wrong.len(), wrong[0]);
 }
 
 #[test]
 fn what_was_acknowledged_survives_a_crash_at_every_operation_of_a_shared_volume() {
-    let wrong = crash_everywhere((Kind::Maildir, Volume::Shared), 1, same);
+    let wrong = crash_everywhere((StoreKind::Maildir, Volume::Shared), 1, same);
     assert!(wrong.is_empty(), "{} wrong, first: {}", wrong.len(), wrong[0]);
 }
 
 #[test]
 fn what_was_acknowledged_survives_a_crash_at_every_operation_of_an_mdbox_or_sdbox() {
-    for on in [(Kind::Mdbox, Volume::Private), (Kind::Mdbox, Volume::Shared), (Kind::Sdbox, Volume::Shared)] {
+    for on in [
+        (StoreKind::Mdbox, Volume::Private),
+        (StoreKind::Mdbox, Volume::Shared),
+        (StoreKind::Sdbox, Volume::Shared),
+    ] {
         let wrong = crash_everywhere(on, 1, same);
         assert!(wrong.is_empty(), "{on:?}: {} wrong, first: {}", wrong.len(), wrong[0]);
     }
@@ -235,8 +243,8 @@ impl Fs for Lying {
     fn metadata(&self, path: &std::path::Path) -> nfs_compat::Result<Metadata> {
         self.0.metadata(path)
     }
-    fn directory(&self, path: &std::path::Path) -> nfs_compat::Result<Metadata> {
-        self.0.directory(path)
+    fn fresh_dir_metadata(&self, path: &std::path::Path) -> nfs_compat::Result<Metadata> {
+        self.0.fresh_dir_metadata(path)
     }
     fn space(&self, path: &std::path::Path) -> nfs_compat::Result<Space> {
         self.0.space(path)
@@ -277,6 +285,6 @@ impl File for LyingFile {
 #[test]
 fn a_disk_that_does_not_sync_is_caught_by_the_same_check() {
     let lying = |fs| Arc::new(Lying(fs)) as Arc<dyn Fs>;
-    assert!(!crash_everywhere((Kind::Maildir, Volume::Private), 7, lying).is_empty());
-    assert!(!crash_everywhere((Kind::Maildir, Volume::Shared), 7, lying).is_empty());
+    assert!(!crash_everywhere((StoreKind::Maildir, Volume::Private), 7, lying).is_empty());
+    assert!(!crash_everywhere((StoreKind::Maildir, Volume::Shared), 7, lying).is_empty());
 }

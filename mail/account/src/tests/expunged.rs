@@ -18,7 +18,7 @@ use crate::tenure::Volume;
 
 const HOLD: &str = "/mail/ada/.roost/hold";
 
-fn keeping(volume: Volume, kind: Kind) -> World {
+fn keeping(volume: Volume, kind: StoreKind) -> World {
     let mut world = World::new(volume);
     (world.kind, world.limits.hold_expunged) = (kind, Duration::from_secs(7 * DAY_S));
     world
@@ -54,10 +54,9 @@ fn remove(world: &mut World, owner: &mut Owner, mailbox: &str, numbers: &[u32]) 
 
 #[test]
 fn an_expunged_message_comes_back_with_its_flags_under_a_new_uid() {
-    for (volume, kind) in [Volume::Private, Volume::Shared]
-        .into_iter()
-        .flat_map(|volume| [Kind::Maildir, Kind::Mdbox, Kind::Sdbox].map(|kind| (volume, kind)))
-    {
+    for (volume, kind) in [Volume::Private, Volume::Shared].into_iter().flat_map(|volume| {
+        [StoreKind::Maildir, StoreKind::Mdbox, StoreKind::Sdbox].map(|kind| (volume, kind))
+    }) {
         let mut world = keeping(volume, kind);
         let mut owner = world.open();
         let request = world.append("INBOX", &["one", "two", "three"]);
@@ -89,7 +88,7 @@ fn an_expunged_message_comes_back_with_its_flags_under_a_new_uid() {
 
 #[test]
 fn after_its_time_an_expunged_message_is_gone_and_its_room_is_free() {
-    let mut world = keeping(Volume::Private, Kind::Maildir);
+    let mut world = keeping(Volume::Private, StoreKind::Maildir);
     let mut owner = world.open();
     let texts: Vec<_> = (0..20).map(|number| format!("{number}")).collect();
     for text in &texts {
@@ -120,7 +119,7 @@ fn after_its_time_an_expunged_message_is_gone_and_its_room_is_free() {
 
 #[test]
 fn expunged_messages_go_at_once_when_the_volume_is_nearly_full() {
-    let mut world = keeping(Volume::Private, Kind::Maildir);
+    let mut world = keeping(Volume::Private, StoreKind::Maildir);
     let mut owner = world.open();
     let request = world.append("INBOX", &["one", "two"]);
     world.done(&mut owner, request);
@@ -149,7 +148,7 @@ fn nothing_is_kept_unless_somebody_asked_for_it() {
 
 #[test]
 fn what_was_in_a_mailbox_that_is_gone_comes_back_into_another_one() {
-    let mut world = keeping(Volume::Private, Kind::Maildir);
+    let mut world = keeping(Volume::Private, StoreKind::Maildir);
     let mut owner = world.open();
     world.done(&mut owner, Request::Create { name: name("Box"), special_use: None });
     let request = world.append("Box", &["one"]);
@@ -189,7 +188,7 @@ fn a_message_that_one_site_expunged_is_brought_back_at_the_other_for_both() {
 
 #[test]
 fn a_message_that_moved_is_not_among_the_expunged() {
-    let mut world = keeping(Volume::Private, Kind::Maildir);
+    let mut world = keeping(Volume::Private, StoreKind::Maildir);
     let mut owner = world.open();
     world.done(&mut owner, Request::Create { name: name("Box"), special_use: None });
     let request = world.append("INBOX", &["one"]);
@@ -201,7 +200,7 @@ fn a_message_that_moved_is_not_among_the_expunged() {
 
 #[test]
 fn a_message_that_was_only_copied_elsewhere_is_not_among_the_expunged() {
-    let mut world = keeping(Volume::Private, Kind::Maildir);
+    let mut world = keeping(Volume::Private, StoreKind::Maildir);
     let mut owner = world.open();
     for made in ["Box", "Other"] {
         world.done(&mut owner, Request::Create { name: name(made), special_use: None });
@@ -225,7 +224,7 @@ fn a_message_that_was_only_copied_elsewhere_is_not_among_the_expunged() {
 
 #[test]
 fn mailboxes_that_had_one_name_after_the_other_are_one() {
-    let mut world = keeping(Volume::Private, Kind::Maildir);
+    let mut world = keeping(Volume::Private, StoreKind::Maildir);
     let mut owner = world.open();
     for texts in [["one", "two"], ["three", "four"]] {
         world.done(&mut owner, Request::Create { name: name("Box"), special_use: None });
@@ -245,7 +244,7 @@ fn mailboxes_that_had_one_name_after_the_other_are_one() {
 
 #[test]
 fn one_message_without_its_bytes_keeps_no_other_from_coming_back() {
-    let mut world = keeping(Volume::Private, Kind::Maildir);
+    let mut world = keeping(Volume::Private, StoreKind::Maildir);
     let mut owner = world.open();
     let request = world.append("INBOX", &["one", "two"]);
     world.done(&mut owner, request);

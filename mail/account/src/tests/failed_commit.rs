@@ -38,7 +38,7 @@ fn fence_during_write_back(world: &mut World) -> (Owner, Owner) {
     world.fs.rename(&message, Path::new(&flagged)).unwrap();
     world.later(5);
     assert!(world.ask(&mut stale, Request::Settle).is_err());
-    assert!(!stale.is_sound());
+    assert!(!stale.is_healthy());
     (stale, successor)
 }
 
@@ -59,7 +59,8 @@ fn a_checkpoint_with_uncommitted_operations_does_not_replace_a_lost_one() {
     world.done(&mut successor, Request::Settle);
     drop(successor);
     files(&world, CHECKPOINTS).iter().for_each(|file| world.fs.unlink(file).unwrap());
-    let new = checkpoint::New { payload: &stale.image.encode().unwrap(), rests_on: &[], bears: false };
+    let new =
+        checkpoint::NewCheckpoint { payload: &stale.image.encode().unwrap(), rests_on: &[], bears: false };
     checkpoint::write(&*world.fs, Path::new(CHECKPOINTS), stale.setup.tenure.epoch, stale.log.lsn(), new)
         .unwrap();
     let owner = world.open();

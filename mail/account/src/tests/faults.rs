@@ -25,7 +25,7 @@ fn append_with_fault(volume: Volume, operation: Operation, number: u64, kind: Er
     world.sim.fail(operation, number, kind);
     let answer = world.ask(&mut owner, request);
     world.sim.clear_faults();
-    let sound = owner.is_sound();
+    let sound = owner.is_healthy();
     let refused = match answer {
         Ok(_) => {
             assert_eq!(picture(&owner).texts("INBOX"), [(1, "one"), (2, "two")]);
@@ -126,7 +126,7 @@ fn on_a_full_volume_mail_is_refused_and_can_still_be_deleted() {
     let request = world.append("INBOX", &["two"]);
     world.sim.full_after(Some(100_000));
     assert!(matches!(world.ask(&mut owner, request), Err(Refused::NoSpace(_))));
-    assert!(owner.is_sound());
+    assert!(owner.is_healthy());
     let inbox = id_of(&owner, "INBOX");
     world.done(&mut owner, Request::Expunge { mailbox: inbox.into(), which: Expunge::Exactly(uids(&[1])) });
     assert_eq!(picture(&owner).texts("INBOX"), []);
@@ -142,7 +142,7 @@ fn deposed_owner_acknowledges_nothing() {
     let request = world.append("INBOX", &["of the deposed owner"]);
     assert!(matches!(world.ask(&mut old, request), Err(Refused::Unknown)));
     assert_eq!(picture(&old), before);
-    assert!(!old.is_sound());
+    assert!(!old.is_healthy());
     let request = world.append("INBOX", &["again"]);
     assert!(matches!(world.ask(&mut old, request), Err(Refused::Unavailable(_))));
     drop(old);

@@ -2,12 +2,12 @@
 
 use std::path::{Path, PathBuf};
 
-use store::healed::Harm;
+use store::healed::DamageKind;
 
 use super::neighbours::{look, put};
 use super::sites::{Pair, Place};
 use super::world::*;
-use crate::bookmark::Bookmark;
+use crate::bookmark::VerifyProgress;
 use crate::door::Request;
 use crate::owner::Owner;
 use crate::reader::ReadError;
@@ -15,10 +15,10 @@ use crate::restore::Restore;
 use crate::tenure::Volume;
 use crate::verify::Problem;
 
-const KINDS: [Kind; 3] = [Kind::Maildir, Kind::Mdbox, Kind::Sdbox];
+const KINDS: [StoreKind; 3] = [StoreKind::Maildir, StoreKind::Mdbox, StoreKind::Sdbox];
 const NEW: &str = "/mail/ada/Maildir/new";
 
-fn with_three(volume: Volume, kind: Kind) -> (World, Owner) {
+fn with_three(volume: Volume, kind: StoreKind) -> (World, Owner) {
     let mut world = World { kind, ..World::new(volume) };
     let mut owner = world.open();
     let request = world.append("INBOX", &["one", "two", "six"]);
@@ -29,9 +29,9 @@ fn with_three(volume: Volume, kind: Kind) -> (World, Owner) {
 /// The file that has this message, all that is in it, and where in that the message's text begins.
 fn file_of(world: &World, text: &str) -> (PathBuf, Vec<u8>, usize) {
     let directory = Path::new(match world.kind {
-        Kind::Maildir => NEW,
-        Kind::Mdbox => "/mail/ada/mdbox/storage",
-        Kind::Sdbox => "/mail/ada/sdbox/storage",
+        StoreKind::Maildir => NEW,
+        StoreKind::Mdbox => "/mail/ada/mdbox/storage",
+        StoreKind::Sdbox => "/mail/ada/sdbox/storage",
     });
     let wanted = format!("This is {text}");
     let found = world.fs.read_dir(directory).unwrap().into_iter().find_map(|entry| {
@@ -56,7 +56,7 @@ fn open(owner: &Owner, number: u32) -> Result<(), ReadError> {
     owner.reader().open(view.id, &view.by_uid(uid(number)).unwrap()).map(drop)
 }
 
-fn healed(owner: &mut Owner) -> Vec<Harm> {
+fn healed(owner: &mut Owner) -> Vec<DamageKind> {
     owner.take_healed().iter().map(|healed| healed.kind).collect()
 }
 
@@ -76,7 +76,7 @@ fn a_message_that_is_cut_off_comes_from_the_other_site_once_somebody_wanted_to_r
         let Place { world, owner, .. } = &mut pair.a;
         let owner = owner.as_mut().unwrap();
         owner.tick(world.now);
-        assert_eq!(healed(owner), [Harm::BodyDamaged], "{kind:?}");
+        assert_eq!(healed(owner), [DamageKind::BodyDamaged], "{kind:?}");
         assert_eq!(pair.agree(), before, "{kind:?}");
     }
 }
@@ -87,7 +87,7 @@ fn without_another_site_it_is_told_once_and_is_whole_again_when_its_file_is() {
         let (mut world, mut owner) = with_three(Volume::Private, kind);
         let (path, octets, at) = file_of(&world, "six");
         replace_file(&world, &path, &octets[..at]);
-        for told in [&[Harm::BodyDamaged][..], &[]] {
+        for told in [&[DamageKind::BodyDamaged][..], &[]] {
             assert_eq!(open(&owner, 3), Err(ReadError::Gone), "{kind:?}");
             assert_eq!(owner.wants_tick(), Some(0));
             owner.tick(world.now);
@@ -105,7 +105,7 @@ fn without_another_site_it_is_told_once_and_is_whole_again_when_its_file_is() {
 fn an_owner_that_goes_mends_its_journal_unless_messages_are_gone_with_it() {
     for volume in [Volume::Private, Volume::Shared] {
         for is_set_back in [false, true] {
-            let (mut world, mut owner) = with_three(volume, Kind::Maildir);
+            let (mut world, mut owner) = with_three(volume, StoreKind::Maildir);
             // Nothing is left for which it would write a checkpoint.
             world.done(&mut owner, Request::Settle);
             let journal = owner.setup.home.journal();
@@ -114,7 +114,7 @@ fn an_owner_that_goes_mends_its_journal_unless_messages_are_gone_with_it() {
                 world.fs.unlink(&file_of(&world, "six").0).unwrap();
             }
             owner.close(world.now);
-            assert_eq!(healed(&mut owner), if is_set_back { &[][..] } else { &[Harm::JournalGarbled] });
+            assert_eq!(healed(&mut owner), if is_set_back { &[][..] } else { &[DamageKind::JournalGarbled] });
             drop(owner);
             if !is_set_back {
                 let mut owner = world.open();
@@ -136,14 +136,14 @@ fn a_message_that_lies_where_a_former_server_put_it_is_missed_too() {
     owner.tick(world.now);
     let told: Vec<_> =
         owner.take_healed().into_iter().map(|told| (told.kind, PathBuf::from(told.file))).collect();
-    assert_eq!(told, [(Harm::BodyGone, old(2)), (Harm::BodyDamaged, old(1))]);
+    assert_eq!(told, [(DamageKind::BodyGone, old(2)), (DamageKind::BodyDamaged, old(1))]);
     assert_eq!(owner.snapshot().messages, 2);
 }
 
 #[test]
 fn on_a_shared_volume_nothing_is_lost_before_this_hosts_view_is_sure_to_be_new() {
-    for (comes_back, told) in [(true, &[][..]), (false, &[Harm::BodyGone])] {
-        let (mut world, mut owner) = with_three(Volume::Shared, Kind::Sdbox);
+    for (comes_back, told) in [(true, &[][..]), (false, &[DamageKind::BodyGone])] {
+        let (mut world, mut owner) = with_three(Volume::Shared, StoreKind::Sdbox);
         let (path, ..) = file_of(&world, "two");
         world.fs.rename(&path, Path::new("/mail/aside")).unwrap();
         assert_eq!(open(&owner, 2), Err(ReadError::Gone));
@@ -174,7 +174,7 @@ fn a_file_that_is_shorter_for_its_line_ends_is_served() {
 
 #[test]
 fn a_repair_finds_messages_behind_garbage_and_takes_none_for_another_of_its_size() {
-    let (mut world, mut owner) = with_three(Volume::Private, Kind::Mdbox);
+    let (mut world, mut owner) = with_three(Volume::Private, StoreKind::Mdbox);
     let (path, mut octets, at) = file_of(&world, "one");
     let next = at + octets[at..].windows(3).position(|some| some == b"\x01\x02N").unwrap();
     octets.splice(next..next, *b"garbage");
@@ -182,14 +182,14 @@ fn a_repair_finds_messages_behind_garbage_and_takes_none_for_another_of_its_size
     assert_eq!(verified(&mut owner, world.now).problems.len(), 2);
     let damaged = [2, 3].map(|number| (name("INBOX"), uid(number)));
     world.done(&mut owner, Request::Restore(Restore::Fetch(damaged.into())));
-    assert_eq!(healed(&mut owner), [Harm::BodyFound]);
+    assert_eq!(healed(&mut owner), [DamageKind::BodyFound]);
     drop(owner);
     assert_eq!(picture(&world.open()).texts("INBOX"), [(1, "one"), (2, "two"), (3, "six")]);
 }
 
 #[test]
 fn verification_names_a_message_whose_file_has_left_and_not_one_that_was_moved() {
-    let (mut world, mut owner) = with_three(Volume::Private, Kind::Maildir);
+    let (mut world, mut owner) = with_three(Volume::Private, StoreKind::Maildir);
     world.done(&mut owner, Request::Create { name: name("Box"), special_use: None });
     look(&mut world, &mut owner);
     world.fs.unlink(&file_of(&world, "two").0).unwrap();
@@ -197,12 +197,12 @@ fn verification_names_a_message_whose_file_has_left_and_not_one_that_was_moved()
     world.fs.rename(&file_of(&world, "six").0, moved).unwrap();
     let found = verified(&mut owner, world.now).problems;
     assert!(matches!(found[..], [Problem::Removed { uid: 2, .. }]), "{found:?}");
-    assert_eq!(healed(&mut owner), [Harm::FileRemoved]);
+    assert_eq!(healed(&mut owner), [DamageKind::FileRemoved]);
 }
 
 #[test]
 fn a_mailbox_that_cannot_be_listed_is_not_put_right() {
-    let (world, mut owner) = with_three(Volume::Shared, Kind::Maildir);
+    let (world, mut owner) = with_three(Volume::Shared, StoreKind::Maildir);
     world.fs.rename(Path::new("/mail/ada/Maildir/cur"), Path::new("/mail/aside")).unwrap();
     put(&world, "/mail/ada/Maildir/cur", "no directory");
     let found = verified(&mut owner, world.now).problems;
@@ -216,7 +216,7 @@ fn a_mailbox_that_cannot_be_listed_is_not_put_right() {
 
 #[test]
 fn verification_tells_of_a_checkpoint_that_the_next_owner_will_miss() {
-    let (mut world, mut owner) = with_three(Volume::Private, Kind::Mdbox);
+    let (mut world, mut owner) = with_three(Volume::Private, StoreKind::Mdbox);
     world.done(&mut owner, Request::Settle);
     let request = world.append("INBOX", &["ten"]);
     world.done(&mut owner, request);
@@ -233,15 +233,15 @@ fn verification_tells_of_a_checkpoint_that_the_next_owner_will_miss() {
 
 #[test]
 fn whoever_goes_on_with_a_verification_reads_nothing_sound_again_and_finds_every_problem() {
-    let (world, mut owner) = with_three(Volume::Private, Kind::Mdbox);
+    let (world, mut owner) = with_three(Volume::Private, StoreKind::Mdbox);
     let (path, _, at) = file_of(&world, "two");
     world.fs.open_write(&path).unwrap().write_at(b"Garbage", at as u64).unwrap();
     let mut first = owner.verify(world.now);
     while first.read(1) {}
     let mut second = owner.verify(world.now);
-    second.go_on_from(Bookmark::parse(first.bookmark().to_string().as_bytes()).unwrap());
+    second.resume_from(VerifyProgress::parse(first.progress().to_string().as_bytes()).unwrap());
     while second.read(1) {}
-    let verified = second.end(&owner.snapshot());
+    let verified = second.finish(&owner.snapshot());
     assert_eq!((verified.read_before, verified.messages), (1, 2));
     assert!(matches!(verified.problems[..], [Problem::Changed { uid: 2, .. }]), "{verified:?}");
 }

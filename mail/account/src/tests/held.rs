@@ -8,19 +8,19 @@ use super::neighbours::look;
 use super::sites::{Pair, flagged};
 use super::world::*;
 use crate::door::{Expunge, Refused, Reply, Request};
-use crate::held::HeldMailbox;
+use crate::held::RetainedMailbox;
 use crate::owner::Owner;
 use crate::restore::{Restore, Restored};
 use crate::tenure::Volume;
 
 pub(super) const DAY_S: u64 = 24 * 60 * 60;
 
-fn held(answer: Reply) -> Vec<HeldMailbox> {
+fn held(answer: Reply) -> Vec<RetainedMailbox> {
     let Reply::Restored(Restored::Held(held)) = answer else { panic!("{answer:?}") };
     held
 }
 
-fn undelete(held: &HeldMailbox, under: &str) -> Request {
+fn undelete(held: &RetainedMailbox, under: &str) -> Request {
     Request::Restore(Restore::Undelete { mailbox: held.mailbox, name: name(under) })
 }
 
@@ -59,10 +59,9 @@ pub(super) fn days_pass(world: &mut World, mut owner: Owner, days: u64) -> Owner
 
 #[test]
 fn a_deleted_mailbox_comes_back_with_its_messages_uids_and_flags() {
-    for (volume, kind) in [Volume::Private, Volume::Shared]
-        .into_iter()
-        .flat_map(|volume| [Kind::Maildir, Kind::Mdbox, Kind::Sdbox].map(|kind| (volume, kind)))
-    {
+    for (volume, kind) in [Volume::Private, Volume::Shared].into_iter().flat_map(|volume| {
+        [StoreKind::Maildir, StoreKind::Mdbox, StoreKind::Sdbox].map(|kind| (volume, kind))
+    }) {
         let mut world = World::new(volume);
         world.kind = kind;
         let mut owner = world.open();

@@ -4,27 +4,30 @@ use model::{Dot, EntryId, Flag, ModSeq, Uid, UidValidity};
 
 use super::world::*;
 use crate::door::{Refused, Reply, Request};
-use crate::import::{Changes, FlagChange, Import, Imported, Numbers, Outcome, REACH, Seen};
+use crate::import::{
+    FlagChange, Import, ImportChanges, ImportOutcome, ImportedMessage, MessageVersion, SOURCE_UID_GAP,
+    SourceUids,
+};
 use crate::owner::Owner;
 use crate::snapshot::MessageView;
 use crate::tenure::Volume;
 
 const THERE: u32 = 1_500_000_000;
 
-fn numbers(uid_next: u32) -> Option<Numbers> {
-    Some(Numbers { uid_validity: UidValidity::new(THERE).unwrap(), uid_next })
+fn numbers(uid_next: u32) -> Option<SourceUids> {
+    Some(SourceUids { uid_validity: UidValidity::new(THERE).unwrap(), uid_next })
 }
 
 /// The first UID here of a mailbox with this UIDNEXT there.
 fn own_uid(uid_next: u32) -> u32 {
-    model::numbers::next_own(uid_next + REACH - 1, model::SiteId::new(0).unwrap()).unwrap()
+    model::numbers::next_own(uid_next + SOURCE_UID_GAP - 1, model::SiteId::new(0).unwrap()).unwrap()
 }
 
 fn entry(uid: u32) -> EntryId {
     EntryId::new(Dot::unpack(1), u64::from(uid))
 }
 
-fn ask(world: &mut World, owner: &mut Owner, import: Import) -> Result<Outcome, Refused> {
+fn ask(world: &mut World, owner: &mut Owner, import: Import) -> Result<ImportOutcome, Refused> {
     let reply = world.ask(owner, Request::Import(import))?.reply;
     let Reply::Imported(outcome) = reply else { panic!("{reply:?}") };
     Ok(outcome)
@@ -33,13 +36,13 @@ fn ask(world: &mut World, owner: &mut Owner, import: Import) -> Result<Outcome, 
 fn claim(world: &mut World, owner: &mut Owner, mailbox: &str, uid_next: u32) -> bool {
     let import = Import::Mailbox { name: name(mailbox), special_use: None, numbers: numbers(uid_next) };
     match ask(world, owner, import) {
-        Ok(Outcome::Mailbox { counted, .. }) => counted,
+        Ok(ImportOutcome::Mailbox { counted, .. }) => counted,
         other => panic!("{other:?}"),
     }
 }
 
-fn message(world: &mut World, uid: u32) -> nfs_compat::Result<Imported> {
-    Ok(Imported {
+fn message(world: &mut World, uid: u32) -> nfs_compat::Result<ImportedMessage> {
+    Ok(ImportedMessage {
         entry: entry(uid),
         body: world.try_spool(&wire(&format!("m{uid}")))?,
         flags: vec![Flag::parse("\\Seen").unwrap()],
@@ -52,20 +55,21 @@ fn message(world: &mut World, uid: u32) -> nfs_compat::Result<Imported> {
 }
 
 fn bring(world: &mut World, owner: &mut Owner, mailbox: &str, uids: &[u32], again: bool) -> (u32, u32) {
-    let messages = uids.iter().map(|uid| Imported { again, ..message(world, *uid).unwrap() }).collect();
+    let messages =
+        uids.iter().map(|uid| ImportedMessage { again, ..message(world, *uid).unwrap() }).collect();
     let (mailbox, notes) =
         (id_of(owner, mailbox), vec![("/x/1".to_owned(), Some(uids.len().to_string().into()))]);
     match ask(world, owner, Import::Messages { mailbox, messages, notes }) {
-        Ok(Outcome::Taken { new, renumbered }) => (new, renumbered),
+        Ok(ImportOutcome::Taken { new, renumbered }) => (new, renumbered),
         other => panic!("{other:?}"),
     }
 }
 
-fn seen(owner: &Owner, mailbox: &str, number: u32) -> (Seen, MessageView) {
+fn seen(owner: &Owner, mailbox: &str, number: u32) -> (MessageVersion, MessageView) {
     let snapshot = owner.snapshot();
     let view = snapshot.by_name(&name(mailbox)).unwrap().view.clone().unwrap();
     let message = view.by_uid(uid(number)).unwrap().clone();
-    (Seen { entry: message.entry, modseq: message.modseq }, message)
+    (MessageVersion { entry: message.entry, modseq: message.modseq }, message)
 }
 
 #[test]
@@ -77,7 +81,8 @@ fn a_mailbox_that_never_had_mail_takes_the_numbers_that_clients_know() {
         let uids = if mailbox == "INBOX" { [3, 7] } else { [4, 9] };
         assert_eq!(bring(&mut world, &mut owner, mailbox, &uids, false), (2, 0));
         let uid_next = Some((id_of(&owner, mailbox), numbers(10).unwrap()));
-        ask(&mut world, &mut owner, Import::Changes(Changes { uid_next, ..Changes::default() })).unwrap();
+        ask(&mut world, &mut owner, Import::Changes(ImportChanges { uid_next, ..ImportChanges::default() }))
+            .unwrap();
         let found = picture(&owner).mailboxes[mailbox].clone();
         assert_eq!((found.uid_validity, found.uid_next), (THERE, 10));
         assert_eq!(found.messages.keys().copied().collect::<Vec<_>>(), uids);
@@ -125,12 +130,14 @@ fn a_message_is_taken_once_and_one_that_was_removed_comes_back_only_when_it_is_w
     bring(&mut world, &mut owner, "INBOX", &[1, 2], false);
     assert_eq!(bring(&mut world, &mut owner, "INBOX", &[1, 2, 3], false), (1, 0));
     let removals = vec![seen(&owner, "INBOX", 2).0];
-    ask(&mut world, &mut owner, Import::Changes(Changes { removals, ..Changes::default() })).unwrap();
+    ask(&mut world, &mut owner, Import::Changes(ImportChanges { removals, ..ImportChanges::default() }))
+        .unwrap();
     assert_eq!(bring(&mut world, &mut owner, "INBOX", &[1, 2, 3], false), (0, 0));
     assert_eq!(bring(&mut world, &mut owner, "INBOX", &[1, 2, 3], true), (1, 1));
     let texts = picture(&owner);
     assert_eq!(texts.texts("INBOX"), [(1, "m1"), (3, "m3"), (own_uid(10), "m2")]);
-    let Ok(Outcome::Recalled(notes)) = ask(&mut world, &mut owner, Import::Recall { prefix: "/x/".into() })
+    let Ok(ImportOutcome::Recalled(notes)) =
+        ask(&mut world, &mut owner, Import::Recall { prefix: "/x/".into() })
     else {
         panic!()
     };
@@ -146,17 +153,18 @@ fn changes_are_made_only_to_messages_that_are_as_they_were_seen() {
     let flag = |name| vec![Flag::parse(name).unwrap()];
     let change = |message, set, clear| FlagChange { message, set, clear };
     let [(one, _), (two, _)] = [1, 2].map(|number| seen(&owner, "INBOX", number));
-    let stale = Seen { modseq: ModSeq(1), ..two };
+    let stale = MessageVersion { modseq: ModSeq(1), ..two };
     let flags = vec![change(one, flag("work"), flag("\\Seen")), change(stale, flag("work"), vec![])];
-    let changes = Changes { flags: flags.clone(), removals: vec![two], ..Changes::default() };
+    let changes = ImportChanges { flags: flags.clone(), removals: vec![two], ..ImportChanges::default() };
     let before = picture(&owner);
     assert_eq!(
         ask(&mut world, &mut owner, Import::Changes(changes)).unwrap(),
-        Outcome::Outdated(vec![two.entry])
+        ImportOutcome::Outdated(vec![two.entry])
     );
     assert_eq!(picture(&owner), before);
-    let changes = Changes { flags: flags[..1].to_vec(), removals: vec![two], ..Changes::default() };
-    assert_eq!(ask(&mut world, &mut owner, Import::Changes(changes)).unwrap(), Outcome::Changed);
+    let changes =
+        ImportChanges { flags: flags[..1].to_vec(), removals: vec![two], ..ImportChanges::default() };
+    assert_eq!(ask(&mut world, &mut owner, Import::Changes(changes)).unwrap(), ImportOutcome::Changed);
     assert_eq!(picture(&owner).flags("INBOX", 1), ["work"]);
     assert_eq!(picture(&owner).texts("INBOX"), [(1, "m1")]);
 }
@@ -166,12 +174,13 @@ fn move_here(world: &mut World) -> Option<Owner> {
     let mut owner = world.try_open().ok()?;
     for (mailbox, uids) in [("INBOX", [1, 2]), ("INBOX", [4, 5]), ("Box", [11, 12])] {
         let import = Import::Mailbox { name: name(mailbox), special_use: None, numbers: numbers(20) };
-        let Ok(Outcome::Mailbox { mailbox, .. }) = ask(world, &mut owner, import) else { return None };
+        let Ok(ImportOutcome::Mailbox { mailbox, .. }) = ask(world, &mut owner, import) else { return None };
         let messages = uids.iter().map(|uid| message(world, *uid)).collect::<Result<_, _>>().ok()?;
         let notes = vec![(format!("/x/{}", uids[0]), Some(vec![1]))];
         ask(world, &mut owner, Import::Messages { mailbox, messages, notes }).ok()?;
         let uid_next = Some((mailbox, numbers(uids[1] + 1).unwrap()));
-        ask(world, &mut owner, Import::Changes(Changes { uid_next, ..Changes::default() })).ok()?;
+        ask(world, &mut owner, Import::Changes(ImportChanges { uid_next, ..ImportChanges::default() }))
+            .ok()?;
     }
     Some(owner)
 }

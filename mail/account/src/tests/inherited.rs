@@ -56,7 +56,7 @@ fn whoever_is_interrupted_while_a_maildir_is_taken_over_keeps_guids_order_quota_
         put(&world, "subscriptions", "INBOX\n");
         sync_all(&world, Path::new("/"));
         world.sim.stop_after(calls);
-        let was_killed = world.try_open().map_or(true, |owner| !owner.is_sound());
+        let was_killed = world.try_open().map_or(true, |owner| !owner.is_healthy());
         world.sim.crash(calls);
         let owner = world.open();
         assert_eq!(noted(&world, &owner), NOTED, "killed after {calls}");
@@ -103,8 +103,10 @@ fn a_maildirsize_that_cannot_be_read_is_told_and_keeps_nobody_out() {
 /// A store that was released where the clock was ahead, or is taken in where it is behind.
 #[test]
 fn mod_sequences_go_on_above_the_former_servers_unless_no_clock_can_have_given_those() {
-    use store::dovecot::release::{Mailbox, Release, To};
-    for (to, root) in [(To::Maildir, "/mail/ada/Maildir"), (To::Mdbox, "/mail/ada/mdbox")] {
+    use store::dovecot::release::{Mailbox, Release, ReleaseFormat};
+    for (to, root) in
+        [(ReleaseFormat::Maildir, "/mail/ada/Maildir"), (ReleaseFormat::Mdbox, "/mail/ada/mdbox")]
+    {
         for (hours, is_credible) in [(2, true), (2000, false)] {
             let mut world = World::new(Volume::Private);
             let highest = model::Clock::new(world.site).issue(world.now.unix_ms() + hours * 3_600_000).get();
@@ -148,7 +150,7 @@ fn a_former_mailbox_with_a_dot_in_its_name_takes_new_mail_and_is_renamed_wheneve
         put(&world, "/mail/ada/mail/v1.2/cur/1600000001.M1P1.h:2,S", &wire("old"));
         sync_all(&world, Path::new("/"));
         world.sim.stop_after(calls);
-        let was_killed = world.try_open().map_or(true, |owner| !owner.is_sound());
+        let was_killed = world.try_open().map_or(true, |owner| !owner.is_healthy());
         world.sim.crash(calls);
         let mut owner = world.open();
         let append = world.append("v1.2", &["new"]);
@@ -179,7 +181,7 @@ fn whoever_is_interrupted_while_an_old_store_is_taken_over_has_all_of_it_in_the_
     for calls in 0.. {
         let mut world = new();
         world.sim.stop_after(calls);
-        let was_killed = world.try_open().map_or(true, |owner| !owner.is_sound());
+        let was_killed = world.try_open().map_or(true, |owner| !owner.is_healthy());
         world.sim.crash(calls);
         let owner = world.open();
         assert_eq!(noted(&world, &owner), NOTED, "killed after {calls}");

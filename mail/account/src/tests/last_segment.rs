@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use store::healed::Harm;
+use store::healed::DamageKind;
 
 use super::world::*;
 use crate::door::Request;
@@ -23,7 +23,7 @@ fn add(world: &mut World, owner: &mut Owner, text: &str) {
 }
 
 /// An account with two checkpoints, the second of which holds everything.
-fn settled(volume: Volume, kind: Kind) -> (World, Owner) {
+fn settled(volume: Volume, kind: StoreKind) -> (World, Owner) {
     let mut world = World { kind, ..World::new(volume) };
     let mut owner = world.open();
     for text in ["one", "two"] {
@@ -55,16 +55,15 @@ fn is_offline(world: &mut World) -> bool {
 
 #[test]
 fn an_account_whose_checkpoint_holds_everything_opens_and_reports_the_damage_once() {
-    for (volume, kind) in VOLUMES
-        .into_iter()
-        .flat_map(|volume| [Kind::Maildir, Kind::Mdbox, Kind::Sdbox].map(|kind| (volume, kind)))
-    {
+    for (volume, kind) in VOLUMES.into_iter().flat_map(|volume| {
+        [StoreKind::Maildir, StoreKind::Mdbox, StoreKind::Sdbox].map(|kind| (volume, kind))
+    }) {
         let (mut world, mut owner) = settled(volume, kind);
         for (round, damage) in LOSSES.into_iter().chain([GARBLED]).enumerate() {
             let (at, before) = (format!("{volume:?}, {kind:?}, damage {round}"), picture(&owner));
             owner.close(world.now);
             damage_segment(&mut world, damage);
-            for reported in [vec![(Harm::JournalGarbled, None)], Vec::new()] {
+            for reported in [vec![(DamageKind::JournalGarbled, None)], Vec::new()] {
                 owner = world.open();
                 let healed: Vec<_> =
                     owner.take_healed().into_iter().map(|one| (one.kind, one.lost)).collect();
@@ -79,12 +78,12 @@ fn an_account_whose_checkpoint_holds_everything_opens_and_reports_the_damage_onc
 #[test]
 fn an_account_stays_offline_if_the_segment_had_a_record_or_the_checkpoint_is_gone_too() {
     for (volume, damage) in VOLUMES.into_iter().flat_map(|volume| LOSSES.map(|damage| (volume, damage))) {
-        let (mut world, mut owner) = settled(volume, Kind::Mdbox);
+        let (mut world, mut owner) = settled(volume, StoreKind::Mdbox);
         add(&mut world, &mut owner, "after the checkpoint");
         damage_segment(&mut world, damage);
         assert!(is_offline(&mut world), "{volume:?}");
 
-        let (mut world, _) = settled(volume, Kind::Mdbox);
+        let (mut world, _) = settled(volume, StoreKind::Mdbox);
         damage_segment(&mut world, damage);
         let checkpoint = newest(&mut world, store::paths::Home::checkpoints);
         world.fs.unlink(&checkpoint).unwrap();
@@ -95,7 +94,7 @@ fn an_account_stays_offline_if_the_segment_had_a_record_or_the_checkpoint_is_gon
 /// On a private volume a power cut can take the newest witness.
 #[test]
 fn records_after_a_late_witness_are_not_dropped_with_a_garbled_header() {
-    let (mut world, mut owner) = settled(Volume::Private, Kind::Mdbox);
+    let (mut world, mut owner) = settled(Volume::Private, StoreKind::Mdbox);
     let witness = world.keeper.last();
     add(&mut world, &mut owner, "three");
     world.keeper.put_back(witness);

@@ -5,11 +5,11 @@ use std::time::{Duration, SystemTime};
 
 use model::{Flag, ModSeq};
 use nfs_compat::Fs;
-use nfs_compat::sim::{Habit, Snapshot};
+use nfs_compat::sim::{ServerQuirk, Snapshot};
 
 use super::world::*;
 use crate::door::{EditFlags, Expunge, FlagEdit, Request};
-use crate::loss::Missing;
+use crate::loss::LossReport;
 use crate::open::OpenError;
 use crate::owner::Owner;
 use crate::tenure::Volume;
@@ -66,14 +66,14 @@ fn add(world: &mut World, owner: &mut Owner, texts: &[&str]) {
     }
 }
 
-fn missing(world: &mut World) -> Option<Missing> {
-    Missing::of(&world.setup().unwrap()).unwrap()
+fn missing(world: &mut World) -> Option<LossReport> {
+    LossReport::assess(&world.setup().unwrap()).unwrap()
 }
 
 /// Goes on with what is left, and looks at the volume for long enough to miss what is missing.
 fn go_on(world: &mut World) -> Owner {
     let setup = world.setup().unwrap();
-    let mut owner = Missing::of(&setup).unwrap().unwrap().accept(setup, world.now).unwrap();
+    let mut owner = LossReport::assess(&setup).unwrap().unwrap().accept(setup, world.now).unwrap();
     look_around(world, &mut owner);
     owner
 }
@@ -103,7 +103,7 @@ fn set_back(volume: Volume, clients: &mut Clients) -> (World, Snapshot) {
     clients.look(&owner, "after");
     drop(owner);
     let newest = world.sim.snapshot();
-    world.sim.put_back(&old);
+    world.sim.restore(&old);
     (world, newest)
 }
 
@@ -181,7 +181,7 @@ fn what_was_lost_comes_back_and_nothing_is_confused() {
             clients.look(&owner, &at);
             drop(owner);
             let this = world.sim.snapshot();
-            world.sim.put_back(&other);
+            world.sim.restore(&other);
             other = this;
             assert!(world.try_open().is_err(), "{at}: what was acknowledged since is missing");
         }
@@ -202,7 +202,7 @@ fn messages_that_are_copied_back_are_messages_again() {
         clients.look(&owner, "gone on");
         let files = {
             let other = World::new(volume);
-            other.sim.put_back(&newest);
+            other.sim.restore(&newest);
             let names = other.sim.read_dir("/mail/ada/Maildir/new".as_ref()).unwrap();
             let paths =
                 names.into_iter().map(|entry| std::path::Path::new("/mail/ada/Maildir/new").join(entry.name));
@@ -239,7 +239,7 @@ fn what_may_never_have_counted_does_not_come_back_in_the_place_of_what_did() {
     add(&mut world, &mut owner, &["three"]);
     clients.look(&owner, "three");
     drop(owner);
-    world.sim.put_back(&old);
+    world.sim.restore(&old);
     let owner = go_on(&mut world);
     clients.look(&owner, "gone on");
     let found = picture(&owner);
@@ -262,11 +262,11 @@ fn after_a_backup_of_everything_no_client_takes_a_new_message_for_one_that_it_kn
         add(&mut world, &mut owner, &["three", "four"]);
         clients.look(&owner, "before");
         drop(owner);
-        world.sim.put_back(&backup.0);
+        world.sim.restore(&backup.0);
         world.keeper.put_back(backup.1);
         world.later(60);
         let setup = world.setup().unwrap();
-        let mut owner = crate::loss::put_back(setup, world.now).unwrap();
+        let mut owner = crate::loss::open_after_restore(setup, world.now).unwrap();
         assert_eq!(picture(&owner).texts("INBOX"), [(1, "one"), (2, "two")]);
         add(&mut world, &mut owner, &["five"]);
         clients.look(&owner, &format!("{volume:?}, put back"));
@@ -287,14 +287,14 @@ fn a_volume_that_is_set_back_under_an_open_account_expunges_nothing() {
     // One that has written nothing, and so has no file open that would tell.
     let mut owner = world.open();
     let shown = owner.snapshot();
-    world.sim.put_back(&old);
+    world.sim.restore(&old);
     for _ in 0..3 {
         // Refused or not, nothing comes of it.
         let _looked = world.ask(&mut owner, Request::Observe { mailbox: None });
         world.later(70);
         assert_eq!(owner.snapshot().messages, shown.messages);
     }
-    assert!(!owner.is_sound());
+    assert!(!owner.is_healthy());
     assert!(matches!(world.try_open(), Err(OpenError::Behind(_))));
 }
 
@@ -305,10 +305,10 @@ fn whoever_is_killed_on_the_way_finds_it_to_be_done_or_done() {
             let mut clients = Clients::default();
             let (mut world, _) = set_back(volume, &mut clients);
             let setup = world.setup().unwrap();
-            let found = Missing::of(&setup).unwrap().unwrap();
+            let found = LossReport::assess(&setup).unwrap().unwrap();
             world.sim.stop_after(calls);
             let accepted = found.accept(setup, world.now);
-            let was_killed = accepted.as_ref().map_or(true, |owner| !owner.is_sound());
+            let was_killed = accepted.as_ref().map_or(true, |owner| !owner.is_healthy());
             drop(accepted);
             world.sim.crash(calls);
             let mut owner = if missing(&mut world).is_some() { go_on(&mut world) } else { world.open() };
@@ -338,7 +338,7 @@ fn whatever_a_server_forgets_no_message_with_bytes_is_left_behind() {
         if seed % 3 == 0 {
             owner.close(world.now);
         }
-        world.sim.take_up(Habit::SyncsNothing);
+        world.sim.enable_quirk(ServerQuirk::SyncsNothing);
         add(&mut world, &mut owner, &["three"]);
         if seed % 2 == 0 {
             drop(owner);
@@ -348,7 +348,7 @@ fn whatever_a_server_forgets_no_message_with_bytes_is_left_behind() {
         clients.look(&owner, &at);
         drop(owner);
         world.sim.crash(seed);
-        world.sim.behave();
+        world.sim.clear_quirks();
         let mut owner = match world.try_open() {
             Ok(owner) => owner,
             Err(OpenError::Durability(_) | OpenError::Behind(_)) => go_on(&mut world),

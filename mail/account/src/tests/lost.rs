@@ -173,11 +173,11 @@ fn a_site_that_lost_its_files_has_them_again_from_the_other_and_that_removes_not
 }
 
 /// Changes octets of the only file that has any.
-fn damage(world: &World, kind: Kind) {
+fn damage(world: &World, kind: StoreKind) {
     let directory = match kind {
-        Kind::Maildir => PathBuf::from(ROOT).join("new"),
-        Kind::Mdbox => PathBuf::from("/mail/ada/mdbox/storage"),
-        Kind::Sdbox => PathBuf::from("/mail/ada/sdbox/storage"),
+        StoreKind::Maildir => PathBuf::from(ROOT).join("new"),
+        StoreKind::Mdbox => PathBuf::from("/mail/ada/mdbox/storage"),
+        StoreKind::Sdbox => PathBuf::from("/mail/ada/sdbox/storage"),
     };
     for entry in world.fs.read_dir(&directory).unwrap() {
         let path = directory.join(entry.name);
@@ -189,7 +189,7 @@ fn damage(world: &World, kind: Kind) {
 
 #[test]
 fn damaged_messages_of_every_format_come_back_from_the_other_site() {
-    for kind in [Kind::Maildir, Kind::Mdbox, Kind::Sdbox] {
+    for kind in [StoreKind::Maildir, StoreKind::Mdbox, StoreKind::Sdbox] {
         let mut pair = Pair::new(Volume::Private);
         pair.a.world.kind = kind;
         for (number, text) in (1..).zip(["one", "two", "three"]) {

@@ -51,7 +51,7 @@ fn a_change_costs_the_same_beside_ten_times_the_mailboxes() {
 
 #[test]
 fn list_compares_the_store_with_the_journal_only_after_a_change() {
-    for kind in [Kind::Maildir, Kind::Mdbox, Kind::Sdbox] {
+    for kind in [StoreKind::Maildir, StoreKind::Mdbox, StoreKind::Sdbox] {
         let mut world = World::new(Volume::Shared);
         world.kind = kind;
         let mut owner = world.open();

@@ -7,7 +7,9 @@ use model::{Op, SpecialUse};
 use super::sites::{Pair, Place};
 use super::world::*;
 use crate::door::{Refused, Request};
-use crate::metadata::{Annotation, AnnotationRefused, Key, KeyError, METADATA_BYTES_MAX, VALUE_BYTES_MAX};
+use crate::metadata::{
+    Annotation, AnnotationRefused, KeyError, METADATA_BYTES_MAX, MetadataKey, VALUE_BYTES_MAX,
+};
 use crate::owner::Owner;
 use crate::scripts::{
     EditScript, SCRIPT_BYTES_MAX, SCRIPT_NAME_BYTES_MAX, SCRIPTS_MAX, ScriptName, ScriptNameError,
@@ -46,19 +48,19 @@ fn scripts(owner: &Owner) -> Vec<String> {
     shown.collect()
 }
 
-fn refused(answer: Result<crate::door::Done, Refused>) -> ScriptRefused {
+fn refused(answer: Result<crate::door::AccountResponse, Refused>) -> ScriptRefused {
     let Err(Refused::Script(why)) = answer else { panic!("not refused as a script") };
     why
 }
 
 fn annotate(mailbox: Option<&str>, key: &str, value: Option<&str>) -> Request {
-    let (key, value) = (Key::new(key).unwrap(), value.map(|value| value.as_bytes().to_vec()));
+    let (key, value) = (MetadataKey::new(key).unwrap(), value.map(|value| value.as_bytes().to_vec()));
     Request::Annotate { mailbox: mailbox.map(name), changes: vec![Annotation::Value { key, value }] }
 }
 
 fn value(owner: &Owner, mailbox: Option<&str>, key: &str) -> Option<String> {
     let of = mailbox.map(|mailbox| id_of(owner, mailbox));
-    let value = owner.snapshot().metadata.get(of, &Key::new(key).unwrap()).cloned();
+    let value = owner.snapshot().metadata.get(of, &MetadataKey::new(key).unwrap()).cloned();
     value.map(|value| String::from_utf8(value.to_vec()).unwrap())
 }
 
@@ -220,9 +222,9 @@ fn metadata_is_set_on_mailboxes_and_on_the_account() {
 fn what_roost_notes_for_itself_is_neither_shown_nor_set() {
     let reserved = ["/private/vendor/roost/conflicts/0", "/Shared/Vendor/Roost/x", "/private/vendor/roost"];
     for key in reserved {
-        assert_eq!(Key::new(key), Err(KeyError::Reserved));
+        assert_eq!(MetadataKey::new(key), Err(KeyError::Reserved));
     }
-    assert!(Key::new("/private/vendor/roosters/x").is_ok());
+    assert!(MetadataKey::new("/private/vendor/roosters/x").is_ok());
     let mut world = World::new(Volume::Private);
     let mut owner = world.open();
     let (stamp, key) = (owner.stamp(world.now), reserved[0].to_owned());
@@ -237,10 +239,10 @@ fn names_of_metadata_are_those_of_the_rfc() {
     for key in
         ["/private", "/private/", "/private//a", "/private/a/", "/private/a*", "/private/é", "/private/%"]
     {
-        assert!(Key::new(key).is_err(), "{key}");
+        assert!(MetadataKey::new(key).is_err(), "{key}");
     }
-    assert_eq!(Key::new("comment"), Err(KeyError::Nowhere));
-    assert_eq!(Key::new("/privately/x"), Err(KeyError::Nowhere));
+    assert_eq!(MetadataKey::new("comment"), Err(KeyError::Nowhere));
+    assert_eq!(MetadataKey::new("/privately/x"), Err(KeyError::Nowhere));
 }
 
 #[test]

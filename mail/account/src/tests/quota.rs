@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::sites::Pair;
 use super::world::*;
-use crate::allowance::{Amount, Quota, Share};
+use crate::allowance::{MailboxAllowance, Quota, QuotaAmount};
 use crate::door::{Refused, Request};
 use crate::tenure::Volume;
 
@@ -23,7 +23,7 @@ fn a_new_limit_counts_from_the_next_message_on() {
     let second = world.append("INBOX", &["2"]);
     assert!(is_over(&world.ask(&mut owner, second), "messages"));
     // Whoever reads a snapshot sees it too.
-    assert_eq!(*owner.snapshot().quota.now(), limit(1));
+    assert_eq!(*owner.snapshot().quota.current(), limit(1));
     world.quota.set(limit(2));
     let second = world.append("INBOX", &["2"]);
     world.done(&mut owner, second);
@@ -49,8 +49,8 @@ fn the_last_message_that_is_delivered_may_be_too_much() {
 #[test]
 fn mailboxes_may_have_more_room_or_not_count() {
     let mut world = World::new(Volume::Private);
-    let more = Share::More(Amount { bytes: 100, messages: 0 });
-    let mailboxes = BTreeMap::from([(name("Trash"), more), (name("Spam"), Share::Uncounted)]);
+    let more = MailboxAllowance::More(QuotaAmount { bytes: 100, messages: 0 });
+    let mailboxes = BTreeMap::from([(name("Trash"), more), (name("Spam"), MailboxAllowance::Uncounted)]);
     let quota = Quota { bytes: Some(200), mailboxes, ..Quota::default() };
     world.quota.set(quota.clone());
     let mut owner = world.open();
@@ -90,7 +90,7 @@ fn an_account_is_full_also_where_its_mail_is_numbered_by_a_site_that_does_not_an
     let mut pair = Pair::new(Volume::Shared);
     pair.b.done(Request::Create { name: name("Spam"), special_use: None });
     pair.agree();
-    let mailboxes = BTreeMap::from([(name("Spam"), Share::Uncounted)]);
+    let mailboxes = BTreeMap::from([(name("Spam"), MailboxAllowance::Uncounted)]);
     pair.b.world.quota.set(Quota { messages: Some(3), mailboxes, ..Quota::default() });
     pair.link(false);
     for number in 0..6 {

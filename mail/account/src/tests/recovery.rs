@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use super::world::*;
 use crate::door::{Expunge, Request};
-use crate::loss::Missing;
+use crate::loss::LossReport;
 use crate::owner::Owner;
 use crate::setup::Now;
 use crate::tenure::Volume;
@@ -76,12 +76,12 @@ fn a_missing_checkpoint_of_a_young_account_is_made_again_from_its_journal() {
 
 #[test]
 fn a_garbled_journal_gives_back_every_message_and_no_number_twice() {
-    for kind in [Kind::Maildir, Kind::Mdbox] {
+    for kind in [StoreKind::Maildir, StoreKind::Mdbox] {
         garble_everywhere(kind);
     }
 }
 
-fn garble_everywhere(kind: Kind) {
+fn garble_everywhere(kind: StoreKind) {
     let new = || World { kind, ..World::new(Volume::Private) };
     let mut world = new();
     let owner = history(&mut world);
@@ -187,7 +187,7 @@ fn an_account_that_lost_everything_but_its_messages_is_made_again() {
 
 #[test]
 fn an_mdbox_that_lost_its_journal_is_made_again_from_its_messages() {
-    let mut world = World { kind: Kind::Mdbox, ..World::new(Volume::Private) };
+    let mut world = World { kind: StoreKind::Mdbox, ..World::new(Volume::Private) };
     let mut owner = history(&mut world);
     world.done(&mut owner, Request::Create { name: name("Archive/2026"), special_use: None });
     let request = world.append("Archive/2026", &["old"]);
@@ -213,7 +213,7 @@ fn an_mdbox_that_lost_its_journal_is_made_again_from_its_messages() {
 
 /// Loses the journal of an mdbox with these messages, but not what the coordination service knows.
 fn mdbox_without_journal(volume: Volume) -> World {
-    let mut world = World { kind: Kind::Mdbox, ..World::new(volume) };
+    let mut world = World { kind: StoreKind::Mdbox, ..World::new(volume) };
     let mut owner = world.open();
     for text in ["one", "two"] {
         let request = world.append("INBOX", &[text]);
@@ -253,7 +253,7 @@ fn an_mdbox_whose_operator_accepts_the_loss_of_its_journal_has_all_its_messages(
     for volume in [Volume::Private, Volume::Shared] {
         let mut world = mdbox_without_journal(volume);
         let setup = world.setup().unwrap();
-        let missing = Missing::of(&setup).unwrap().unwrap();
+        let missing = LossReport::assess(&setup).unwrap().unwrap();
         assert_eq!(missing.unnamed, 4, "{volume:?}");
         let mut owner = missing.accept(setup, world.now).unwrap();
         is_all_there(&owner, "accepted");
@@ -284,7 +284,7 @@ fn an_mdbox_is_made_again_from_its_messages_however_often_that_is_interrupted() 
         world.keeper = std::sync::Arc::default();
         world.later(60);
         world.sim.stop_after(calls);
-        let was_killed = world.try_open().map_or(true, |owner| !owner.is_sound());
+        let was_killed = world.try_open().map_or(true, |owner| !owner.is_healthy());
         world.sim.crash(calls);
         let owner = world.open();
         is_all_there(&owner, &format!("killed after {calls}"));
@@ -299,7 +299,7 @@ fn an_mdbox_is_made_again_from_its_messages_however_often_that_is_interrupted() 
 
 #[test]
 fn what_a_garbled_journal_of_an_mdbox_no_longer_names_is_found_at_once_and_not_when_somebody_looks() {
-    let mut world = World { kind: Kind::Mdbox, ..World::new(Volume::Private) };
+    let mut world = World { kind: StoreKind::Mdbox, ..World::new(Volume::Private) };
     drop(history(&mut world));
     let segment = paths(&world, "j").pop().unwrap();
     garble(&world, &segment, 400);

@@ -3,13 +3,13 @@
 use super::sites::Pair;
 use super::world::*;
 use crate::door::Request;
-use crate::remembered::{LIST_MAX, Memory};
+use crate::remembered::{LIST_MAX, SieveHistoryEntry};
 use crate::tenure::Volume;
 
-fn memory(list: u8, number: u8, until_s: i64) -> Memory {
+fn memory(list: u8, number: u8, until_s: i64) -> SieveHistoryEntry {
     let mut key = [number; 16];
     key[0] = list;
-    Memory { key, until_s }
+    SieveHistoryEntry { key, until_s }
 }
 
 #[test]
@@ -20,8 +20,8 @@ fn what_scripts_did_is_known_at_every_site_until_its_time_is_over() {
     pair.agree();
     for place in [&mut pair.a, &mut pair.b] {
         let snapshot = place.owner().snapshot();
-        assert!(snapshot.scripts.remembered.holds(long.key, i64::MAX - 1));
-        assert!(!snapshot.scripts.remembered.holds(short.key, i64::MAX - 1));
+        assert!(snapshot.scripts.remembered.contains(long.key, i64::MAX - 1));
+        assert!(!snapshot.scripts.remembered.contains(short.key, i64::MAX - 1));
         assert_eq!(snapshot.metadata.values(None).count(), 0);
     }
 }
@@ -37,6 +37,6 @@ fn of_too_much_that_is_remembered_the_oldest_is_forgotten() {
     // The next owner knows it, too.
     drop(owner);
     let snapshot = world.open().snapshot();
-    let holds = |number| snapshot.scripts.remembered.holds(memory(3, number, 0).key, 0);
+    let holds = |number| snapshot.scripts.remembered.contains(memory(3, number, 0).key, 0);
     assert!(!holds(0) && holds(1) && holds(last));
 }

@@ -9,8 +9,8 @@ use super::sites::three::Trio;
 use super::sites::{Pair, Place, edited, flagged, ship, take_state};
 use super::world::*;
 use crate::door::{Expunge, FlagEdit, Reply, Request};
-use crate::image::Image;
-use crate::roaming::Former;
+use crate::image::AccountImage;
+use crate::roaming::OldModSeqMap;
 use crate::snapshot::{MailboxView, MessageView};
 use crate::tenure::Volume;
 
@@ -279,16 +279,16 @@ fn a_checkpoint_of_the_release_before_is_read_and_clients_are_told_everything_on
     let mut checkpoint = image.encode().unwrap();
     let options = bincode::DefaultOptions::new;
     let now = options().serialize(&image.roaming).unwrap();
-    let nothing = options().serialize(&image.roaming.as_former()).unwrap();
+    let nothing = options().serialize(&image.roaming.to_old_format()).unwrap();
     let lost = options().serialize(&image.building.awaited.lost).unwrap();
     let deleted = options().serialize(&image.deleted).unwrap();
     let expunged = options().serialize(&image.expunged).unwrap();
     let newer = now.len() + nothing.len() + lost.len() + deleted.len() + expunged.len();
     checkpoint.truncate(checkpoint.len() - newer);
     let all = ModSeq(u64::MAX);
-    let former: Former = (Some((b, shown)), vec![(ModSeq(0), all)], all, ModSeq(0));
+    let former: OldModSeqMap = (Some((b, shown)), vec![(ModSeq(0), all)], all, ModSeq(0));
     checkpoint.extend(options().serialize(&former).unwrap());
-    pair.a.owner().image = Image::decode(&checkpoint).unwrap();
+    pair.a.owner().image = AccountImage::decode(&checkpoint).unwrap();
     client.look(&mut pair.a);
     assert_eq!(client.told, 3);
     for place in [true, false, true] {
@@ -312,7 +312,7 @@ fn a_client_of_a_site_that_was_put_back_to_a_backup_keeps_nothing_that_is_gone()
     let inbox = id_of(pair.b.owner(), "INBOX");
     pair.b.done(Request::Expunge { mailbox: inbox.into(), which: Expunge::Exactly(uids(&[3])) });
     pair.a.owner = None;
-    pair.a.world.sim.put_back(&disk);
+    pair.a.world.sim.restore(&disk);
     pair.a.world.keeper.put_back(witness);
     pair.a.world.later(60);
     take_state(&mut pair.b, &mut pair.a);

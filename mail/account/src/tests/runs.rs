@@ -85,7 +85,7 @@ fn whichever_file_of_the_checkpoints_is_lost_nothing_else_is() {
     let epoch = world.epoch;
     assert!(files.len() >= 2 * 3, "{files:?}");
     for (file, is_gone) in files.iter().flat_map(|file| [(file, true), (file, false)]) {
-        world.sim.put_back(&disk);
+        world.sim.restore(&disk);
         world.keeper.put_back(witness);
         world.sim.set_now(world.sim.now() + std::time::Duration::from_secs(1));
         match is_gone {
@@ -96,7 +96,7 @@ fn whichever_file_of_the_checkpoints_is_lost_nothing_else_is() {
         world.epoch = epoch - 1;
         let mut owner = world.open();
         assert_eq!(picture(&owner), before, "{file:?}");
-        assert!(!owner.log.is_long(), "a new checkpoint is written at once");
+        assert!(!owner.log.is_checkpoint_due(), "a new checkpoint is written at once");
         // What comes next does not rest on a file that is known to be there only once.
         flag(&mut world, &mut owner, 5);
         let after = picture(&owner);

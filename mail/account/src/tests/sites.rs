@@ -24,8 +24,8 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
 use bincode::Options;
-use model::state::Parts;
-use model::state::ranges::{Comparison, Summary};
+use model::state::PartialState;
+use model::state::ranges::{RangeComparison, StateSummary};
 use model::{AccountId, AccountState, Dot, MailboxId, ModSeq, Op, Record, ReplicaId, SiteId, VersionVector};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -33,14 +33,14 @@ use store::spool::Spooled;
 
 use super::roaming::Roamer;
 use super::world::*;
-use crate::door::{EditFlags, Expunge, FlagEdit, Numbered, Refused, Reply, Request};
-use crate::exchange::{Ask, Told};
-use crate::feed::{Held, Missing, Sent, decode_state, encode_state};
-use crate::import::{Import, Imported, Numbers, Outcome, REACH};
-use crate::join::Received;
+use crate::door::{EditFlags, Expunge, FlagEdit, MailboxRef, Refused, Reply, Request};
+use crate::exchange::{SyncReply, SyncRequest};
+use crate::feed::{BodyRef, PeerBacklog, SentPositions, decode_state, encode_state};
+use crate::import::{Import, ImportOutcome, ImportedMessage, SOURCE_UID_GAP, SourceUids};
+use crate::join::ReceivedRecord;
 use crate::owner::Owner;
-use crate::setup::Sites;
-use crate::snapshot::Shown;
+use crate::setup::PeerTopology;
+use crate::snapshot::VisibleVersion;
 use crate::tenure::Volume;
 
 /// The other sites, as far as this one can tell.
@@ -61,7 +61,7 @@ impl Others {
     }
 }
 
-impl Sites for Others {
+impl PeerTopology for Others {
     fn count(&self) -> usize {
         self.count.load(Ordering::Relaxed)
     }
@@ -70,12 +70,12 @@ impl Sites for Others {
         self.count() > 0 && !self.gone[usize::from(site.slot())].load(Ordering::Relaxed)
     }
 
-    fn answers(&self, site: SiteId, _account: AccountId) -> bool {
+    fn is_responsive(&self, site: SiteId, _account: AccountId) -> bool {
         // A test may ask as a site that nobody has.
         self.answer.get(usize::from(site.slot())).is_some_and(|answers| answers.load(Ordering::Relaxed))
     }
 
-    fn stands_by(&self) -> bool {
+    fn is_standby(&self) -> bool {
         self.stands_by.load(Ordering::Relaxed)
     }
 
@@ -90,7 +90,7 @@ pub(super) struct Place {
     others: Arc<Others>,
     client: Client,
     /// The last operations that came here, as they came.
-    joined_last: Option<Ask>,
+    joined_last: Option<SyncRequest>,
     /// True if the account is opened for replication only. Otherwise it is used at once, without waiting for a peer.
     is_replica: bool,
 }
@@ -110,7 +110,8 @@ impl Place {
     fn new(slot: u8, volume: Volume) -> Self {
         let others = Arc::new(Others { count: AtomicUsize::new(1), ..Others::default() });
         let mut world = World::new(volume);
-        (world.site, world.sites) = (SiteId::new(slot).unwrap(), Arc::clone(&others) as Arc<dyn Sites>);
+        (world.site, world.sites) =
+            (SiteId::new(slot).unwrap(), Arc::clone(&others) as Arc<dyn PeerTopology>);
         // Clocks never agree.
         world.now.unix_us += u64::from(slot) * 1_700_000;
         Self { world, owner: None, others, client: Client::default(), joined_last: None, is_replica: false }
@@ -123,7 +124,7 @@ impl Place {
         new.world.later(60);
         new.is_replica = self.is_replica;
         new.others = Arc::clone(&self.others);
-        new.world.sites = Arc::clone(&self.others) as Arc<dyn Sites>;
+        new.world.sites = Arc::clone(&self.others) as Arc<dyn PeerTopology>;
         *self = new;
     }
 
@@ -132,7 +133,7 @@ impl Place {
         owner.get_or_insert_with(|| {
             let mut owner = world.open();
             if !*is_replica {
-                let first_use = Request::Exchange(Ask::FirstUse { has_heard_peers: false });
+                let first_use = Request::Exchange(SyncRequest::FirstUse { has_heard_peers: false });
                 owner.commit(world.now, vec![first_use]).remove(0).unwrap();
             }
             owner
@@ -149,23 +150,23 @@ impl Place {
         self.ask(request).unwrap()
     }
 
-    fn told(&mut self, ask: Ask) -> Told {
+    fn told(&mut self, ask: SyncRequest) -> SyncReply {
         let Reply::Exchanged(told) = self.done(Request::Exchange(ask)) else { panic!("not exchanged") };
         told
     }
 
     fn seen(&mut self) -> VersionVector {
-        let Told::Joined { version, .. } = self.told(nothing()) else { panic!("not joined") };
+        let SyncReply::Joined { version, .. } = self.told(nothing()) else { panic!("not joined") };
         version
     }
 
     fn state(&mut self) -> AccountState {
-        let Told::State(state) = self.told(Ask::State) else { panic!("not told") };
+        let SyncReply::State(state) = self.told(SyncRequest::State) else { panic!("not told") };
         *state
     }
 
     /// What it tells the other site of what its clients were shown.
-    fn shown(&mut self) -> Option<Shown> {
+    fn shown(&mut self) -> Option<VisibleVersion> {
         self.owner().snapshot().shown.clone()
     }
 
@@ -245,7 +246,7 @@ impl Pair {
     }
 }
 
-fn spooled(to: &mut Place, from: &Place, held: &Held) -> Option<Arc<Spooled>> {
+fn spooled(to: &mut Place, from: &Place, held: &BodyRef) -> Option<Arc<Spooled>> {
     let format = &from.owner.as_ref()?.setup.format;
     let octets = format.open(held.mailbox, &held.base).ok()?.read_stored(0, 1 << 20).ok()?;
     to.world.spool_octets(&octets).ok()
@@ -254,14 +255,14 @@ fn spooled(to: &mut Place, from: &Place, held: &Held) -> Option<Arc<Spooled>> {
 /// The spools of a [`World`] hold no more messages at a time.
 const AT_ONCE: usize = 200;
 
-fn nothing() -> Ask {
-    Ask::Join { from: SiteId::new(9).unwrap(), received: Vec::new(), shown: None }
+fn nothing() -> SyncRequest {
+    SyncRequest::Join { from: SiteId::new(9).unwrap(), received: Vec::new(), shown: None }
 }
 
 /// Sends what the other site lacks; returns how many things it took in.
 pub(super) fn ship(from: &mut Place, to: &mut Place, most: usize) -> usize {
     let (here, there) = (from.seen(), to.seen());
-    if !here.lacks_some_of(from.world.site, &there) && from.world.past.becomes_known() {
+    if !here.lacks_some_of(from.world.site, &there) && from.world.past.confirm() {
         let now = from.world.now;
         from.owner().tick(now);
     }
@@ -271,32 +272,33 @@ pub(super) fn ship(from: &mut Place, to: &mut Place, most: usize) -> usize {
     while moved < most {
         let (had, seen) = (Some(from.seen()), to.seen());
         let told = to.shown().filter(|shown| shown.seen == seen).map(|shown| shown.modseq);
-        let lacks = Ask::Missing { site, seen: seen.clone(), told, had, under_way: Sent::default() };
-        let Told::Missing(missing) = from.told(lacks) else { panic!("not told") };
+        let lacks =
+            SyncRequest::Missing { site, seen: seen.clone(), told, had, under_way: SentPositions::default() };
+        let SyncReply::Missing(missing) = from.told(lacks) else { panic!("not told") };
         let joined = match missing {
-            Missing::Records(records) if records.is_empty() => return moved,
-            Missing::Records(records) => {
+            PeerBacklog::Records(records) if records.is_empty() => return moved,
+            PeerBacklog::Records(records) => {
                 let mut received = Vec::new();
                 let mut ends = AT_ONCE.min(most - moved)..records.len();
-                let end =
-                    ends.find(|at| crate::feed::may_part(&records[at - 1].record, &records[*at].record));
+                let end = ends
+                    .find(|at| crate::feed::may_split_between(&records[at - 1].record, &records[*at].record));
                 for outgoing in records.into_iter().take(end.unwrap_or(usize::MAX)) {
                     let body = outgoing.bytes.and_then(|held| spooled(to, from, &held));
                     // What is only here does not travel.
                     let record = Record { kept: None, modseq: ModSeq(0), ..outgoing.record };
-                    received.push(Received { record, body });
+                    received.push(ReceivedRecord { record, body });
                 }
                 moved += received.len();
-                let join = Ask::Join { from: from.world.site, received, shown: from.shown() };
+                let join = SyncRequest::Join { from: from.world.site, received, shown: from.shown() };
                 to.joined_last = Some(join.clone());
                 to.told(join)
             }
-            Missing::State(state) => {
+            PeerBacklog::State(state) => {
                 moved += 1;
                 let parts = compared(*state, to);
-                to.told(Ask::Merge(parts))
+                to.told(SyncRequest::Merge(parts))
             }
-            Missing::Unsure => panic!("it was asked anew"),
+            PeerBacklog::Unsure => panic!("it was asked anew"),
         };
         fill(from, to, joined);
         assert!(to.seen() != seen, "nothing is taken in");
@@ -305,11 +307,11 @@ pub(super) fn ship(from: &mut Place, to: &mut Place, most: usize) -> usize {
 }
 
 /// What a state tells one that was asked where it differs.
-fn compared(state: AccountState, to: &mut Place) -> Box<Parts> {
-    let theirs = Summary::of(&to.state());
-    let mut comparison = Comparison::new(state);
-    while let Some(question) = comparison.question() {
-        comparison.hear(&theirs.answer(&question).unwrap()).unwrap();
+fn compared(state: AccountState, to: &mut Place) -> Box<PartialState> {
+    let theirs = StateSummary::of(&to.state());
+    let mut comparison = RangeComparison::new(state);
+    while let Some(question) = comparison.next_query() {
+        comparison.handle_reply(&theirs.answer(&question).unwrap()).unwrap();
     }
     let sent = encode_state(&comparison.into_parts()).unwrap();
     Box::new(decode_state(&sent).unwrap())
@@ -317,20 +319,24 @@ fn compared(state: AccountState, to: &mut Place) -> Box<Parts> {
 
 /// One takes over all that the other has, as a whole.
 pub(super) fn take_state(from: &mut Place, to: &mut Place) {
-    let joined = to.told(Ask::Merge(Box::new(from.state().into())));
+    let joined = to.told(SyncRequest::Merge(Box::new(from.state().into())));
     fill(from, to, joined);
 }
 
 /// Brings the bytes that messages wait for, as far as the other site has them; returns how many.
-fn fill(from: &mut Place, to: &mut Place, joined: Told) -> usize {
-    let Told::Joined { mut awaited, .. } = joined else { panic!("not joined") };
+fn fill(from: &mut Place, to: &mut Place, joined: SyncReply) -> usize {
+    let SyncReply::Joined { mut awaited, .. } = joined else { panic!("not joined") };
     let mut all = 0;
     while !awaited.is_empty() {
-        let Told::Located(located) = from.told(Ask::Locate(awaited.clone())) else { panic!("not located") };
+        let SyncReply::Located(located) = from.told(SyncRequest::Locate(awaited.clone())) else {
+            panic!("not located")
+        };
         let bodies = located.iter().filter_map(|held| Some((held.entry, spooled(to, from, held)?)));
         let bodies: Vec<_> = bodies.collect();
         let filled = bodies.len();
-        let Told::Joined { awaited: left, .. } = to.told(Ask::Fill(bodies)) else { panic!("not joined") };
+        let SyncReply::Joined { awaited: left, .. } = to.told(SyncRequest::Fill(bodies)) else {
+            panic!("not joined")
+        };
         all += filled;
         if filled == 0 || left == awaited {
             break;
@@ -417,18 +423,18 @@ fn nobody_is_renumbered_when_no_client_looked_at_the_isolated_site() {
 /// Brings messages from an old server, which every site asks for the same ones. False: the mailbox cannot be made.
 fn import(place: &mut Place, mailbox: &str, numbers: &[u32]) -> bool {
     let uid_validity = model::UidValidity::new(1_500_000_000).unwrap();
-    let there = Some(Numbers { uid_validity, uid_next: 70_000 });
+    let there = Some(SourceUids { uid_validity, uid_next: 70_000 });
     let made = place.ask(Request::Import(Import::Mailbox {
         name: name(mailbox),
         special_use: None,
         numbers: there,
     }));
-    let Ok(Reply::Imported(Outcome::Mailbox { mailbox: id, .. })) = made else { return false };
+    let Ok(Reply::Imported(ImportOutcome::Mailbox { mailbox: id, .. })) = made else { return false };
     let mut messages = Vec::new();
     for number in numbers {
         let body = place.world.try_spool(&wire(&format!("k{mailbox}{number}"))).unwrap();
         let called = u64::from(*number) << 8 | mailbox.len() as u64;
-        messages.push(Imported {
+        messages.push(ImportedMessage {
             entry: model::EntryId::new(model::Dot::unpack(1), called),
             body,
             flags: Vec::new(),
@@ -456,7 +462,7 @@ fn what_two_sites_import_at_once_is_there_once_and_under_its_old_numbers() {
     assert_eq!(pair.agree().texts("INBOX"), [(7, "kINBOX7"), (69_999, "kINBOX69999")]);
     let sent = pair.b.world.deliver("new", 1);
     pair.b.done(sent);
-    let own = model::numbers::next_own(70_000 + REACH - 1, pair.a.world.site).unwrap();
+    let own = model::numbers::next_own(70_000 + SOURCE_UID_GAP - 1, pair.a.world.site).unwrap();
     assert_eq!(pair.agree().texts("INBOX").last(), Some(&(own, "new")));
 }
 
@@ -524,7 +530,7 @@ fn who_knows_messages_by_numbers_that_count_no_more_changes_none() {
     pair.look();
     let known = [&mut pair.a, &mut pair.b].map(|place| {
         let snapshot = place.owner().snapshot();
-        Numbered::from(&**snapshot.by_name(&name("INBOX")).unwrap().view.as_ref().unwrap())
+        MailboxRef::from(&**snapshot.by_name(&name("INBOX")).unwrap().view.as_ref().unwrap())
     });
     let of_b = pair
         .b
@@ -679,9 +685,9 @@ fn run(seed: u64) {
     let mut pair = Pair::new(volume);
     // What one site keeps in a Maildir the other can have in an mdbox.
     (pair.a.world.kind, pair.b.world.kind) = match seed % 4 {
-        0 => (Kind::Mdbox, Kind::Mdbox),
-        1 => (Kind::Maildir, Kind::Mdbox),
-        _ => (Kind::Maildir, Kind::Maildir),
+        0 => (StoreKind::Mdbox, StoreKind::Mdbox),
+        1 => (StoreKind::Maildir, StoreKind::Mdbox),
+        _ => (StoreKind::Maildir, StoreKind::Maildir),
     };
     let mut sent = BTreeSet::new();
     let mut up = true;
@@ -712,7 +718,7 @@ fn run(seed: u64) {
                         act(place, &mut dice, &mut sent, later + number);
                     }
                 }
-                let joined = to.told(Ask::Merge(theirs));
+                let joined = to.told(SyncRequest::Merge(theirs));
                 fill(from, to, joined);
             }
             8 if up && number % 7 == 0 => {

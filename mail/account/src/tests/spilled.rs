@@ -8,23 +8,23 @@ use std::sync::{Arc, Mutex};
 
 use nfs_compat::sim::Operation;
 use nfs_compat::{ErrorKind, Fs, SimFs};
-use store::healed::Harm;
+use store::healed::DamageKind;
 
 use super::recovery::paths;
 use super::world::*;
 use crate::door::{EditFlags, Expunge, FlagEdit, Request};
 use crate::owner::Owner;
-use crate::spilled::{IDLE_US, Unreadable};
+use crate::spilled::{IDLE_US, PageUnreadable};
 use crate::tenure::Volume;
 
 const MESSAGES: u32 = 1500;
 
 /// Closed, with all but the last hundred of its INBOX seen, and a Maildir that was listed twice. Its pages lie on the other disk.
-fn large(kind: Kind) -> (World, SimFs, Picture) {
+fn large(kind: StoreKind) -> (World, SimFs, Picture) {
     large_on(Volume::Private, kind)
 }
 
-fn large_on(volume: Volume, kind: Kind) -> (World, SimFs, Picture) {
+fn large_on(volume: Volume, kind: StoreKind) -> (World, SimFs, Picture) {
     let (mut world, disk) = (World::new(volume), SimFs::new(9));
     (world.kind, world.spilling.fs, world.spilling.messages_min) = (kind, Arc::new(disk.clone()), 1000);
     world.limits.whole_checkpoint_bytes = 10_000;
@@ -81,7 +81,7 @@ fn done_to(disk: &SimFs, operation: Operation, work: impl FnOnce()) -> Vec<PathB
     std::mem::take(&mut paths.lock().unwrap())
 }
 
-fn kinds(owner: &mut Owner) -> Vec<Harm> {
+fn kinds(owner: &mut Owner) -> Vec<DamageKind> {
     owner.take_healed().iter().map(|healed| healed.kind).collect()
 }
 
@@ -93,7 +93,7 @@ fn garble(fs: &SimFs, path: &Path, from: u64) {
 
 #[test]
 fn opening_and_selecting_read_no_checkpoint_no_directory_of_messages_and_one_page() {
-    for kind in [Kind::Maildir, Kind::Mdbox] {
+    for kind in [StoreKind::Maildir, StoreKind::Mdbox] {
         let (mut world, disk, before) = large(kind);
         let (volume, mut owner) = (world.sim.clone(), None);
         let mut select = || {
@@ -122,7 +122,7 @@ fn opening_and_selecting_read_no_checkpoint_no_directory_of_messages_and_one_pag
 
 #[test]
 fn the_first_client_of_an_mdbox_has_no_names_written_and_no_page_read_for_them() {
-    let (mut world, disk, _) = large(Kind::Mdbox);
+    let (mut world, disk, _) = large(StoreKind::Mdbox);
     let mut owner = world.open();
     assert_eq!(owner.snapshot().by_name(&name("INBOX")).unwrap().view.as_ref().unwrap().claim_recent(), 0);
     assert_eq!(done_to(&disk, Operation::Read, || owner.tick(world.now)).len(), 0);
@@ -130,7 +130,7 @@ fn the_first_client_of_an_mdbox_has_no_names_written_and_no_page_read_for_them()
 
 #[test]
 fn what_nobody_uses_leaves_memory_also_under_a_reader_who_holds_it() {
-    let (mut world, disk, before) = large(Kind::Mdbox);
+    let (mut world, disk, before) = large(StoreKind::Mdbox);
     let mut owner = world.open();
     let inbox = owner.snapshot().by_name(&name("INBOX")).unwrap().view.clone().unwrap();
     let reads =
@@ -143,7 +143,7 @@ fn what_nobody_uses_leaves_memory_also_under_a_reader_who_holds_it() {
 
 #[test]
 fn a_change_reads_a_few_pages_and_lists_no_directory() {
-    let (mut world, disk, _) = large(Kind::Maildir);
+    let (mut world, disk, _) = large(StoreKind::Maildir);
     world.later(86_400);
     let (mut owner, volume) = (world.open(), world.sim.clone());
     let inbox = id_of(&owner, "INBOX").into();
@@ -176,7 +176,7 @@ fn a_change_reads_a_few_pages_and_lists_no_directory() {
 
 #[test]
 fn what_other_programs_do_to_a_maildir_is_noticed_without_its_names() {
-    let (mut world, _, _) = large(Kind::Maildir);
+    let (mut world, _, _) = large(StoreKind::Maildir);
     let cur = Path::new("/mail/ada/Maildir/cur");
     for (round, is_closed) in [true, false].into_iter().enumerate() {
         let mut owner = (!is_closed).then(|| world.open());
@@ -205,7 +205,7 @@ fn what_other_programs_do_to_a_maildir_is_noticed_without_its_names() {
 
 #[test]
 fn a_keyword_that_another_program_takes_off_is_gone_though_the_names_had_left_memory() {
-    let (mut world, disk, _) = large(Kind::Maildir);
+    let (mut world, disk, _) = large(StoreKind::Maildir);
     disk.unlink(&world.spilling.path).unwrap();
     let (mut owner, cur) = (world.open(), Path::new("/mail/ada/Maildir/cur"));
     look(&mut world, &mut owner);
@@ -219,7 +219,7 @@ fn a_keyword_that_another_program_takes_off_is_gone_though_the_names_had_left_me
 
 #[test]
 fn flags_alone_do_not_have_the_list_of_uids_written_again() {
-    let (mut world, _, _) = large(Kind::Maildir);
+    let (mut world, _, _) = large(StoreKind::Maildir);
     let (mut owner, list) = (world.open(), Path::new("/mail/ada/Maildir/dovecot-uidlist"));
     let before = world.fs.metadata(list).unwrap().inode;
     flag(&mut world, &mut owner, &[900], "\\Flagged");
@@ -230,14 +230,14 @@ fn flags_alone_do_not_have_the_list_of_uids_written_again() {
 #[test]
 fn pages_that_are_garbled_under_a_reader_are_made_again_and_nobody_notices_but_the_operator() {
     for with_checkpoints in [false, true] {
-        let (mut world, disk, before) = large(Kind::Mdbox);
+        let (mut world, disk, before) = large(StoreKind::Mdbox);
         let mut owner = world.open();
         garble(&disk, &world.spilling.path, 0);
         paths(&world, "c").iter().filter(|_| with_checkpoints).for_each(|path| garble(&world.sim, path, 30));
         assert_eq!(picture(&owner), before);
         flag(&mut world, &mut owner, &[3], "\\Flagged");
         owner.tick(world.now);
-        assert_eq!(kinds(&mut owner), [Harm::Cache]);
+        assert_eq!(kinds(&mut owner), [DamageKind::Cache]);
         let after = picture(&owner);
         drop(owner);
         let mut owner = world.open();
@@ -249,13 +249,13 @@ fn pages_that_are_garbled_under_a_reader_are_made_again_and_nobody_notices_but_t
 
 #[test]
 fn whichever_part_of_the_file_is_garbled_or_cut_off_the_account_opens_as_it_was() {
-    let (mut world, disk, before) = large(Kind::Mdbox);
+    let (mut world, disk, before) = large(StoreKind::Mdbox);
     let (path, sound) = (world.spilling.path.clone(), disk.snapshot());
     let length = disk.metadata(&path).unwrap().length;
     for (at, is_cut) in
         [0, 9, 20, length / 3, length - 100].into_iter().flat_map(|at| [(at, false), (at, true)])
     {
-        disk.put_back(&sound);
+        disk.restore(&sound);
         if is_cut {
             let left = disk.read(&path, at).unwrap();
             disk.unlink(&path).unwrap();
@@ -265,24 +265,24 @@ fn whichever_part_of_the_file_is_garbled_or_cut_off_the_account_opens_as_it_was(
         }
         let mut owner = world.open();
         assert_eq!(picture(&owner), before, "{at}");
-        assert!(at == length / 3 && !is_cut || kinds(&mut owner) == [Harm::Cache], "{at}");
+        assert!(at == length / 3 && !is_cut || kinds(&mut owner) == [DamageKind::Cache], "{at}");
     }
 }
 
 #[test]
 fn pages_do_not_hide_a_checkpoint_that_was_garbled() {
-    let (mut world, _, before) = large(Kind::Mdbox);
+    let (mut world, _, before) = large(StoreKind::Mdbox);
     paths(&world, "c")
         .iter()
         .filter(|path| path.extension().is_some_and(|end| end == "ckp"))
         .for_each(|path| garble(&world.sim, path, 30));
     let mut owner = world.open();
-    assert_eq!((kinds(&mut owner), picture(&owner)), (vec![Harm::Checkpoint], before));
+    assert_eq!((kinds(&mut owner), picture(&owner)), (vec![DamageKind::Checkpoint], before));
 }
 
 #[test]
 fn pages_of_an_older_checkpoint_are_not_believed() {
-    let (mut world, disk, _) = large(Kind::Maildir);
+    let (mut world, disk, _) = large(StoreKind::Maildir);
     let old = disk.snapshot();
     let mut owner = world.open();
     flag(&mut world, &mut owner, &[3], "\\Flagged");
@@ -290,24 +290,24 @@ fn pages_of_an_older_checkpoint_are_not_believed() {
     let after = picture(&owner);
     drop(owner);
     // As when another node has had the account.
-    disk.put_back(&old);
+    disk.restore(&old);
     assert_eq!(picture(&world.open()), after);
 }
 
 #[test]
 fn a_page_that_is_nowhere_is_never_made_up() {
-    let (mut world, disk, _) = large(Kind::Mdbox);
+    let (mut world, disk, _) = large(StoreKind::Mdbox);
     let owner = world.open();
     garble(&disk, &world.spilling.path, 0);
     [paths(&world, "c"), paths(&world, "j")].concat().iter().for_each(|path| garble(&world.sim, path, 30));
     let unwound = catch_unwind(AssertUnwindSafe(|| picture(&owner))).unwrap_err();
-    assert!(unwound.is::<Unreadable>());
+    assert!(unwound.is::<PageUnreadable>());
     assert_eq!(disk.read(&world.spilling.path, 8).unwrap(), [0; 8], "the next owner believes no pages");
 }
 
 #[test]
 fn without_room_on_the_nodes_disk_everything_stays_in_memory() {
-    let (mut world, disk, before) = large(Kind::Mdbox);
+    let (mut world, disk, before) = large(StoreKind::Mdbox);
     disk.unlink(&world.spilling.path).unwrap();
     disk.full_after(Some(1 << 20));
     let mut owner = world.open();

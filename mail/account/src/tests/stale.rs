@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use nfs_compat::sim::{Old, SimClient};
+use nfs_compat::sim::{SimClient, StaleFileView};
 use nfs_compat::{EntryKind, Fs};
 
 use super::world::*;
@@ -51,8 +51,13 @@ fn a_segment_that_is_missing_short_or_blank_is_a_shortfall_and_looking_again_men
     let (mut world, host) = written();
     let segment = files(&world, "j").pop().unwrap();
     let length = world.sim.metadata(&segment).unwrap().length;
-    for old in [Old::Missing, Old::Shorter(length - 1), Old::Shorter(3), Old::Blank(length - 9)] {
-        host.believe(&segment, old, MINUTE, false);
+    for old in [
+        StaleFileView::Missing,
+        StaleFileView::Shorter(length - 1),
+        StaleFileView::Shorter(3),
+        StaleFileView::Blank(length - 9),
+    ] {
+        host.inject_stale(&segment, old, MINUTE, false);
         let shortfall = shortfall(&mut world);
         assert_eq!((&shortfall.file, &shortfall.short), (&segment, &segment), "{old:?}");
         let told = shortfall.to_string();
@@ -67,7 +72,7 @@ fn a_segment_that_is_missing_short_or_blank_is_a_shortfall_and_looking_again_men
 fn a_host_that_cannot_be_made_to_look_again_sees_everything_when_its_time_is_over() {
     let (mut world, host) = written();
     let segment = files(&world, "j").pop().unwrap();
-    host.believe(&segment, Old::Shorter(100), MINUTE, true);
+    host.inject_stale(&segment, StaleFileView::Shorter(100), MINUTE, true);
     for second in 0..60 {
         host.set_elapsed(Duration::from_secs(second));
         shortfall(&mut world).revalidate(&host).unwrap();
@@ -81,12 +86,12 @@ fn a_host_that_cannot_be_made_to_look_again_sees_everything_when_its_time_is_ove
 fn a_checkpoint_that_is_not_seen_is_done_without_or_looked_at_again() {
     let (mut world, host) = written();
     let checkpoint = files(&world, "c").pop().unwrap();
-    host.believe(&checkpoint, Old::Missing, MINUTE, false);
+    host.inject_stale(&checkpoint, StaleFileView::Missing, MINUTE, false);
     // All records since the account began are still there to go by.
     let owner = world.open();
     assert_eq!(picture(&owner).texts("INBOX").len(), 3);
     for segment in files(&world, "j") {
-        host.believe(&segment, Old::Missing, MINUTE, false);
+        host.inject_stale(&segment, StaleFileView::Missing, MINUTE, false);
     }
     shortfall(&mut world);
 }

@@ -55,7 +55,7 @@ fn a_server_that_comes_back_with_less_is_found_out_before_anything_more_is_ackno
         world.stall();
         let request = world.append("INBOX", &["two"]);
         assert!(matches!(world.ask(&mut owner, request), Err(Refused::NotStored(_))));
-        assert!(!owner.is_sound());
+        assert!(!owner.is_healthy());
         assert!(matches!(world.try_open(), Err(OpenError::Behind(shortfall)) if shortfall.file == path));
         world.sim.open_write(&path).unwrap().write_at(&end, at).unwrap();
         assert_eq!(picture(&world.open()).texts("INBOX"), [(1, "one")], "what was refused is not there");
@@ -67,9 +67,9 @@ fn it_is_found_out_although_nobody_changes_anything() {
     let (mut world, mut owner, path) = written();
     lose_the_end(&world, &path);
     owner.tick(world.now);
-    assert!(owner.is_sound(), "nothing is read again without a reason");
+    assert!(owner.is_healthy(), "nothing is read again without a reason");
     world.stall();
     owner.tick(world.now);
-    assert!(!owner.is_sound());
+    assert!(!owner.is_healthy());
     assert!(matches!(world.try_open(), Err(OpenError::Behind(_))));
 }

@@ -5,20 +5,20 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use nfs_compat::sim::{Snapshot, Step, at_every_step};
+use nfs_compat::sim::{FaultStep, Snapshot, at_every_step};
 use nfs_compat::{EntryKind, SimFs};
 
 use super::world::*;
 use crate::door::{Expunge, Request};
 use crate::owner::Owner;
-use crate::spilled::Unreadable;
+use crate::spilled::PageUnreadable;
 use crate::tenure::{Volume, Witnessed};
 
 mod adopted;
 mod altmove;
 mod stores;
 
-const KINDS: [Kind; 3] = [Kind::Maildir, Kind::Mdbox, Kind::Sdbox];
+const KINDS: [StoreKind; 3] = [StoreKind::Maildir, StoreKind::Mdbox, StoreKind::Sdbox];
 const HOME: &str = "/mail/ada";
 
 /// A world to begin with again and again.
@@ -35,7 +35,7 @@ impl Saved {
 
     fn again(&self) -> World {
         let World { sim, fs, looks, volume, epoch, now, kind, runs, .. } = &self.world;
-        sim.put_back(&self.disk);
+        sim.restore(&self.disk);
         let (sim, fs, looks) = (sim.clone(), Arc::clone(fs), Arc::clone(looks));
         let world = World {
             sim,
@@ -64,7 +64,7 @@ fn remove(world: &mut World, owner: &mut Owner, numbers: &[u32]) {
 }
 
 /// Two mailboxes, flags, a subscription, and a UID that is gone.
-fn with_mail(kind: Kind, volume: Volume) -> (World, Owner) {
+fn with_mail(kind: StoreKind, volume: Volume) -> (World, Owner) {
     let mut world = World { kind, ..World::new(volume) };
     let mut owner = world.open();
     world.done(&mut owner, Request::Create { name: name("Sent"), special_use: None });
@@ -79,8 +79,8 @@ fn with_mail(kind: Kind, volume: Volume) -> (World, Owner) {
 }
 
 /// The same owner if it can go on, as a node has it; else the next.
-fn go_on(world: &mut World, owner: Owner, step: &Step) -> Owner {
-    if step.is_survived() && owner.is_sound() {
+fn go_on(world: &mut World, owner: Owner, step: &FaultStep) -> Owner {
+    if step.process_survives() && owner.is_healthy() {
         return owner;
     }
     drop(owner);
@@ -88,7 +88,7 @@ fn go_on(world: &mut World, owner: Owner, step: &Step) -> Owner {
 }
 
 /// One more message is taken, and outlasts a power cut with all that was there.
-fn lives_on(mut world: World, mut owner: Owner, step: &Step) {
+fn lives_on(mut world: World, mut owner: Owner, step: &FaultStep) {
     let next = picture(&owner).mailboxes["INBOX"].uid_next;
     add(&mut world, &mut owner, "INBOX", "afterwards");
     let shown = picture(&owner);
@@ -122,9 +122,9 @@ fn purge(world: &mut World, owner: &mut Owner, number: u32) {
 }
 
 /// The files of an mdbox: one that is mostly room, around a message that stays, and one with nothing else. Each owner begins one.
-fn with_room(kind: Kind) -> World {
+fn with_room(kind: StoreKind) -> World {
     let mut world = World { kind, ..World::new(Volume::Shared) };
-    let large = "x".repeat(if kind == Kind::Mdbox { 600 << 10 } else { 10 });
+    let large = "x".repeat(if kind == StoreKind::Mdbox { 600 << 10 } else { 10 });
     for texts in [&["first", &large, "between"][..], &["alone"], &["last", "later"]] {
         let mut owner = world.open();
         texts.iter().for_each(|text| add(&mut world, &mut owner, "INBOX", text));
@@ -196,7 +196,9 @@ fn whatever_happens_at_any_step_of_beginning_new_files_the_answer_is_true() {
                     match answer {
                         Ok(_) => assert_eq!(shown.texts("INBOX"), with),
                         // Nobody has heard the answer of a process that was killed.
-                        Err(refused) if matches!(refused, crate::Refused::Unknown) || !step.is_survived() => {
+                        Err(refused)
+                            if matches!(refused, crate::Refused::Unknown) || !step.process_survives() =>
+                        {
                             assert!(shown == before || shown.texts("INBOX") == with, "{shown:?}");
                         }
                         Err(_) => assert_eq!(shown, before),
@@ -214,7 +216,7 @@ fn whatever_happens_at_any_step_of_a_checkpoint_the_account_is_the_same() {
     for (kind, volume) in KINDS.into_iter().zip([Volume::Shared, Volume::Private, Volume::Shared]) {
         let (mut world, mut owner) = with_mail(kind, volume);
         // In one of them it is a run, with a twin.
-        if kind == Kind::Sdbox {
+        if kind == StoreKind::Sdbox {
             owner.setup.limits.whole_checkpoint_bytes = 0;
             world.limits.whole_checkpoint_bytes = 0;
             let many = world.append("INBOX", &["many"; 16]);
@@ -242,10 +244,10 @@ fn whatever_happens_at_any_step_of_a_checkpoint_the_account_is_the_same() {
             |(world, owner)| {
                 // Who wants a page of his predecessor's from a volume that is gone unwinds.
                 let asked = catch_unwind(AssertUnwindSafe(|| world.ask(owner, Request::Settle)));
-                asked.map_err(|why| assert!(why.is::<Unreadable>()))
+                asked.map_err(|why| assert!(why.is::<PageUnreadable>()))
             },
             |(mut world, owner), answer, step| {
-                assert!(answer.is_ok() || !step.is_survived());
+                assert!(answer.is_ok() || !step.process_survives());
                 assert!(
                     !matches!(answer, Ok(Ok(_)))
                         || checkpoints(&world).keys().any(|new| !before.contains_key(new))

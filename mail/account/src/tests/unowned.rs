@@ -9,10 +9,10 @@ use super::changes::store;
 use super::world::*;
 use crate::door::{Expunge, FlagEdit, Request};
 use crate::tenure::Volume;
-use crate::unowned::Unowned;
+use crate::unowned::OfflineAccount;
 
-fn read(world: &World) -> Option<Unowned> {
-    Unowned::read(&world.fs, Path::new("/mail/ada")).unwrap()
+fn read(world: &World) -> Option<OfflineAccount> {
+    OfflineAccount::read(&world.fs, Path::new("/mail/ada")).unwrap()
 }
 
 fn picture_there(world: &World) -> Picture {
@@ -39,7 +39,7 @@ fn files(world: &World, directory: &Path) -> Vec<(PathBuf, SystemTime, u64)> {
 
 #[test]
 fn it_is_as_its_clients_see_it_and_nothing_there_is_touched() {
-    for kind in [Kind::Maildir, Kind::Mdbox, Kind::Sdbox] {
+    for kind in [StoreKind::Maildir, StoreKind::Mdbox, StoreKind::Sdbox] {
         let mut world = World { kind, ..World::new(Volume::Private) };
         assert!(read(&world).is_none(), "there is no account yet");
         let mut owner = world.open();

@@ -8,20 +8,20 @@ use std::sync::{Arc, Mutex};
 use model::{AccountId, DeliveryKey, Epoch, Flag, MailboxId, MailboxName, SiteId, Uid};
 use nfs_compat::{Fs, SimFs, Space};
 use store::body::Body;
-pub(super) use store::dovecot::Kind;
+pub(super) use store::dovecot::StoreKind;
 use store::paths::Home;
 use store::spool::{Spool, Spooled};
 
-use crate::allowance::Allowance;
-use crate::configured::Configured;
-use crate::door::{Append, Done, NewMessage, Refused, Reply, Request};
+use crate::allowance::QuotaLimits;
+use crate::configured::ConfiguredMailbox;
+use crate::door::{AccountResponse, Append, NewMessage, Refused, Reply, Request};
 use crate::open::OpenError;
 use crate::owner::{Limits, Now, Owner, Setup};
-use crate::past::Past;
-use crate::setup::{Alone, Sites};
+use crate::past::RollbackState;
+use crate::setup::{NoPeerSites, PeerTopology};
 use crate::snapshot::{MessageView, Snapshot};
-use crate::spilled::Spilling;
-use crate::tenure::{Tenure, Volume, WatchedVolume, Witness, WitnessError, Witnessed};
+use crate::spilled::PagingOptions;
+use crate::tenure::{Fencing, Volume, WatchedVolume, Witness, WitnessError, Witnessed};
 
 pub(super) const START_US: u64 = 1_767_225_600_000_000;
 
@@ -117,16 +117,16 @@ pub(super) struct World {
     pub(super) epoch: u32,
     pub(super) now: Now,
     pub(super) limits: Limits,
-    pub(super) quota: Arc<Allowance>,
-    pub(super) configured: Vec<Configured>,
+    pub(super) quota: Arc<QuotaLimits>,
+    pub(super) configured: Vec<ConfiguredMailbox>,
     pub(super) site: SiteId,
-    pub(super) sites: Arc<dyn Sites>,
-    pub(super) past: Arc<Past>,
+    pub(super) sites: Arc<dyn PeerTopology>,
+    pub(super) past: Arc<RollbackState>,
     /// How the account keeps its messages.
-    pub(super) kind: Kind,
+    pub(super) kind: StoreKind,
     pub(super) runs: u64,
     /// On a disk of its own.
-    pub(super) spilling: Spilling,
+    pub(super) spilling: PagingOptions,
 }
 
 /// The same message, in the place of this one.
@@ -152,11 +152,11 @@ impl World {
             quota: Arc::default(),
             configured: Vec::new(),
             site: SiteId::new(0).unwrap(),
-            sites: Arc::new(Alone),
-            past: Arc::new(Past::known()),
-            kind: Kind::Maildir,
+            sites: Arc::new(NoPeerSites),
+            past: Arc::new(RollbackState::confirmed()),
+            kind: StoreKind::Maildir,
             runs: 0,
-            spilling: Spilling::of_all(Arc::new(SimFs::new(8)), "/pages".into()),
+            spilling: PagingOptions::page_everything(Arc::new(SimFs::new(8)), "/pages".into()),
         }
     }
 
@@ -182,7 +182,7 @@ impl World {
             format: store::format::of_account(&fs, &home, self.kind, epoch)?,
             home,
             fs,
-            tenure: Tenure {
+            tenure: Fencing {
                 epoch,
                 volume: self.volume,
                 watched: Arc::clone(&self.looks) as Arc<dyn WatchedVolume>,
@@ -251,7 +251,7 @@ impl World {
         Ok(Request::Append(Append { mailbox: name(mailbox), create, messages, delivery }))
     }
 
-    pub(super) fn ask(&mut self, owner: &mut Owner, request: Request) -> Result<Done, Refused> {
+    pub(super) fn ask(&mut self, owner: &mut Owner, request: Request) -> Result<AccountResponse, Refused> {
         self.now.unix_us += 1_000;
         let mut answers = owner.commit(self.now, vec![request]);
         assert_eq!(answers.len(), 1);
@@ -278,8 +278,8 @@ pub(super) fn name(text: &str) -> MailboxName {
 }
 
 /// A mailbox that configuration makes.
-pub(super) fn created(text: &str, special_use: Option<model::SpecialUse>) -> Configured {
-    Configured { name: name(text), special_use, create: true }
+pub(super) fn created(text: &str, special_use: Option<model::SpecialUse>) -> ConfiguredMailbox {
+    ConfiguredMailbox { name: name(text), special_use, create: true }
 }
 
 pub(super) fn uid(number: u32) -> Uid {
@@ -378,5 +378,5 @@ impl Picture {
 pub(super) fn verified(owner: &mut Owner, now: Now) -> crate::verify::Verified {
     let mut check = owner.verify(now);
     while check.read(10) {}
-    check.end(&owner.snapshot())
+    check.finish(&owner.snapshot())
 }

@@ -2,28 +2,28 @@
 
 use std::time::Instant;
 
-use super::{Authenticator, Checked, Facts, Found, Outcome, admits, record};
-use crate::mechanism::{Conversation, Mechanism, Step};
+use super::{Authenticator, LoginContext, LoginOutcome, LoginVerdict, ResolvedUser, admits, record};
+use crate::mechanism::{Mechanism, SaslMachine, SaslStep};
 use crate::passdb::{Secret, Unavailable};
-use crate::scheme::{Scheme, ScramDigest, ScramKeys, Stored};
+use crate::scheme::{Scheme, ScramDigest, ScramKeys, StoredPassword};
 use model::user::UserName;
 
 /// One client's SASL exchange. Drop it to cancel the exchange.
-pub struct Exchange {
-    conversation: Conversation,
-    facts: Facts,
+pub struct SaslExchange {
+    conversation: SaslMachine,
+    facts: LoginContext,
     /// The user name as the client sent it for SCRAM. Empty until then.
     user: String,
     /// The user's entry. Set only if the user has SCRAM keys and may log in from this address.
-    entry: Option<Found>,
+    entry: Option<ResolvedUser>,
 }
 
-/// The next step of an [`Exchange`].
+/// The next step of an [`SaslExchange`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Progress {
+pub enum SaslProgress {
     /// Send this challenge and pass the client's response to [`Authenticator::step`].
     Challenge(Vec<u8>),
-    Finished(Checked),
+    Finished(LoginVerdict),
 }
 
 impl Authenticator {
@@ -33,69 +33,72 @@ impl Authenticator {
         &self,
         mechanism: &str,
         initial: Option<&[u8]>,
-        facts: Facts,
+        facts: LoginContext,
         now: Instant,
-    ) -> Option<(Exchange, Progress)> {
+    ) -> Option<(SaslExchange, SaslProgress)> {
         let mechanism =
             Mechanism::from_name(mechanism).filter(|mechanism| self.mechanisms.contains(mechanism))?;
         let loopback = facts.remote.to_canonical().is_loopback();
         let forbidden = mechanism.is_plaintext() && !self.plaintext_allowed(facts.tls, loopback);
-        let (conversation, step) = Conversation::start(mechanism, initial);
-        let mut exchange = Exchange { conversation, facts, user: String::new(), entry: None };
+        let (conversation, step) = SaslMachine::start(mechanism, initial);
+        let mut exchange = SaslExchange { conversation, facts, user: String::new(), entry: None };
         if forbidden {
-            let checked = self.conclude(Outcome::PlaintextForbidden, "", &facts, now);
-            return Some((exchange, Progress::Finished(checked)));
+            let checked = self.conclude(LoginOutcome::PlaintextForbidden, "", &facts, now);
+            return Some((exchange, SaslProgress::Finished(checked)));
         }
         let progress = self.advance(&mut exchange, step, now).await;
         Some((exchange, progress))
     }
 
     /// Continues the exchange with the client's decoded response to the last challenge.
-    pub async fn step(&self, exchange: &mut Exchange, response: &[u8], now: Instant) -> Progress {
+    pub async fn step(&self, exchange: &mut SaslExchange, response: &[u8], now: Instant) -> SaslProgress {
         let step = exchange.conversation.respond(response);
         self.advance(exchange, step, now).await
     }
 
-    async fn advance(&self, exchange: &mut Exchange, step: Step, now: Instant) -> Progress {
+    async fn advance(&self, exchange: &mut SaslExchange, step: SaslStep, now: Instant) -> SaslProgress {
         let step = match step {
-            Step::NeedKeys { user, digest } => match self.scram_keys(exchange, user, digest).await {
+            SaslStep::NeedKeys { user, digest } => match self.scram_keys(exchange, user, digest).await {
                 Ok(keys) => exchange.conversation.keys(keys),
                 Err(Unavailable(reason)) => {
-                    return self.finish(exchange, Outcome::TemporaryFailure(reason), now);
+                    return self.finish(exchange, LoginOutcome::TemporaryFailure(reason), now);
                 }
             },
-            step @ (Step::Challenge(_) | Step::Verify { .. } | Step::Done { .. } | Step::Failed(_)) => step,
+            step @ (SaslStep::Challenge(_)
+            | SaslStep::Verify { .. }
+            | SaslStep::Done { .. }
+            | SaslStep::Failed(_)) => step,
         };
         match step {
-            Step::Challenge(challenge) => Progress::Challenge(challenge),
-            Step::Verify { user, password } => {
-                Progress::Finished(self.login(&user, &password, &exchange.facts, now).await)
+            SaslStep::Challenge(challenge) => SaslProgress::Challenge(challenge),
+            SaslStep::Verify { user, password } => {
+                SaslProgress::Finished(self.login(&user, &password, &exchange.facts, now).await)
             }
-            Step::Done { .. } => {
+            SaslStep::Done { .. } => {
                 let outcome = match exchange.entry.take() {
-                    Some(entry) if entry.login.nologin => Outcome::Disabled,
-                    Some(entry) => Outcome::Ok(record(entry.owner)),
-                    None => Outcome::BadCredentials,
+                    Some(entry) if entry.login.nologin => LoginOutcome::Disabled,
+                    Some(entry) => LoginOutcome::Ok(record(entry.owner)),
+                    None => LoginOutcome::BadCredentials,
                 };
                 self.finish(exchange, outcome, now)
             }
-            Step::Failed(failure) => {
+            SaslStep::Failed(failure) => {
                 tracing::debug!(%failure, service = exchange.facts.service, "SASL conversation");
-                self.finish(exchange, Outcome::BadCredentials, now)
+                self.finish(exchange, LoginOutcome::BadCredentials, now)
             }
             // A mechanism requests keys only once, and that request was handled above.
-            Step::NeedKeys { .. } => self.finish(exchange, Outcome::BadCredentials, now),
+            SaslStep::NeedKeys { .. } => self.finish(exchange, LoginOutcome::BadCredentials, now),
         }
     }
 
-    fn finish(&self, exchange: &Exchange, outcome: Outcome, now: Instant) -> Progress {
-        Progress::Finished(self.conclude(outcome, &exchange.user, &exchange.facts, now))
+    fn finish(&self, exchange: &SaslExchange, outcome: LoginOutcome, now: Instant) -> SaslProgress {
+        SaslProgress::Finished(self.conclude(outcome, &exchange.user, &exchange.facts, now))
     }
 
     /// Returns the user's SCRAM keys, or decoy keys. Sets `exchange.entry` only if the keys are real.
     async fn scram_keys(
         &self,
-        exchange: &mut Exchange,
+        exchange: &mut SaslExchange,
         user: String,
         digest: ScramDigest,
     ) -> Result<ScramKeys, Unavailable> {
@@ -115,7 +118,7 @@ impl Authenticator {
             Some(Secret::Stored(stored)) => Some(stored.clone()),
             Some(Secret::Any | Secret::Never) | None => None,
         };
-        let (keys, own) = self.slow(move || keys_of(stored, digest, &salt)).await?;
+        let (keys, own) = self.run_hash(move || keys_of(stored, digest, &salt)).await?;
         exchange.entry = entry.filter(|_| own);
         Ok(keys)
     }
@@ -123,12 +126,14 @@ impl Authenticator {
 
 /// Returns SCRAM keys, and whether they are real. Every case runs one key derivation, so timing does not
 /// reveal what is stored.
-fn keys_of(stored: Option<Stored>, digest: ScramDigest, salt: &[u8]) -> (ScramKeys, bool) {
+fn keys_of(stored: Option<StoredPassword>, digest: ScramDigest, salt: &[u8]) -> (ScramKeys, bool) {
     let derives = stored.as_ref().is_some_and(|stored| stored.scheme() == Scheme::Plain);
     let decoy = (!derives).then(|| ScramKeys::decoy(digest, salt));
     match stored.map(|stored| stored.scram_keys(digest, salt)) {
         Some(Ok(Some(keys))) => return (keys, true),
-        Some(Err(error)) => tracing::warn!(%error, "a stored password cannot be used for SCRAM; the login will fail"),
+        Some(Err(error)) => {
+            tracing::warn!(%error, "a stored password cannot be used for SCRAM; the login will fail")
+        }
         Some(Ok(None)) | None => {}
     }
     (decoy.unwrap_or_else(|| ScramKeys::decoy(digest, salt)), false)

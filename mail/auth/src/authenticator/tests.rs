@@ -7,7 +7,7 @@ use nfs_compat::DiskFs;
 use super::*;
 use crate::scheme::{ScramDigest, ScramKeys};
 
-struct Site {
+struct AuthFixture {
     auth: Authenticator,
     _dir: tempfile::TempDir,
 }
@@ -19,7 +19,7 @@ off@example.org:{PLAIN}secret::::::nologin\n\
 near@example.org:{PLAIN}secret::::::allow_nets=192.0.2.0/24\n\
 locked@example.org:!\n";
 
-fn site_with(users: &str, change: impl FnOnce(&mut Options)) -> Site {
+fn fixture_with(users: &str, change: impl FnOnce(&mut Options)) -> AuthFixture {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("users");
     DiskFs::new().create(&path).unwrap().write_at(users.as_bytes(), 0).unwrap();
@@ -29,15 +29,15 @@ fn site_with(users: &str, change: impl FnOnce(&mut Options)) -> Site {
         ..Options::default()
     };
     change(&mut options);
-    Site {
+    AuthFixture {
         auth: Authenticator::new(options, Arc::new(DiskFs::new()), Arc::new(crate::passdb::NoStorage))
             .unwrap(),
         _dir: dir,
     }
 }
 
-fn site() -> Site {
-    site_with(USERS, |_| {})
+fn fixture() -> AuthFixture {
+    fixture_with(USERS, |_| {})
 }
 
 #[expect(clippy::disallowed_methods, reason = "a test needs some instant to count from")]
@@ -45,35 +45,35 @@ fn start() -> Instant {
     Instant::now()
 }
 
-fn from(remote: &str) -> Facts {
-    Facts { service: "imap", remote: remote.parse().unwrap(), tls: true }
+fn from(remote: &str) -> LoginContext {
+    LoginContext { service: "imap", remote: remote.parse().unwrap(), tls: true }
 }
 
-async fn login(site: &Site, user: &str, password: &str) -> Outcome {
+async fn login(site: &AuthFixture, user: &str, password: &str) -> LoginOutcome {
     site.auth.login(user, &Password::new(password), &from("198.51.100.1"), start()).await.outcome
 }
 
-fn user_of(outcome: Outcome) -> Option<String> {
+fn user_of(outcome: LoginOutcome) -> Option<String> {
     match outcome {
-        Outcome::Ok(record) => Some(record.user.to_string()),
-        Outcome::BadCredentials
-        | Outcome::Disabled
-        | Outcome::TemporaryFailure(_)
-        | Outcome::PlaintextForbidden => None,
+        LoginOutcome::Ok(record) => Some(record.user.to_string()),
+        LoginOutcome::BadCredentials
+        | LoginOutcome::Disabled
+        | LoginOutcome::TemporaryFailure(_)
+        | LoginOutcome::PlaintextForbidden => None,
     }
 }
 
 #[tokio::test]
 async fn a_right_password_gives_the_user_in_canonical_form() {
-    let site = site();
+    let site = fixture();
     assert_eq!(user_of(login(&site, "Ada", "secret").await).as_deref(), Some("ada@example.org"));
-    let Outcome::Ok(record) = login(&site, "grace@EXAMPLE.org", "secret").await else { panic!() };
+    let LoginOutcome::Ok(record) = login(&site, "grace@EXAMPLE.org", "secret").await else { panic!() };
     assert_eq!(record.home.as_deref(), Some(Path::new("/srv/grace")));
 }
 
 #[tokio::test]
 async fn a_wrong_password_and_a_wrong_user_are_answered_alike() {
-    let site = site();
+    let site = fixture();
     for (user, password) in [
         ("ada", "Secret"),
         ("nobody", "secret"),
@@ -86,27 +86,27 @@ async fn a_wrong_password_and_a_wrong_user_are_answered_alike() {
         ("near", "secret"),
         ("a\0b", "x"),
     ] {
-        assert_eq!(login(&site, user, password).await, Outcome::BadCredentials, "{user:?} {password:?}");
+        assert_eq!(login(&site, user, password).await, LoginOutcome::BadCredentials, "{user:?} {password:?}");
     }
     assert_eq!(site.auth.counters().failed, 10);
 }
 
 #[tokio::test]
-async fn nologin_and_allow_nets_are_kept() {
-    let site = site();
-    assert_eq!(login(&site, "off", "secret").await, Outcome::Disabled);
+async fn nologin_and_allow_nets_are_enforced() {
+    let site = fixture();
+    assert_eq!(login(&site, "off", "secret").await, LoginOutcome::Disabled);
     assert_eq!(
         login(&site, "off", "wrong").await,
-        Outcome::BadCredentials,
+        LoginOutcome::BadCredentials,
         "only who knows the password is told"
     );
     let near = site.auth.login("near", &Password::new("secret"), &from("192.0.2.9"), start()).await;
-    assert!(matches!(near.outcome, Outcome::Ok(_)));
+    assert!(matches!(near.outcome, LoginOutcome::Ok(_)));
 }
 
 #[tokio::test]
 async fn failures_slow_the_address_down_until_one_succeeds() {
-    let site = site();
+    let site = fixture();
     let (now, facts) = (start(), from("198.51.100.1"));
     let attempt =
         async |password: &str| site.auth.login("grace", &Password::new(password), &facts, now).await.delay;
@@ -120,51 +120,51 @@ async fn failures_slow_the_address_down_until_one_succeeds() {
 }
 
 #[tokio::test]
-async fn a_password_crosses_the_wire_without_tls_only_where_the_policy_lets_it() {
+async fn plaintext_login_without_tls_follows_the_policy() {
     for (policy, remote, tls, allowed) in [
-        (Plaintext::Never, "127.0.0.1", false, false),
-        (Plaintext::Never, "192.0.2.1", true, true),
-        (Plaintext::Loopback, "127.0.0.1", false, true),
-        (Plaintext::Loopback, "::1", false, true),
-        (Plaintext::Loopback, "192.0.2.1", false, false),
-        (Plaintext::Always, "192.0.2.1", false, true),
+        (PlaintextPolicy::Never, "127.0.0.1", false, false),
+        (PlaintextPolicy::Never, "192.0.2.1", true, true),
+        (PlaintextPolicy::Loopback, "127.0.0.1", false, true),
+        (PlaintextPolicy::Loopback, "::1", false, true),
+        (PlaintextPolicy::Loopback, "192.0.2.1", false, false),
+        (PlaintextPolicy::Always, "192.0.2.1", false, true),
     ] {
-        let site = site_with(USERS, |options| options.plaintext_without_tls = policy);
-        let facts = Facts { tls, ..from(remote) };
+        let site = fixture_with(USERS, |options| options.plaintext_without_tls = policy);
+        let facts = LoginContext { tls, ..from(remote) };
         let checked = site.auth.login("grace", &Password::new("secret"), &facts, start()).await;
-        assert_eq!(matches!(checked.outcome, Outcome::Ok(_)), allowed, "{policy:?} {remote} {tls}");
+        assert_eq!(matches!(checked.outcome, LoginOutcome::Ok(_)), allowed, "{policy:?} {remote} {tls}");
         let offered = site.auth.mechanisms(tls, facts.remote.is_loopback());
         assert_eq!(offered.contains(&"PLAIN"), allowed);
         let begun = site.auth.begin("PLAIN", Some(b"\0grace\0secret"), facts, start()).await;
-        let Some((_, Progress::Finished(checked))) = begun else { panic!() };
-        assert_eq!(checked.outcome != Outcome::PlaintextForbidden, allowed);
+        let Some((_, SaslProgress::Finished(checked))) = begun else { panic!() };
+        assert_eq!(checked.outcome != LoginOutcome::PlaintextForbidden, allowed);
     }
 }
 
 #[tokio::test]
 async fn scram_is_offered_only_while_every_user_can_use_it() {
-    let mixed = site();
+    let mixed = fixture();
     assert_eq!(mixed.auth.mechanisms(true, false), ["PLAIN", "LOGIN"]);
     let keys = scheme::hash(Scheme::ScramSha256, "secret").unwrap();
-    let all = site_with(&format!("ada:{keys}\ngrace:{{PLAIN}}secret\nlocked:!\n"), |_| {});
+    let all = fixture_with(&format!("ada:{keys}\ngrace:{{PLAIN}}secret\nlocked:!\n"), |_| {});
     assert_eq!(all.auth.mechanisms(true, false), ["PLAIN", "LOGIN", "SCRAM-SHA-256"]);
     assert_eq!(all.auth.mechanisms(false, false), ["SCRAM-SHA-256"]);
 }
 
 #[tokio::test]
 async fn a_mechanism_that_is_not_configured_does_not_begin() {
-    let site = site_with(USERS, |options| options.mechanisms = vec![Mechanism::Plain]);
+    let site = fixture_with(USERS, |options| options.mechanisms = vec![Mechanism::Plain]);
     assert!(site.auth.begin("LOGIN", None, from("192.0.2.1"), start()).await.is_none());
     assert!(site.auth.begin("NTLM", None, from("192.0.2.1"), start()).await.is_none());
     assert!(site.auth.begin("plain", None, from("192.0.2.1"), start()).await.is_some());
 }
 
 /// Runs the client side of SCRAM-SHA-256. Returns the server's salt and the result.
-async fn scram(site: &Site, user: &str, password: &str) -> (String, Checked) {
+async fn scram(site: &AuthFixture, user: &str, password: &str) -> (String, LoginVerdict) {
     let (bare, now) = (format!("n={user},r=clientnonce"), start());
     let first = format!("n,,{bare}");
     let begun = site.auth.begin("SCRAM-SHA-256", Some(first.as_bytes()), from("198.51.100.1"), now).await;
-    let Some((mut exchange, Progress::Challenge(challenge))) = begun else { panic!() };
+    let Some((mut exchange, SaslProgress::Challenge(challenge))) = begun else { panic!() };
     let server_first = String::from_utf8(challenge).unwrap();
     let attributes: Vec<&str> = server_first.split(',').map(|attribute| &attribute[2..]).collect();
     let salt = codec::sasl::decode_response(attributes[1].as_bytes()).unwrap();
@@ -181,8 +181,8 @@ async fn scram(site: &Site, user: &str, password: &str) -> (String, Checked) {
     let last = format!("{without_proof},p={}", codec::sasl::encode_challenge(&proof));
     let salt = attributes[1].to_owned();
     match site.auth.step(&mut exchange, last.as_bytes(), now).await {
-        Progress::Finished(checked) => (salt, checked),
-        Progress::Challenge(challenge) => {
+        SaslProgress::Finished(checked) => (salt, checked),
+        SaslProgress::Challenge(challenge) => {
             let keys = ScramKeys::derive(
                 digest,
                 password.as_bytes(),
@@ -191,27 +191,29 @@ async fn scram(site: &Site, user: &str, password: &str) -> (String, Checked) {
             );
             let verifier = digest.hmac(&keys.server_key, message.as_bytes());
             assert_eq!(challenge, codec::sasl::scram_server_final(&verifier).into_bytes());
-            let Progress::Finished(checked) = site.auth.step(&mut exchange, b"", now).await else { panic!() };
+            let SaslProgress::Finished(checked) = site.auth.step(&mut exchange, b"", now).await else {
+                panic!()
+            };
             (salt, checked)
         }
     }
 }
 
 #[tokio::test]
-async fn scram_lets_in_who_knows_the_password() {
+async fn scram_login_needs_the_right_password() {
     let keys = scheme::hash(Scheme::ScramSha256, "secret").unwrap();
-    let site = site_with(&format!("{USERS}keys:{keys}\n"), |_| {});
+    let site = fixture_with(&format!("{USERS}keys:{keys}\n"), |_| {});
     assert_eq!(
         user_of(scram(&site, "grace", "secret").await.1.outcome).as_deref(),
         Some("grace@example.org")
     );
     assert_eq!(user_of(scram(&site, "Keys", "secret").await.1.outcome).as_deref(), Some("keys@example.org"));
-    assert_eq!(scram(&site, "grace", "wrong").await.1.outcome, Outcome::BadCredentials);
-    assert_eq!(scram(&site, "off", "secret").await.1.outcome, Outcome::Disabled);
-    assert_eq!(scram(&site, "near", "secret").await.1.outcome, Outcome::BadCredentials);
+    assert_eq!(scram(&site, "grace", "wrong").await.1.outcome, LoginOutcome::BadCredentials);
+    assert_eq!(scram(&site, "off", "secret").await.1.outcome, LoginOutcome::Disabled);
+    assert_eq!(scram(&site, "near", "secret").await.1.outcome, LoginOutcome::BadCredentials);
     assert_eq!(
         scram(&site, "ada", "secret").await.1.outcome,
-        Outcome::BadCredentials,
+        LoginOutcome::BadCredentials,
         "SSHA cannot serve SCRAM"
     );
 }
@@ -219,7 +221,7 @@ async fn scram_lets_in_who_knows_the_password() {
 /// (RFC 5802 §9)
 #[tokio::test]
 async fn scram_shows_an_unknown_user_the_same_salt_each_time() {
-    let site = site();
+    let site = fixture();
     for user in ["nobody", "grace", "ada", "../x"] {
         let (first, second) = (scram(&site, user, "x").await.0, scram(&site, user, "x").await.0);
         assert_eq!(first, second, "{user}");
@@ -230,7 +232,7 @@ async fn scram_shows_an_unknown_user_the_same_salt_each_time() {
 
 #[tokio::test]
 async fn lookups_and_lists_need_no_password() {
-    let site = site();
+    let site = fixture();
     assert_eq!(site.auth.lookup("ADA").await.unwrap().unwrap().extra["userdb_quota_rule"], "*:storage=1G");
     assert!(site.auth.lookup("off@example.org").await.unwrap().is_some(), "nologin still gets mail");
     assert!(site.auth.lookup("nobody").await.unwrap().is_none());
@@ -239,15 +241,15 @@ async fn lookups_and_lists_need_no_password() {
 }
 
 #[tokio::test]
-async fn an_unreadable_user_database_is_trouble_of_ours() {
-    let site = site_with(USERS, |options| {
+async fn an_unreadable_user_database_is_a_temporary_failure() {
+    let site = fixture_with(USERS, |options| {
         options.passdbs = vec![PassdbOptions::PasswdFile(PasswdFileOptions {
             path: "/nonexistent/users".into(),
             default_scheme: Scheme::Crypt,
         })];
     });
     assert!(
-        matches!(login(&site, "ada", "secret").await, Outcome::TemporaryFailure(reason) if reason.contains("users"))
+        matches!(login(&site, "ada", "secret").await, LoginOutcome::TemporaryFailure(reason) if reason.contains("users"))
     );
     assert!(site.auth.lookup("ada").await.is_err());
     assert_eq!(site.auth.counters().penalised_addresses, 0, "it is not the client's fault");
@@ -255,22 +257,23 @@ async fn an_unreadable_user_database_is_trouble_of_ours() {
 
 #[tokio::test]
 async fn the_first_database_that_knows_the_user_decides() {
-    let site = site_with(USERS, |options| {
-        let everybody = FixedOptions { password: "{PLAIN}master".to_owned(), users: Vec::new() };
+    let site = fixture_with(USERS, |options| {
+        let everybody = StaticPassdbOptions { password: "{PLAIN}master".to_owned(), users: Vec::new() };
         options.passdbs.push(PassdbOptions::Static(everybody));
     });
-    assert!(matches!(login(&site, "stranger", "master").await, Outcome::Ok(_)));
-    assert_eq!(login(&site, "grace", "master").await, Outcome::BadCredentials);
-    let listed = FixedOptions { password: "pw".to_owned(), users: vec!["bob".to_owned(), "a b".to_owned()] };
-    let site = site_with("", |options| options.passdbs = vec![PassdbOptions::Static(listed)]);
-    assert!(matches!(login(&site, "bob", "pw").await, Outcome::Ok(_)));
-    assert_eq!(login(&site, "stranger", "pw").await, Outcome::BadCredentials);
+    assert!(matches!(login(&site, "stranger", "master").await, LoginOutcome::Ok(_)));
+    assert_eq!(login(&site, "grace", "master").await, LoginOutcome::BadCredentials);
+    let listed =
+        StaticPassdbOptions { password: "pw".to_owned(), users: vec!["bob".to_owned(), "a b".to_owned()] };
+    let site = fixture_with("", |options| options.passdbs = vec![PassdbOptions::Static(listed)]);
+    assert!(matches!(login(&site, "bob", "pw").await, LoginOutcome::Ok(_)));
+    assert_eq!(login(&site, "stranger", "pw").await, LoginOutcome::BadCredentials);
     assert_eq!(site.auth.users().await.unwrap().len(), 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_flood_of_logins_is_bounded_and_told_to_try_again() {
-    let site = site_with(USERS, |options| {
+async fn logins_beyond_the_queue_limit_fail_temporarily() {
+    let site = fixture_with(USERS, |options| {
         (options.verifications_max, options.verifications_waiting_max) = (1, 4);
     });
     let auth = Arc::new(site.auth);
@@ -284,18 +287,19 @@ async fn a_flood_of_logins_is_bounded_and_told_to_try_again() {
     for attempt in attempts.collect::<Vec<_>>() {
         outcomes.push(attempt.await.unwrap());
     }
-    let later = outcomes.iter().filter(|outcome| matches!(outcome, Outcome::TemporaryFailure(_))).count();
+    let later =
+        outcomes.iter().filter(|outcome| matches!(outcome, LoginOutcome::TemporaryFailure(_))).count();
     assert!((1..40).contains(&later), "{later} of 40");
     assert_eq!(auth.waiting.load(Ordering::Relaxed), 0);
 }
 
 #[tokio::test]
-async fn who_is_given_a_name_that_another_had_before_does_not_get_his_mail() {
+async fn a_reused_user_name_does_not_open_the_previous_users_account() {
     let users = "lovelace:{PLAIN}one::::::userdb_account=ada\nada:{PLAIN}two\n";
-    let site = site_with(users, |_| {});
-    let Outcome::Ok(record) = login(&site, "lovelace", "one").await else { panic!() };
+    let site = fixture_with(users, |_| {});
+    let LoginOutcome::Ok(record) = login(&site, "lovelace", "one").await else { panic!() };
     assert_eq!(record.account.as_str(), "ada@example.org");
-    assert!(matches!(login(&site, "ada", "two").await, Outcome::TemporaryFailure(_)));
+    assert!(matches!(login(&site, "ada", "two").await, LoginOutcome::TemporaryFailure(_)));
     let listed = site.auth.users().await.unwrap();
     assert_eq!(
         listed.iter().map(|listed| listed.user.as_str()).collect::<Vec<_>>(),

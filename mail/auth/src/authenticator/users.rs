@@ -7,26 +7,26 @@ use std::sync::Arc;
 
 use model::user::UserName;
 
-use crate::passdb::{Entry, Listed, Passdb, Population, Secret, Storage, Unavailable};
+use crate::passdb::{AccountStorage, ListedUser, Passdb, PassdbEntry, Population, Secret, Unavailable};
 
 /// How many `user=` fields are followed for one name.
 const ALIASES_MAX: usize = 8;
 
-pub(super) struct Users {
+pub(super) struct UserResolver {
     pub(super) passdbs: Vec<Arc<dyn Passdb>>,
-    pub(super) storage: Arc<dyn Storage>,
+    pub(super) storage: Arc<dyn AccountStorage>,
 }
 
 #[derive(Clone)]
-pub(super) struct Found {
+pub(super) struct ResolvedUser {
     /// The entry for the name itself. Logins are checked against it.
-    pub(super) login: Entry,
+    pub(super) login: PassdbEntry,
     /// The entry of the user to whom the account belongs.
-    pub(super) owner: Entry,
+    pub(super) owner: PassdbEntry,
 }
 
-impl Users {
-    pub(super) fn find(&self, user: &UserName) -> Result<Option<Found>, Unavailable> {
+impl UserResolver {
+    pub(super) fn find(&self, user: &UserName) -> Result<Option<ResolvedUser>, Unavailable> {
         let Some((login, mut passdb)) = self.entry(user)? else {
             return self.check_populated().map(|()| None);
         };
@@ -40,27 +40,28 @@ impl Users {
             return Err(Unavailable(format!("the user= fields that start at {user} form a loop")));
         }
         self.check_claim(&owner)?;
-        let owner = self.founder(passdb, &owner.user)?.unwrap_or(owner);
-        Ok(Some(Found { login, owner }))
+        let owner = self.home_owner(passdb, &owner.user)?.unwrap_or(owner);
+        Ok(Some(ResolvedUser { login, owner }))
     }
 
     /// Builds an entry, with the default home, for a user who is no longer in any database.
-    pub(super) fn former(&self, user: &UserName) -> Result<Entry, Unavailable> {
+    pub(super) fn removed_entry(&self, user: &UserName) -> Result<PassdbEntry, Unavailable> {
         let account = self.storage.renamed(user).unwrap_or_else(|| user.clone());
-        let entry = Entry { account, ..Entry::new(user.clone(), Secret::Never) };
+        let entry = PassdbEntry { account, ..PassdbEntry::new(user.clone(), Secret::Never) };
         self.check_claim(&entry).map(|()| entry)
     }
 
     /// Lists one user for each account.
-    pub(super) fn list(&self) -> Result<Vec<Listed>, Unavailable> {
+    pub(super) fn list(&self) -> Result<Vec<ListedUser>, Unavailable> {
         let mut users = Vec::new();
-        let holders = self.passdbs.iter().map(|passdb| passdb.holders()).collect::<Result<Vec<_>, _>>()?;
+        let holders =
+            self.passdbs.iter().map(|passdb| passdb.account_claims()).collect::<Result<Vec<_>, _>>()?;
         for passdb in &self.passdbs {
             for listed in passdb.users()? {
                 let holder = holders.iter().find_map(|holders| holders.get(&listed.account));
                 if holder.is_none_or(|holder| *holder == listed.user)
                     && self
-                        .founder(&**passdb, &listed.user)?
+                        .home_owner(&**passdb, &listed.user)?
                         .is_none_or(|founder| founder.user == listed.user)
                 {
                     users.push(listed);
@@ -77,7 +78,7 @@ impl Users {
         self.passdbs.iter().try_for_each(|passdb| passdb.population().map(drop))
     }
 
-    fn entry(&self, user: &UserName) -> Result<Option<(Entry, &dyn Passdb)>, Unavailable> {
+    fn entry(&self, user: &UserName) -> Result<Option<(PassdbEntry, &dyn Passdb)>, Unavailable> {
         let mut implied = None;
         for passdb in &self.passdbs {
             match passdb.lookup(user)? {
@@ -90,13 +91,13 @@ impl Users {
     }
 
     /// Returns the user whose account occupies a shared home, or `None` if the home is not shared.
-    fn founder(&self, passdb: &dyn Passdb, user: &UserName) -> Result<Option<Entry>, Unavailable> {
-        let sharers = passdb.sharers(user)?;
+    fn home_owner(&self, passdb: &dyn Passdb, user: &UserName) -> Result<Option<PassdbEntry>, Unavailable> {
+        let sharers = passdb.users_sharing_home(user)?;
         if sharers.is_empty() {
             return Ok(None);
         }
         let Some(account) =
-            sharers.get(self.storage.founder(&sharers)?.unwrap_or(0)).map(|entry| &entry.account)
+            sharers.get(self.storage.journal_owner(&sharers)?.unwrap_or(0)).map(|entry| &entry.account)
         else {
             return Ok(None);
         };
@@ -106,9 +107,9 @@ impl Users {
     }
 
     /// Fails if another user has claimed this account with `userdb_account`.
-    fn check_claim(&self, entry: &Entry) -> Result<(), Unavailable> {
+    fn check_claim(&self, entry: &PassdbEntry) -> Result<(), Unavailable> {
         for passdb in &self.passdbs {
-            match passdb.holders()?.get(&entry.account) {
+            match passdb.account_claims()?.get(&entry.account) {
                 Some(holder) if *holder != entry.user && self.storage.renamed(&entry.user).is_none() => {
                     return Err(Unavailable(format!(
                         "the account of {} is claimed by {holder}: give one of them \

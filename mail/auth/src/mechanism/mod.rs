@@ -75,15 +75,15 @@ impl fmt::Debug for Password {
 
 /// The caller's next action in a SASL exchange.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Step {
-    /// Send this challenge, which may be empty, and pass the response to [`Conversation::respond`].
+pub enum SaslStep {
+    /// Send this challenge, which may be empty, and pass the response to [`SaslMachine::respond`].
     Challenge(Vec<u8>),
     /// The exchange is over. The caller must check the password.
     Verify {
         user: String,
         password: Password,
     },
-    /// Look up this user's keys and pass them to [`Conversation::keys`]. For an unknown user, pass decoy
+    /// Look up this user's keys and pass them to [`SaslMachine::keys`]. For an unknown user, pass decoy
     /// keys.
     NeedKeys {
         user: String,
@@ -93,12 +93,12 @@ pub enum Step {
     Done {
         user: String,
     },
-    Failed(Failure),
+    Failed(SaslFailure),
 }
 
 /// Why a SASL exchange failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Failure {
+pub enum SaslFailure {
     #[error("the client's response is not valid for this mechanism")]
     Malformed,
     #[error("logging in as one user and acting as another is not supported")]
@@ -113,7 +113,7 @@ pub enum Failure {
 
 /// The server's state in one client's SASL exchange.
 #[derive(Debug)]
-pub struct Conversation {
+pub struct SaslMachine {
     state: State,
 }
 
@@ -125,10 +125,10 @@ enum State {
     Over,
 }
 
-impl Conversation {
+impl SaslMachine {
     /// Starts an exchange. `initial` is the decoded initial response, if the client sent one (`=` decodes to
     /// an empty one).
-    pub fn start(mechanism: Mechanism, initial: Option<&[u8]>) -> (Self, Step) {
+    pub fn start(mechanism: Mechanism, initial: Option<&[u8]>) -> (Self, SaslStep) {
         let state = match mechanism {
             Mechanism::Plain => State::Plain,
             Mechanism::Login => State::Login(login::Login::default()),
@@ -138,40 +138,40 @@ impl Conversation {
         let mut conversation = Self { state };
         let step = match (initial, &mut conversation.state) {
             (Some(response), _) => conversation.respond(response),
-            (None, State::Login(login)) => login.ask(),
-            (None, State::Plain | State::Scram(_) | State::Over) => Step::Challenge(Vec::new()),
+            (None, State::Login(login)) => login.prompt(),
+            (None, State::Plain | State::Scram(_) | State::Over) => SaslStep::Challenge(Vec::new()),
         };
         (conversation, step)
     }
 
     /// Handles the client's response to the last challenge.
-    pub fn respond(&mut self, response: &[u8]) -> Step {
+    pub fn respond(&mut self, response: &[u8]) -> SaslStep {
         if response.len() > RESPONSE_BYTES_MAX {
             self.state = State::Over;
-            return Step::Failed(Failure::Malformed);
+            return SaslStep::Failed(SaslFailure::Malformed);
         }
         let step = match &mut self.state {
             State::Plain => plain::respond(response),
             State::Login(login) => login.respond(response),
             State::Scram(scram) => scram.respond(response),
-            State::Over => Step::Failed(Failure::OutOfTurn),
+            State::Over => SaslStep::Failed(SaslFailure::OutOfTurn),
         };
-        self.settle(step)
+        self.end_if_final(step)
     }
 
     /// Supplies the keys that `NeedKeys` requested.
-    pub fn keys(&mut self, keys: ScramKeys) -> Step {
+    pub fn keys(&mut self, keys: ScramKeys) -> SaslStep {
         let step = match &mut self.state {
             State::Scram(scram) => scram.keys(keys),
-            State::Plain | State::Login(_) | State::Over => Step::Failed(Failure::OutOfTurn),
+            State::Plain | State::Login(_) | State::Over => SaslStep::Failed(SaslFailure::OutOfTurn),
         };
-        self.settle(step)
+        self.end_if_final(step)
     }
 
-    fn settle(&mut self, step: Step) -> Step {
+    fn end_if_final(&mut self, step: SaslStep) -> SaslStep {
         match step {
-            Step::Challenge(_) | Step::NeedKeys { .. } => {}
-            Step::Verify { .. } | Step::Done { .. } | Step::Failed(_) => self.state = State::Over,
+            SaslStep::Challenge(_) | SaslStep::NeedKeys { .. } => {}
+            SaslStep::Verify { .. } | SaslStep::Done { .. } | SaslStep::Failed(_) => self.state = State::Over,
         }
         step
     }

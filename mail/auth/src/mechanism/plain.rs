@@ -2,13 +2,13 @@
 
 use codec::sasl;
 
-use super::{Failure, Password, Step};
+use super::{Password, SaslFailure, SaslStep};
 
-pub(super) fn respond(response: &[u8]) -> Step {
-    let Some(plain) = sasl::parse_plain(response) else { return Step::Failed(Failure::Malformed) };
+pub(super) fn respond(response: &[u8]) -> SaslStep {
+    let Some(plain) = sasl::parse_plain(response) else { return SaslStep::Failed(SaslFailure::Malformed) };
     // (RFC 4616 §2) The authorization identity must be absent or equal to the user's own.
     if !plain.authzid.is_empty() && plain.authzid != plain.authcid {
-        return Step::Failed(Failure::ActingForOther);
+        return SaslStep::Failed(SaslFailure::ActingForOther);
     }
-    Step::Verify { user: plain.authcid.to_owned(), password: Password::new(plain.password) }
+    SaslStep::Verify { user: plain.authcid.to_owned(), password: Password::new(plain.password) }
 }

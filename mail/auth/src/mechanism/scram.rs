@@ -9,7 +9,7 @@ use base64::engine::general_purpose::STANDARD;
 use codec::sasl::{self, ChannelBinding};
 use subtle::ConstantTimeEq as _;
 
-use super::{Failure, Step};
+use super::{SaslFailure, SaslStep};
 use crate::scheme::{ScramDigest, ScramKeys};
 
 #[derive(Debug)]
@@ -23,10 +23,10 @@ pub(super) struct Scram {
 enum Stage {
     First,
     /// Waits for the keys of the user that the client named.
-    Keys(First),
+    Keys(ClientFirstFields),
     /// Waits for the client's proof.
     Proof {
-        first: First,
+        first: ClientFirstFields,
         keys: ScramKeys,
         server_first: String,
     },
@@ -39,7 +39,7 @@ enum Stage {
 
 /// The fields of the client-first message.
 #[derive(Debug)]
-struct First {
+struct ClientFirstFields {
     user: String,
     nonce: String,
     bare: String,
@@ -53,78 +53,84 @@ impl Scram {
         Self { digest, server_nonce: STANDARD.encode(bytes), stage: Stage::First }
     }
 
-    pub(super) fn respond(&mut self, response: &[u8]) -> Step {
+    pub(super) fn respond(&mut self, response: &[u8]) -> SaslStep {
         match std::mem::replace(&mut self.stage, Stage::Over) {
             Stage::First => self.first(response),
             Stage::Proof { first, keys, server_first } => self.proof(response, &first, &keys, &server_first),
-            Stage::Acknowledge { user } if response.is_empty() => Step::Done { user },
-            Stage::Acknowledge { .. } => Step::Failed(Failure::Malformed),
-            Stage::Keys(_) | Stage::Over => Step::Failed(Failure::OutOfTurn),
+            Stage::Acknowledge { user } if response.is_empty() => SaslStep::Done { user },
+            Stage::Acknowledge { .. } => SaslStep::Failed(SaslFailure::Malformed),
+            Stage::Keys(_) | Stage::Over => SaslStep::Failed(SaslFailure::OutOfTurn),
         }
     }
 
-    fn first(&mut self, response: &[u8]) -> Step {
+    fn first(&mut self, response: &[u8]) -> SaslStep {
         let Some(message) = sasl::parse_scram_client_first(response) else {
-            return Step::Failed(Failure::Malformed);
+            return SaslStep::Failed(SaslFailure::Malformed);
         };
         match message.channel_binding {
             // "y" means that the client thinks the server offers no channel binding. That is true, so this is
             // not a downgrade (RFC 5802 §6).
             ChannelBinding::None | ChannelBinding::ServerLacksIt => {}
-            ChannelBinding::Required => return Step::Failed(Failure::ChannelBinding),
+            ChannelBinding::Required => return SaslStep::Failed(SaslFailure::ChannelBinding),
         }
         if message.authzid.as_ref().is_some_and(|authzid| *authzid != message.user) {
-            return Step::Failed(Failure::ActingForOther);
+            return SaslStep::Failed(SaslFailure::ActingForOther);
         }
         let user = message.user.clone();
-        self.stage = Stage::Keys(First {
+        self.stage = Stage::Keys(ClientFirstFields {
             user: message.user,
             nonce: message.nonce.to_owned(),
             bare: message.bare.to_owned(),
             gs2_header: message.gs2_header.to_owned(),
         });
-        Step::NeedKeys { user, digest: self.digest }
+        SaslStep::NeedKeys { user, digest: self.digest }
     }
 
-    pub(super) fn keys(&mut self, keys: ScramKeys) -> Step {
+    pub(super) fn keys(&mut self, keys: ScramKeys) -> SaslStep {
         match std::mem::replace(&mut self.stage, Stage::Over) {
             Stage::Keys(first) => {
                 let nonce = format!("{}{}", first.nonce, self.server_nonce);
                 let server_first = sasl::scram_server_first(&nonce, &keys.salt, keys.iterations);
                 let challenge = server_first.clone().into_bytes();
                 self.stage = Stage::Proof { first, keys, server_first };
-                Step::Challenge(challenge)
+                SaslStep::Challenge(challenge)
             }
             Stage::First | Stage::Proof { .. } | Stage::Acknowledge { .. } | Stage::Over => {
-                Step::Failed(Failure::OutOfTurn)
+                SaslStep::Failed(SaslFailure::OutOfTurn)
             }
         }
     }
 
-    fn proof(&mut self, response: &[u8], first: &First, keys: &ScramKeys, server_first: &str) -> Step {
+    fn proof(
+        &mut self,
+        response: &[u8],
+        first: &ClientFirstFields,
+        keys: &ScramKeys,
+        server_first: &str,
+    ) -> SaslStep {
         let Some(message) = sasl::parse_scram_client_final(response) else {
-            return Step::Failed(Failure::Malformed);
+            return SaslStep::Failed(SaslFailure::Malformed);
         };
         if message.channel_binding != first.gs2_header.as_bytes() {
-            return Step::Failed(Failure::ChannelBinding);
+            return SaslStep::Failed(SaslFailure::ChannelBinding);
         }
         if message.nonce != format!("{}{}", first.nonce, self.server_nonce) {
-            return Step::Failed(Failure::Malformed);
+            return SaslStep::Failed(SaslFailure::Malformed);
         }
         let auth_message = format!("{},{server_first},{}", first.bare, message.without_proof);
         let signature = self.digest.hmac(&keys.stored_key, auth_message.as_bytes());
         if message.proof.len() != signature.len() {
-            return Step::Failed(Failure::Proof);
+            return SaslStep::Failed(SaslFailure::Proof);
         }
         // (RFC 5802 §3) ClientKey := ClientProof XOR ClientSignature; H(ClientKey) must be StoredKey.
         let client_key: Vec<u8> =
             message.proof.iter().zip(&signature).map(|(proof, sign)| proof ^ sign).collect();
         if !bool::from(self.digest.digest(&client_key).ct_eq(&keys.stored_key)) {
-            return Step::Failed(Failure::Proof);
+            return SaslStep::Failed(SaslFailure::Proof);
         }
         let verifier = self.digest.hmac(&keys.server_key, auth_message.as_bytes());
         self.stage = Stage::Acknowledge { user: first.user.clone() };
-        Step::Challenge(sasl::scram_server_final(&verifier).into_bytes())
+        SaslStep::Challenge(sasl::scram_server_final(&verifier).into_bytes())
     }
 
     /// Replaces the random nonce, so that tests can replay the examples in the RFCs.

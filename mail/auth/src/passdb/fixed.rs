@@ -3,30 +3,32 @@
 use std::sync::Arc;
 
 use super::name::folded;
-use super::{Entry, Holders, Listed, Passdb, Population, Secret, Storage, Unavailable};
-use crate::scheme::{Scheme, SchemeError, ScramDigest, Stored};
+use super::{
+    AccountClaims, AccountStorage, ListedUser, Passdb, PassdbEntry, Population, Secret, Unavailable,
+};
+use crate::scheme::{Scheme, SchemeError, ScramDigest, StoredPassword};
 use model::user::UserName;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct FixedOptions {
+pub struct StaticPassdbOptions {
     /// `{SCHEME}hash`, or the password itself.
     pub password: String,
     /// The known users. If the list is empty, every user name is accepted.
     pub users: Vec<String>,
 }
 
-pub struct Fixed {
-    storage: Arc<dyn Storage>,
-    password: Stored,
+pub struct StaticPassdb {
+    storage: Arc<dyn AccountStorage>,
+    password: StoredPassword,
     users: Vec<UserName>,
     everybody: bool,
 }
 
-impl Fixed {
+impl StaticPassdb {
     pub fn new(
-        options: &FixedOptions,
+        options: &StaticPassdbOptions,
         default_realm: Option<&str>,
-        storage: Arc<dyn Storage>,
+        storage: Arc<dyn AccountStorage>,
     ) -> Result<Self, SchemeError> {
         let users = options.users.iter().filter_map(|user| match UserName::parse(user, default_realm) {
             Ok(user) => Some(user),
@@ -37,7 +39,7 @@ impl Fixed {
         });
         Ok(Self {
             storage,
-            password: Stored::parse(&options.password, Scheme::Plain)?,
+            password: StoredPassword::parse(&options.password, Scheme::Plain)?,
             users: users.collect(),
             everybody: options.users.is_empty(),
         })
@@ -48,18 +50,18 @@ impl Fixed {
     }
 }
 
-impl Passdb for Fixed {
-    fn lookup(&self, user: &UserName) -> Result<Option<Entry>, Unavailable> {
+impl Passdb for StaticPassdb {
+    fn lookup(&self, user: &UserName) -> Result<Option<PassdbEntry>, Unavailable> {
         let wanted = folded(user);
         let known =
             if self.everybody { Some(user) } else { self.users.iter().find(|known| folded(known) == wanted) };
-        Ok(known.map(|user| Entry {
+        Ok(known.map(|user| PassdbEntry {
             account: self.account(user),
-            ..Entry::new(user.clone(), Secret::Stored(self.password.clone()))
+            ..PassdbEntry::new(user.clone(), Secret::Stored(self.password.clone()))
         }))
     }
 
-    fn sharers(&self, _: &UserName) -> Result<Arc<[Entry]>, Unavailable> {
+    fn users_sharing_home(&self, _: &UserName) -> Result<Arc<[PassdbEntry]>, Unavailable> {
         Ok(Arc::default())
     }
 
@@ -67,16 +69,16 @@ impl Passdb for Fixed {
         Ok(Population::Users)
     }
 
-    fn holders(&self) -> Result<Arc<Holders>, Unavailable> {
+    fn account_claims(&self) -> Result<Arc<AccountClaims>, Unavailable> {
         Ok(Arc::default())
     }
 
-    fn users(&self) -> Result<Vec<Listed>, Unavailable> {
-        let listed = |user: &UserName| Listed { user: user.clone(), account: self.account(user) };
+    fn users(&self) -> Result<Vec<ListedUser>, Unavailable> {
+        let listed = |user: &UserName| ListedUser { user: user.clone(), account: self.account(user) };
         Ok(self.users.iter().map(listed).collect())
     }
 
-    fn serves_scram(&self, digest: ScramDigest) -> bool {
-        self.password.serves_scram(digest)
+    fn supports_scram(&self, digest: ScramDigest) -> bool {
+        self.password.supports_scram(digest)
     }
 }

@@ -11,16 +11,16 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-pub use fixed::{Fixed, FixedOptions};
+pub use fixed::{StaticPassdb, StaticPassdbOptions};
 pub use net::Network;
-pub use passwd_file::{Audit, PasswdFile, PasswdFileOptions};
+pub use passwd_file::{PasswdAudit, PasswdFile, PasswdFileOptions};
 
-use crate::scheme::{ScramDigest, Stored};
+use crate::scheme::{ScramDigest, StoredPassword};
 use model::user::UserName;
 
 /// One user's record in a user database.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Entry {
+pub struct PassdbEntry {
     pub user: UserName,
     /// The name that identifies the account: the user's own name, or the original name if the user was
     /// renamed.
@@ -44,7 +44,7 @@ pub struct Entry {
     pub extra: BTreeMap<String, String>,
 }
 
-impl Entry {
+impl PassdbEntry {
     /// Creates an entry with only a name and a password.
     pub fn new(user: UserName, password: Secret) -> Self {
         Self {
@@ -62,58 +62,58 @@ impl Entry {
         }
     }
 
-    pub fn may_come_from(&self, remote: IpAddr) -> bool {
+    pub fn allows_address(&self, remote: IpAddr) -> bool {
         self.allow_nets.iter().all(|nets| nets.iter().any(|net| net.contains(remote)))
     }
 }
 
 /// What the user databases need to know about the mail volume.
-pub trait Storage: Send + Sync {
+pub trait AccountStorage: Send + Sync {
     /// The account that `roost account rename` gave to this user.
     fn renamed(&self, user: &UserName) -> Option<UserName>;
     /// A version number that changes whenever any result of [`Self::renamed`] changes.
-    fn renames(&self) -> u64;
+    fn rename_version(&self) -> u64;
     /// The user's home, and the store if a mail location names one. Users for whom both are equal share an account. Does no I/O.
-    fn place(&self, entry: &Entry) -> Option<(PathBuf, Option<PathBuf>)>;
+    fn storage_paths(&self, entry: &PassdbEntry) -> Option<(PathBuf, Option<PathBuf>)>;
     /// The index of the user whose account already has a journal in the home that they all share. Blocking.
-    fn founder(&self, sharers: &[Entry]) -> Result<Option<usize>, Unavailable>;
+    fn journal_owner(&self, sharers: &[PassdbEntry]) -> Result<Option<usize>, Unavailable>;
 }
 
 /// Used when there is no mail volume. Home paths are compared as written.
 pub struct NoStorage;
 
-impl Storage for NoStorage {
+impl AccountStorage for NoStorage {
     fn renamed(&self, _: &UserName) -> Option<UserName> {
         None
     }
 
-    fn renames(&self) -> u64 {
+    fn rename_version(&self) -> u64 {
         0
     }
 
-    fn place(&self, entry: &Entry) -> Option<(PathBuf, Option<PathBuf>)> {
+    fn storage_paths(&self, entry: &PassdbEntry) -> Option<(PathBuf, Option<PathBuf>)> {
         Some((entry.home.clone()?, entry.mail.clone().map(PathBuf::from)))
     }
 
-    fn founder(&self, _: &[Entry]) -> Result<Option<usize>, Unavailable> {
+    fn journal_owner(&self, _: &[PassdbEntry]) -> Result<Option<usize>, Unavailable> {
         Ok(None)
     }
 }
 
 /// One item in a listing of users.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Listed {
+pub struct ListedUser {
     pub user: UserName,
-    /// See [`Entry::account`].
+    /// See [`PassdbEntry::account`].
     pub account: UserName,
 }
 
 /// Maps an account name to the user who has claimed it with `userdb_account`.
-pub type Holders = HashMap<UserName, UserName>;
+pub type AccountClaims = HashMap<UserName, UserName>;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Secret {
-    Stored(Stored),
+    Stored(StoredPassword),
     /// Any password is accepted (`nopassword`).
     Any,
     /// No password is accepted, because the stored one is missing, locked or unusable.
@@ -121,9 +121,9 @@ pub enum Secret {
 }
 
 impl Secret {
-    pub fn serves_scram(&self, digest: ScramDigest) -> bool {
+    pub fn supports_scram(&self, digest: ScramDigest) -> bool {
         match self {
-            Self::Stored(stored) => stored.serves_scram(digest),
+            Self::Stored(stored) => stored.supports_scram(digest),
             // This user cannot log in with any mechanism, so offering SCRAM does no harm.
             Self::Never => true,
             Self::Any => false,
@@ -147,16 +147,16 @@ pub enum Population {
 
 /// One user database. Blocking.
 pub trait Passdb: Send + Sync {
-    fn lookup(&self, user: &UserName) -> Result<Option<Entry>, Unavailable>;
+    fn lookup(&self, user: &UserName) -> Result<Option<PassdbEntry>, Unavailable>;
     /// Returns all users who have the same home as this one, in database order. Empty if the home is not
     /// shared.
-    fn sharers(&self, user: &UserName) -> Result<Arc<[Entry]>, Unavailable>;
+    fn users_sharing_home(&self, user: &UserName) -> Result<Arc<[PassdbEntry]>, Unavailable>;
     /// Whether the database has any user, and whether it had one earlier.
     fn population(&self) -> Result<Population, Unavailable>;
     /// Returns the accounts that are claimed by a user with a different name.
-    fn holders(&self) -> Result<Arc<Holders>, Unavailable>;
+    fn account_claims(&self) -> Result<Arc<AccountClaims>, Unavailable>;
     /// All users that can be listed, without aliases.
-    fn users(&self) -> Result<Vec<Listed>, Unavailable>;
+    fn users(&self) -> Result<Vec<ListedUser>, Unavailable>;
     /// Whether all users, as last loaded, can log in with SCRAM over `digest`. Does not block.
-    fn serves_scram(&self, digest: ScramDigest) -> bool;
+    fn supports_scram(&self, digest: ScramDigest) -> bool;
 }

@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn a_network_that_is_none_is_refused() {
+    fn an_invalid_network_is_rejected() {
         for text in ["x", "10.0.0.0/33", "::/129", "10.0.0.0/", "10.0.0.0/-1", "10.0.0/8"] {
             assert_eq!(Network::parse_list(text), None, "{text}");
         }

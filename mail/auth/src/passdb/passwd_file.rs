@@ -19,9 +19,11 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use nfs_compat::{Fs, Metadata};
 
 use super::name::folded;
-use super::{Entry, Holders, Listed, Passdb, Population, Secret, Storage, Unavailable};
+use super::{
+    AccountClaims, AccountStorage, ListedUser, Passdb, PassdbEntry, Population, Secret, Unavailable,
+};
 use crate::scheme::{Scheme, ScramDigest};
-use line::{Parsed, Remark, parse};
+use line::{LineWarning, ParsedPasswd, parse};
 use model::user::UserName;
 
 /// Larger files are rejected. At a few hundred bytes per user, this allows about a million users.
@@ -40,24 +42,24 @@ pub struct PasswdFile {
     options: PasswdFileOptions,
     default_realm: Option<String>,
     fs: Arc<dyn Fs>,
-    storage: Arc<dyn Storage>,
-    loaded: RwLock<Option<Arc<Loaded>>>,
+    storage: Arc<dyn AccountStorage>,
+    loaded: RwLock<Option<Arc<PasswdTable>>>,
     /// Held while the file is read.
     reading: Mutex<()>,
 }
 
-struct Loaded {
+struct PasswdTable {
     seen: Metadata,
-    /// [`Storage::renames`] at the time of reading.
+    /// [`AccountStorage::rename_version`] at the time of reading.
     renames: u64,
-    users: HashMap<UserName, Entry>,
+    users: HashMap<UserName, PassdbEntry>,
     /// Users whose lines are broken.
-    broken: HashMap<UserName, Remark>,
+    broken: HashMap<UserName, LineWarning>,
     /// Names that are not ASCII, by their folded form.
     spellings: HashMap<String, UserName>,
     /// For each user who shares a home, all the users of that home.
-    sharers: HashMap<UserName, Arc<[Entry]>>,
-    holders: Arc<Holders>,
+    sharers: HashMap<UserName, Arc<[PassdbEntry]>>,
+    holders: Arc<AccountClaims>,
     population: Population,
     serves_sha256: bool,
     serves_sha1: bool,
@@ -65,7 +67,7 @@ struct Loaded {
 
 /// What `roost config check` reports about a passwd-file.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Audit {
+pub struct PasswdAudit {
     pub users: usize,
     /// Users who cannot log in because of a broken line or an unusable hash.
     pub locked_out: usize,
@@ -81,11 +83,11 @@ impl PasswdFile {
         options: PasswdFileOptions,
         default_realm: Option<&str>,
         fs: Arc<dyn Fs>,
-        storage: Arc<dyn Storage>,
+        storage: Arc<dyn AccountStorage>,
     ) -> Self {
         let (default_realm, (loaded, reading)) = (default_realm.map(str::to_owned), Default::default());
         let file = Self { options, default_realm, fs, storage, loaded, reading };
-        if let Err(error) = file.fresh() {
+        if let Err(error) = file.refresh() {
             tracing::warn!(%error, "no user of this passwd-file can log in");
         }
         file
@@ -96,14 +98,14 @@ impl PasswdFile {
         options: &PasswdFileOptions,
         realm: Option<&str>,
         fs: &dyn Fs,
-    ) -> Result<Audit, Unavailable> {
-        let Parsed { entries, broken, remarks, unusable, .. } = read(options, realm, fs)?;
+    ) -> Result<PasswdAudit, Unavailable> {
+        let ParsedPasswd { entries, broken, remarks, unusable, .. } = read(options, realm, fs)?;
         let entries = entries.iter().filter(|entry| !entry.is_implied);
-        let mut audit = Audit {
+        let mut audit = PasswdAudit {
             users: entries.clone().count() + broken.len(),
             locked_out: broken.len() + unusable,
             warnings: warnings(&options.path, &remarks),
-            ..Audit::default()
+            ..PasswdAudit::default()
         };
         for entry in entries {
             if let Secret::Stored(stored) = &entry.password
@@ -116,14 +118,14 @@ impl PasswdFile {
     }
 
     /// Returns the user table, after reloading it if the file or the account renames have changed.
-    fn fresh(&self) -> Result<Arc<Loaded>, Unavailable> {
+    fn refresh(&self) -> Result<Arc<PasswdTable>, Unavailable> {
         let look = || self.fs.metadata(&self.options.path).map_err(|error| Unavailable(error.to_string()));
-        if let Some(current) = self.current(&look()?) {
+        if let Some(current) = self.cached_if_current(&look()?) {
             return Ok(current);
         }
         let _reading = self.reading.lock().unwrap_or_else(PoisonError::into_inner);
         let seen = look()?;
-        if let Some(current) = self.current(&seen) {
+        if let Some(current) = self.cached_if_current(&seen) {
             return Ok(current);
         }
         let loaded = Arc::new(self.load(seen)?);
@@ -133,17 +135,18 @@ impl PasswdFile {
         Ok(loaded)
     }
 
-    fn known(&self) -> Option<Arc<Loaded>> {
+    fn cached(&self) -> Option<Arc<PasswdTable>> {
         self.loaded.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    fn current(&self, seen: &Metadata) -> Option<Arc<Loaded>> {
-        self.known().filter(|known| same(&known.seen, seen) && known.renames == self.storage.renames())
+    fn cached_if_current(&self, seen: &Metadata) -> Option<Arc<PasswdTable>> {
+        self.cached()
+            .filter(|known| is_unchanged(&known.seen, seen) && known.renames == self.storage.rename_version())
     }
 
-    fn load(&self, seen: Metadata) -> Result<Loaded, Unavailable> {
-        let (path, renames) = (&self.options.path, self.storage.renames());
-        let Parsed { mut entries, broken, mut holders, remarks, .. } =
+    fn load(&self, seen: Metadata) -> Result<PasswdTable, Unavailable> {
+        let (path, renames) = (&self.options.path, self.storage.rename_version());
+        let ParsedPasswd { mut entries, broken, mut holders, remarks, .. } =
             read(&self.options, self.default_realm.as_deref(), &*self.fs)?;
         warnings(path, &remarks).iter().for_each(|warning| tracing::warn!("{warning}"));
         holders.retain(|_, user| self.storage.renamed(user).is_none());
@@ -152,7 +155,7 @@ impl PasswdFile {
                 entry.account = account;
             }
         }
-        let had_users = self.known().is_some_and(|known| known.population != Population::Empty);
+        let had_users = self.cached().is_some_and(|known| known.population != Population::Empty);
         let population = match (entries.is_empty(), had_users) {
             (false, _) => Population::Users,
             (true, false) => Population::Empty,
@@ -165,8 +168,8 @@ impl PasswdFile {
         let spellings = names
             .filter(|name| !name.as_str().is_ascii())
             .map(|name| (folded(name).into_owned(), name.clone()));
-        let serves = |digest| entries.iter().all(|entry| entry.password.serves_scram(digest));
-        Ok(Loaded {
+        let serves = |digest| entries.iter().all(|entry| entry.password.supports_scram(digest));
+        Ok(PasswdTable {
             seen,
             renames,
             spellings: spellings.collect(),
@@ -180,27 +183,27 @@ impl PasswdFile {
         })
     }
 
-    fn group_by_home(&self, entries: &[Entry]) -> HashMap<UserName, Arc<[Entry]>> {
+    fn group_by_home(&self, entries: &[PassdbEntry]) -> HashMap<UserName, Arc<[PassdbEntry]>> {
         let mut sharers = HashMap::new();
         // Default homes are different for different accounts.
         if entries.iter().all(|entry| entry.home.is_none()) {
             return sharers;
         }
-        let mut groups: HashMap<_, Vec<&Entry>> = HashMap::new();
+        let mut groups: HashMap<_, Vec<&PassdbEntry>> = HashMap::new();
         for entry in entries.iter().filter(|entry| entry.alias_of.is_none()) {
-            if let Some(place) = self.storage.place(entry) {
+            if let Some(place) = self.storage.storage_paths(entry) {
                 groups.entry(place).or_default().push(entry);
             }
         }
         for group in groups.into_values().filter(|group| group.len() > 1) {
-            let group: Arc<[Entry]> = group.into_iter().cloned().collect();
+            let group: Arc<[PassdbEntry]> = group.into_iter().cloned().collect();
             sharers.extend(group.iter().map(|entry| (entry.user.clone(), Arc::clone(&group))));
         }
         sharers
     }
 }
 
-impl Loaded {
+impl PasswdTable {
     /// The name as the file spells it.
     fn spelling(&self, user: &UserName) -> UserName {
         if self.users.contains_key(user) {
@@ -213,8 +216,8 @@ impl Loaded {
 }
 
 impl Passdb for PasswdFile {
-    fn lookup(&self, user: &UserName) -> Result<Option<Entry>, Unavailable> {
-        let loaded = self.fresh()?;
+    fn lookup(&self, user: &UserName) -> Result<Option<PassdbEntry>, Unavailable> {
+        let loaded = self.refresh()?;
         let user = loaded.spelling(user);
         match loaded.broken.get(&user) {
             Some(remark) => Err(Unavailable(remark.at(&self.options.path))),
@@ -222,36 +225,37 @@ impl Passdb for PasswdFile {
         }
     }
 
-    fn sharers(&self, user: &UserName) -> Result<Arc<[Entry]>, Unavailable> {
-        Ok(self.known().and_then(|loaded| loaded.sharers.get(user).cloned()).unwrap_or_default())
+    fn users_sharing_home(&self, user: &UserName) -> Result<Arc<[PassdbEntry]>, Unavailable> {
+        Ok(self.cached().and_then(|loaded| loaded.sharers.get(user).cloned()).unwrap_or_default())
     }
 
     fn population(&self) -> Result<Population, Unavailable> {
-        Ok(self.fresh()?.population)
+        Ok(self.refresh()?.population)
     }
 
-    fn holders(&self) -> Result<Arc<Holders>, Unavailable> {
-        Ok(Arc::clone(&self.fresh()?.holders))
+    fn account_claims(&self) -> Result<Arc<AccountClaims>, Unavailable> {
+        Ok(Arc::clone(&self.refresh()?.holders))
     }
 
-    fn users(&self) -> Result<Vec<Listed>, Unavailable> {
-        let loaded = self.fresh()?;
-        let listed = |entry: &Entry| Listed { user: entry.user.clone(), account: entry.account.clone() };
+    fn users(&self) -> Result<Vec<ListedUser>, Unavailable> {
+        let loaded = self.refresh()?;
+        let listed =
+            |entry: &PassdbEntry| ListedUser { user: entry.user.clone(), account: entry.account.clone() };
         let mut users: Vec<_> =
             loaded.users.values().filter(|entry| entry.alias_of.is_none()).map(listed).collect();
         users.sort_unstable();
         Ok(users)
     }
 
-    fn serves_scram(&self, digest: ScramDigest) -> bool {
-        self.known().is_some_and(|loaded| match digest {
+    fn supports_scram(&self, digest: ScramDigest) -> bool {
+        self.cached().is_some_and(|loaded| match digest {
             ScramDigest::Sha256 => loaded.serves_sha256,
             ScramDigest::Sha1 => loaded.serves_sha1,
         })
     }
 }
 
-fn read(options: &PasswdFileOptions, realm: Option<&str>, fs: &dyn Fs) -> Result<Parsed, Unavailable> {
+fn read(options: &PasswdFileOptions, realm: Option<&str>, fs: &dyn Fs) -> Result<ParsedPasswd, Unavailable> {
     let (path, failed) = (&options.path, |error: nfs_compat::Error| Unavailable(error.to_string()));
     if fs.metadata(path).map_err(failed)?.length > FILE_BYTES_MAX {
         return Err(Unavailable(format!("{} is longer than {FILE_BYTES_MAX} bytes", path.display())));
@@ -265,11 +269,11 @@ fn read(options: &PasswdFileOptions, realm: Option<&str>, fs: &dyn Fs) -> Result
 
 /// Whether the metadata shows the file to be unchanged. The stored metadata is taken before the file is read,
 /// so the next lookup detects a write during the read.
-fn same(left: &Metadata, right: &Metadata) -> bool {
+fn is_unchanged(left: &Metadata, right: &Metadata) -> bool {
     (left.modified, left.length, left.inode) == (right.modified, right.length, right.inode)
 }
 
-fn warnings(path: &Path, remarks: &[Remark]) -> Vec<String> {
+fn warnings(path: &Path, remarks: &[LineWarning]) -> Vec<String> {
     let mut warnings: Vec<String> = remarks.iter().take(WARNINGS_MAX).map(|remark| remark.at(path)).collect();
     if remarks.len() > WARNINGS_MAX {
         warnings.push(format!("{}: {} more lines like that", path.display(), remarks.len() - WARNINGS_MAX));

@@ -21,7 +21,7 @@ const LANES: u32 = 1;
 
 const MALFORMED: SchemeError = SchemeError::Malformed("ARGON2");
 
-struct Parsed {
+struct ArgonHash {
     algorithm: Algorithm,
     version: Version,
     memory_kib: u32,
@@ -64,7 +64,7 @@ pub(super) fn make(scheme: Scheme, password: &[u8]) -> Result<String, SchemeErro
     Ok(format!("${name}$v=19$m={MEMORY_KIB},t={PASSES},p={LANES}${salt}${output}"))
 }
 
-fn parse(text: &str) -> Option<Parsed> {
+fn parse(text: &str) -> Option<ArgonHash> {
     let mut fields = text.strip_prefix('$')?.split('$');
     let algorithm = match fields.next()? {
         "argon2id" => Algorithm::Argon2id,
@@ -95,5 +95,13 @@ fn parse(text: &str) -> Option<Parsed> {
     if fields.next().is_some() {
         return None;
     }
-    Some(Parsed { algorithm, version, memory_kib: memory_kib?, passes: passes?, lanes: lanes?, salt, output })
+    Some(ArgonHash {
+        algorithm,
+        version,
+        memory_kib: memory_kib?,
+        passes: passes?,
+        lanes: lanes?,
+        salt,
+        output,
+    })
 }

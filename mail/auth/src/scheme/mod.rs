@@ -131,19 +131,19 @@ enum Encoding {
 
 /// A stored password, split into scheme and hash. The hash is not yet validated.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Stored {
+pub struct StoredPassword {
     scheme: Scheme,
     encoding: Encoding,
     text: String,
 }
 
-impl std::fmt::Debug for Stored {
+impl std::fmt::Debug for StoredPassword {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(formatter, "{{{}}}...", self.scheme.name())
     }
 }
 
-impl Stored {
+impl StoredPassword {
     /// Parses `{SCHEME}hash`. Without a prefix, the scheme is `default`.
     pub fn parse(text: &str, default: Scheme) -> Result<Self, SchemeError> {
         if text.len() > HASH_BYTES_MAX {
@@ -232,7 +232,7 @@ impl Stored {
     }
 
     /// Whether this password can be used for SCRAM over `digest`.
-    pub fn serves_scram(&self, digest: ScramDigest) -> bool {
+    pub fn supports_scram(&self, digest: ScramDigest) -> bool {
         matches!(
             (self.scheme, digest),
             (Scheme::Plain, _)
@@ -244,7 +244,7 @@ impl Stored {
     /// Returns the stored SCRAM keys, or derives them from a plaintext password and `salt`. Returns `None`
     /// for other schemes.
     pub fn scram_keys(&self, digest: ScramDigest, salt: &[u8]) -> Result<Option<ScramKeys>, SchemeError> {
-        if !self.serves_scram(digest) {
+        if !self.supports_scram(digest) {
             return Ok(None);
         }
         if self.scheme == Scheme::Plain {
@@ -288,7 +288,7 @@ impl Stored {
 
 /// Whether `password` matches the stored `text` (`{SCHEME}hash`).
 pub fn verify(password: &str, text: &str, default: Scheme) -> Result<bool, SchemeError> {
-    Stored::parse(text, default)?.verify(password)
+    StoredPassword::parse(text, default)?.verify(password)
 }
 
 /// Hashes a password with a random salt and returns `{SCHEME}hash`.

@@ -140,7 +140,7 @@ impl ScramKeys {
 /// Normalizes a password (RFC 5802 §2.2). Invalid UTF-8 is left unchanged.
 fn prepared(password: &[u8]) -> Vec<u8> {
     match std::str::from_utf8(password) {
-        Ok(text) => model::user::prepared(text).into_owned().into_bytes(),
+        Ok(text) => model::user::saslprep(text).into_owned().into_bytes(),
         Err(_) => password.to_vec(),
     }
 }

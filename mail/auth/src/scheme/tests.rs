@@ -54,7 +54,7 @@ fn argon2_hashes_of_the_reference_implementation_are_accepted() {
 }
 
 #[test]
-fn scram_keys_of_rfc_7677_take_the_plain_password_too() {
+fn scram_keys_of_rfc_7677_verify_the_plaintext_password() {
     let stored = "{SCRAM-SHA-256}4096,W22ZaJ0SNY7soEsUEjb6gQ==,\
                   WG5d8oPm3OtcPnkdi4Uo7BkeZkBFzpcXkuLmtbsT4qY=,wfPLwcE6nTWhTAmQ7tl2KeoiWGPlZqQxSrmfPwDl2dU=";
     assert!(verify("pencil", stored, Scheme::Crypt).unwrap());
@@ -62,7 +62,7 @@ fn scram_keys_of_rfc_7677_take_the_plain_password_too() {
 }
 
 #[test]
-fn every_scheme_takes_back_what_it_hashed() {
+fn every_scheme_verifies_its_own_hashes() {
     for scheme in Scheme::all() {
         let stored = hash(scheme, "pässword with spaces").unwrap();
         assert!(verify("pässword with spaces", &stored, Scheme::Crypt).unwrap(), "{stored}");
@@ -86,7 +86,7 @@ fn every_scheme_takes_back_what_it_hashed() {
 }
 
 #[test]
-fn a_hash_that_asks_for_absurd_work_is_refused_at_once() {
+fn a_hash_over_the_cost_limit_is_rejected() {
     for stored in [
         "$argon2id$v=19$m=4294967295,t=1,p=1$c29tZXNhbHQ$nf65EOgLrQMR/uIPnA4rEsF5h7TKyQwu9U1bMCHGi/4",
         "$argon2id$v=19$m=1024,t=4294967295,p=1$c29tZXNhbHQ$nf65EOgLrQMR/uIPnA4rEsF5h7TKyQwu9U1bMCHGi/4",
@@ -154,6 +154,6 @@ fn passwords_that_no_scheme_can_hold_never_match() {
 
 #[test]
 fn debug_output_shows_no_hash() {
-    let stored = Stored::parse("{PLAIN}secret", Scheme::Crypt).unwrap();
+    let stored = StoredPassword::parse("{PLAIN}secret", Scheme::Crypt).unwrap();
     assert!(!format!("{stored:?}").contains("secret"));
 }

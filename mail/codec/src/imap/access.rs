@@ -7,7 +7,7 @@
 //!   §2.1.1).
 
 use model::MailboxName;
-use model::rights::{Change, Right, Rights};
+use model::rights::{Right, Rights, RightsUpdate};
 
 use super::encode::{Encoder, astring, crlf, put};
 use super::mailbox::WireMailbox;
@@ -18,7 +18,7 @@ pub struct SetAcl {
     pub mailbox: WireMailbox,
     /// A leading `-` denotes negative rights.
     pub identifier: String,
-    pub change: Change,
+    pub change: RightsUpdate,
     pub rights: Rights,
 }
 
@@ -35,10 +35,10 @@ impl Encoder<'_> {
     /// Writes the next entry of `* ACL mailbox identifier rights ...` (RFC 4314 §3.6).
     pub fn acl(&mut self, mailbox: &MailboxName, entry: AclEntry<'_>) {
         if entry.is_first {
-            put(self.text(), "* ACL ");
+            put(self.buffer(), "* ACL ");
             self.mailbox(mailbox);
         }
-        let out = self.text();
+        let out = self.buffer();
         put(out, format_args!(" {} {}", astring(entry.identifier), astring(&letters(entry.rights))));
         if entry.is_last {
             crlf(out);
@@ -50,9 +50,9 @@ impl Encoder<'_> {
     /// The identifier has the rights in `always` regardless of the ACL. Each other right can be granted
     /// independently.
     pub fn list_rights(&mut self, mailbox: &MailboxName, identifier: &str, always: Rights) {
-        put(self.text(), "* LISTRIGHTS ");
+        put(self.buffer(), "* LISTRIGHTS ");
         self.mailbox(mailbox);
-        let out = self.text();
+        let out = self.buffer();
         let always = letters(always);
         put(out, format_args!(" {} {}", astring(identifier), astring(&always)));
         for letter in letters(Rights::ALL).chars().filter(|letter| !always.contains(*letter)) {
@@ -63,9 +63,9 @@ impl Encoder<'_> {
 
     /// Writes `* MYRIGHTS mailbox rights` (RFC 4314 §3.8).
     pub fn my_rights(&mut self, mailbox: &MailboxName, rights: Rights) {
-        put(self.text(), "* MYRIGHTS ");
+        put(self.buffer(), "* MYRIGHTS ");
         self.mailbox(mailbox);
-        let out = self.text();
+        let out = self.buffer();
         put(out, format_args!(" {}", astring(&letters(rights))));
         crlf(out);
     }

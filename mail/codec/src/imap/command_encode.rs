@@ -9,7 +9,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::BytesMut;
 use model::Flag;
-use model::rights::Change;
+use model::rights::RightsUpdate;
 
 use super::access::SetAcl;
 use super::command::{
@@ -96,8 +96,8 @@ fn body(out: &mut BytesMut, body: &Body) {
         Body::SetMetadata(command) => set_metadata(out, command),
         Body::GetAcl(name) => mailbox(out, "GETACL", name),
         Body::SetAcl(command) => set_acl(out, command),
-        Body::DeleteAcl { mailbox, identifier } => listed(out, "DELETEACL", mailbox, identifier),
-        Body::ListRights { mailbox, identifier } => listed(out, "LISTRIGHTS", mailbox, identifier),
+        Body::DeleteAcl { mailbox, identifier } => acl_command(out, "DELETEACL", mailbox, identifier),
+        Body::ListRights { mailbox, identifier } => acl_command(out, "LISTRIGHTS", mailbox, identifier),
         Body::MyRights(name) => mailbox(out, "MYRIGHTS", name),
         Body::GetQuota(root) => {
             put(out, "GETQUOTA ");
@@ -261,18 +261,18 @@ fn set_metadata(out: &mut BytesMut, command: &SetMetadata) {
 }
 
 /// Writes `word`, a mailbox name and an ACL identifier.
-fn listed(out: &mut BytesMut, word: &str, name: &WireMailbox, identifier: &str) {
+fn acl_command(out: &mut BytesMut, word: &str, name: &WireMailbox, identifier: &str) {
     mailbox(out, word, name);
     put(out, " ");
     string(out, identifier.as_bytes());
 }
 
 fn set_acl(out: &mut BytesMut, command: &SetAcl) {
-    listed(out, "SETACL", &command.mailbox, &command.identifier);
+    acl_command(out, "SETACL", &command.mailbox, &command.identifier);
     let sign = match command.change {
-        Change::Replace => "",
-        Change::Add => "+",
-        Change::Remove => "-",
+        RightsUpdate::Replace => "",
+        RightsUpdate::Add => "+",
+        RightsUpdate::Remove => "-",
     };
     put(out, format_args!(" \"{sign}{}\"", command.rights));
 }
@@ -327,7 +327,7 @@ fn search(out: &mut BytesMut, command: &SearchCommand) {
         string(out, charset.as_bytes());
         put(out, " ");
     }
-    whole_key(out, &command.key);
+    top_level_key(out, &command.key);
 }
 
 fn sort(out: &mut BytesMut, command: &SortCommand) {
@@ -339,18 +339,18 @@ fn sort(out: &mut BytesMut, command: &SortCommand) {
     put(out, " ");
     string(out, command.charset.as_bytes());
     put(out, " ");
-    whole_key(out, &command.key);
+    top_level_key(out, &command.key);
 }
 
 fn thread(out: &mut BytesMut, command: &ThreadCommand) {
     put(out, format_args!("{}THREAD {} ", prefix(command.uid), command.algorithm.as_str()));
     string(out, command.charset.as_bytes());
     put(out, " ");
-    whole_key(out, &command.key);
+    top_level_key(out, &command.key);
 }
 
 /// Writes the search key of a command. The top-level list has no parentheses.
-fn whole_key(out: &mut BytesMut, whole: &SearchKey) {
+fn top_level_key(out: &mut BytesMut, whole: &SearchKey) {
     let SearchKey::And(keys) = whole else { return key(out, whole) };
     for (index, each) in keys.iter().enumerate() {
         put(out, if index == 0 { "" } else { " " });

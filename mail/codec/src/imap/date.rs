@@ -204,7 +204,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_date_time_reads_and_prints_as_rfc_3501_writes_it() {
+    fn date_times_round_trip_in_rfc_3501_format() {
         // RFC 3501 §6.3.11 and §7.4.2.
         for (text, unix_s) in [
             ("07-Feb-1994 21:52:25 -0800", 760_686_745),
@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn days_count_both_ways() {
+    fn dates_round_trip_through_day_numbers() {
         assert_eq!(Date::new(1970, 1, 1).unwrap().days(), 0);
         assert_eq!(Date::new(1, 1, 1).unwrap().days(), DAYS_MIN);
         assert_eq!(Date::new(9999, 12, 31).unwrap().days(), DAYS_MAX);
@@ -261,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn moments_beyond_the_calendar_are_moved_into_it() {
+    fn out_of_range_timestamps_are_clamped() {
         for unix_s in [i64::MIN, i64::MAX] {
             for zone in [i16::MIN, -90, 0, i16::MAX] {
                 let moment = DateTime::new(unix_s, zone);

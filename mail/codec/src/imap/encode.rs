@@ -14,7 +14,7 @@ use bytes::BytesMut;
 use model::{Flag, MailboxName, ModSeq, Uid};
 
 use super::command::{BadCommand, BadKind, IdField, Tag};
-use super::mailbox::{NameEncoding, Names, encode_name};
+use super::mailbox::{MailboxNaming, NameEncoding, encode_name};
 use super::response::{Code, ListAttribute, ListEntry, Namespace, SearchResult, Status, StatusValue};
 use super::set::runs;
 
@@ -25,11 +25,11 @@ const QUOTED_BYTES_MAX: usize = 1000;
 #[derive(Debug)]
 pub struct Encoder<'a> {
     out: &'a mut BytesMut,
-    names: Names,
+    names: MailboxNaming,
 }
 
 impl<'a> Encoder<'a> {
-    pub fn new(out: &'a mut BytesMut, names: impl Into<Names>) -> Self {
+    pub fn new(out: &'a mut BytesMut, names: impl Into<MailboxNaming>) -> Self {
         Self { out, names: names.into() }
     }
 
@@ -132,7 +132,7 @@ impl<'a> Encoder<'a> {
     /// Writes the response to `LIST "" ""`: the separator and the root of the reference (RFC 3501 §6.3.8).
     pub fn list_root(&mut self, root: &str) {
         put(self.out, format_args!("* LIST (\\Noselect) \"{}\" ", self.names.separator));
-        string(self.out, encode_name(root, Names { below_inbox: false, ..self.names }).as_bytes());
+        string(self.out, encode_name(root, MailboxNaming { below_inbox: false, ..self.names }).as_bytes());
         crlf(self.out);
     }
 
@@ -239,7 +239,7 @@ impl<'a> Encoder<'a> {
         crlf(self.out);
     }
 
-    pub(super) fn text(&mut self) -> &mut BytesMut {
+    pub(super) fn buffer(&mut self) -> &mut BytesMut {
         self.out
     }
 

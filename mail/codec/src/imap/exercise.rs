@@ -6,7 +6,7 @@ use model::utf7::{decode_utf7, encode_utf7};
 use super::command::{AppendCommand, AppendMessage, Body, Command, TAG_BYTES_MAX, Tag};
 use super::command_encode::encode_command;
 use super::encode::Encoder;
-use super::framer::{Decision, Frame, Framer, Limits};
+use super::framer::{AppendDecision, Frame, Framer, Limits};
 use super::mailbox::{NameEncoding, WireMailbox};
 
 const TIGHT: Limits = Limits {
@@ -69,7 +69,10 @@ fn frames(data: &[u8], limits: Limits, mut accepted: usize, sizes: &[usize]) -> 
             }
         }
         assert!(framer.is_mid_command() || framer.held_bytes() == 0, "an idle framer holds memory");
-        assert!(framer.buffered_len() <= limits.line_bytes_max + chunk.len() + 2, "more than one line is buffered");
+        assert!(
+            framer.buffered_len() <= limits.line_bytes_max + chunk.len() + 2,
+            "more than one line is buffered"
+        );
         if rest.is_empty() {
             return frames;
         }
@@ -81,8 +84,8 @@ fn frames(data: &[u8], limits: Limits, mut accepted: usize, sizes: &[usize]) -> 
 fn answer(framer: &mut Framer, frame: &Frame, accepted: &mut usize) {
     let mut accepts = || accepted.checked_sub(1).map(|left| *accepted = left).is_some();
     match frame {
-        Frame::AppendStart(_) | Frame::AppendNext(_) if accepts() => framer.decide(Decision::Accept),
-        Frame::AppendStart(_) | Frame::AppendNext(_) => framer.decide(Decision::Refuse),
+        Frame::AppendStart(_) | Frame::AppendNext(_) if accepts() => framer.decide(AppendDecision::Accept),
+        Frame::AppendStart(_) | Frame::AppendNext(_) => framer.decide(AppendDecision::Refuse),
         Frame::NeedContinuation if !accepts() => framer.refuse_literal(),
         Frame::Command(Ok(Command { body: Body::Idle | Body::Authenticate(_), .. })) => framer.expect_line(),
         Frame::Command(_)
@@ -104,7 +107,11 @@ fn check(frame: &Frame) {
             let mut out = BytesMut::new();
             Encoder::new(&mut out, NameEncoding::ModifiedUtf7).bad(bad);
             assert!(out.len() < TAG_BYTES_MAX + 200, "the error response grows with the input");
-            assert_eq!(memchr::memchr(b'\r', &out), Some(out.len() - 2), "the error response is not a single line");
+            assert_eq!(
+                memchr::memchr(b'\r', &out),
+                Some(out.len() - 2),
+                "the error response is not a single line"
+            );
         }
         Frame::NeedContinuation | Frame::LiteralChunk(_) | Frame::LiteralEnd(Ok(())) | Frame::Line(_) => {}
     }

@@ -106,7 +106,7 @@ impl FetchWriter {
     }
 
     /// Returns how many octets of the current literal remain to be written.
-    pub fn owed(&self) -> u64 {
+    pub fn remaining_octets(&self) -> u64 {
         self.owed
     }
 

@@ -16,8 +16,8 @@
 use bytes::{Bytes, BytesMut};
 
 use super::command::{AppendLiteral, AppendMessage, BadCommand, BadKind, Command, TAG_BYTES_MAX, Tag};
-use super::literal::{Endless, Tail, announced, without_end};
-use super::parse::{self, Outcome};
+use super::literal::{LineTail, LiteralOverflow, strip_line_ending, trailing_literal};
+use super::parse::{self, ParseOutcome};
 
 /// Limits on how much the server buffers or reads for one connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -87,7 +87,7 @@ pub struct LineTooLong;
 
 /// Whether the session accepts a message announced by APPEND.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Decision {
+pub enum AppendDecision {
     /// The session sends `+` if the literal is synchronising. Chunks follow.
     Accept,
     /// The session sends a tagged response. No frames follow for this message or the rest of the command.
@@ -119,7 +119,7 @@ enum State {
     /// its end is discarded too.
     SwallowLine {
         literals: bool,
-        tail: Tail,
+        tail: LineTail,
     },
     Dead,
 }
@@ -217,21 +217,21 @@ impl Framer {
     }
 
     /// Accepts or refuses the message announced by `AppendStart` or `AppendNext`.
-    pub fn decide(&mut self, decision: Decision) {
+    pub fn decide(&mut self, decision: AppendDecision) {
         let State::Deciding(literal) = self.state else {
             debug_assert!(false, "no APPEND message is waiting for a decision");
             return;
         };
         self.state = match (decision, literal.non_sync) {
-            (Decision::Accept, _) => State::Message { left: literal.size },
-            (Decision::Refuse, true) => State::SwallowLiteral { left: literal.size },
-            (Decision::Refuse, false) => State::Line,
+            (AppendDecision::Accept, _) => State::Message { left: literal.size },
+            (AppendDecision::Refuse, true) => State::SwallowLiteral { left: literal.size },
+            (AppendDecision::Refuse, false) => State::Line,
         };
     }
 
     /// Drops the current command after `NeedContinuation`, instead of reading the literal.
     pub fn refuse_literal(&mut self) {
-        self.forget_command();
+        self.reset_command();
         self.state = State::Line;
     }
 
@@ -240,7 +240,7 @@ impl Framer {
     pub fn abandon_message(&mut self) {
         self.state = match self.state {
             State::Message { left } => State::SwallowLiteral { left },
-            State::MessageEnd => State::SwallowLine { literals: true, tail: Tail::default() },
+            State::MessageEnd => State::SwallowLine { literals: true, tail: LineTail::default() },
             other @ (State::Line
             | State::Literal { .. }
             | State::Expected
@@ -296,7 +296,7 @@ impl Framer {
     /// Consumes the line that ends at `line_feed` and returns it without its line ending.
     fn take_line(&mut self, line_feed: usize) -> BytesMut {
         let mut line = self.take(line_feed + 1);
-        line.truncate(without_end(&line).len());
+        line.truncate(strip_line_ending(&line).len());
         line
     }
 
@@ -316,18 +316,18 @@ impl Framer {
         }
         let Some(line_feed) = line_feed else { return Step::Wait };
         let line = self.take_line(line_feed);
-        match announced(&line) {
-            None => Step::Frame(Frame::Command(self.whole(&line))),
+        match trailing_literal(&line) {
+            None => Step::Frame(Frame::Command(self.finish_command(&line))),
             Some(Ok(literal)) => self.literal_announced(&line, literal),
-            Some(Err(Endless { non_sync })) => {
+            Some(Err(LiteralOverflow { non_sync })) => {
                 let bad = self.too_big(&line, "Literal is too large");
-                if non_sync { self.die(bad) } else { Step::Frame(Frame::Command(Err(bad))) }
+                if non_sync { self.fatal(bad) } else { Step::Frame(Frame::Command(Err(bad))) }
             }
         }
     }
 
     /// Parses the command, given its last line.
-    fn whole(&mut self, line: &[u8]) -> Result<Command, BadCommand> {
+    fn finish_command(&mut self, line: &[u8]) -> Result<Command, BadCommand> {
         let outcome = if self.command.is_empty() {
             parse::parse(line, true)
         } else {
@@ -336,14 +336,14 @@ impl Framer {
         };
         let tag = || parse::tag_of(&self.command).or_else(|| parse::tag_of(line));
         let result = match outcome {
-            Outcome::Command(command) if command.body.message().is_some() => {
+            ParseOutcome::Command(command) if command.body.message().is_some() => {
                 Err(incomplete(Some(command.tag)))
             }
-            Outcome::Command(command) => Ok(command),
-            Outcome::Bad(bad) => Err(bad),
-            Outcome::Incomplete => Err(incomplete(tag())),
+            ParseOutcome::Command(command) => Ok(command),
+            ParseOutcome::Bad(bad) => Err(bad),
+            ParseOutcome::Incomplete => Err(incomplete(tag())),
         };
-        self.forget_command();
+        self.reset_command();
         result
     }
 
@@ -358,17 +358,17 @@ impl Framer {
         self.command.extend_from_slice(b"\r\n");
         let limits = self.limits;
         match parse::parse(&self.command, false) {
-            Outcome::Command(command) if literal.size > limits.append_bytes_max => {
+            ParseOutcome::Command(command) if literal.size > limits.append_bytes_max => {
                 let bad = message_too_big(Some(command.tag), limits);
                 self.refuse(bad, literal)
             }
-            Outcome::Command(command) => {
-                self.forget_command();
+            ParseOutcome::Command(command) => {
+                self.reset_command();
                 self.state = State::Deciding(literal);
                 Step::Frame(Frame::AppendStart(command))
             }
-            Outcome::Bad(bad) => self.refuse(bad, literal),
-            Outcome::Incomplete => {
+            ParseOutcome::Bad(bad) => self.refuse(bad, literal),
+            ParseOutcome::Incomplete => {
                 let room =
                     limits.command_bytes_max.saturating_sub(self.command.len()).min(limits.literal_bytes_max);
                 match usize::try_from(literal.size) {
@@ -401,7 +401,7 @@ impl Framer {
         let line_feed = self.line_feed();
         if line_feed.unwrap_or(self.buffered.len()) > self.limits.line_bytes_max + 1 {
             self.scanned = 0;
-            self.state = State::SwallowLine { literals: false, tail: Tail::default() };
+            self.state = State::SwallowLine { literals: false, tail: LineTail::default() };
             return Step::Frame(Frame::Line(Err(LineTooLong)));
         }
         let Some(line_feed) = line_feed else { return Step::Wait };
@@ -454,11 +454,11 @@ impl Framer {
         if line.trim_ascii().is_empty() {
             return Step::Frame(Frame::LiteralEnd(Ok(())));
         }
-        let literal = match announced(without_end(&line)) {
+        let literal = match trailing_literal(strip_line_ending(&line)) {
             Some(Ok(literal)) => literal,
-            Some(Err(Endless { non_sync })) => {
+            Some(Err(LiteralOverflow { non_sync })) => {
                 let bad = untagged(BadKind::TooBig, "Literal is too large");
-                return if non_sync { self.die(bad) } else { Step::Frame(ended(bad)) };
+                return if non_sync { self.fatal(bad) } else { Step::Frame(ended(bad)) };
             }
             None => {
                 return Step::Frame(ended(untagged(
@@ -472,20 +472,20 @@ impl Framer {
                 self.state = State::Deciding(literal);
                 Step::Frame(Frame::AppendNext(message))
             }
-            Ok(_) => self.leave_out(literal, message_too_big(None, limits), ended),
-            Err(bad) => self.leave_out(literal, bad, ended),
+            Ok(_) => self.skip_literal(literal, message_too_big(None, limits), ended),
+            Err(bad) => self.skip_literal(literal, bad, ended),
         }
     }
 
     /// Fails the APPEND because of the input in `buffered`, and discards the rest of the command.
     fn refuse_rest(&mut self, kind: BadKind, message: &str) -> Step {
-        self.state = State::SwallowLine { literals: true, tail: Tail::default() };
+        self.state = State::SwallowLine { literals: true, tail: LineTail::default() };
         Step::Frame(Frame::LiteralEnd(Err(untagged(kind, message))))
     }
 
     fn swallow_literal(&mut self, left: u64) -> Step {
         if self.swallowed.saturating_add(left) > self.limits.swallow_bytes_max {
-            return self.die(untagged(BadKind::TooBig, "Too much to read"));
+            return self.fatal(untagged(BadKind::TooBig, "Too much to read"));
         }
         let count = self.take(usize::try_from(left).unwrap_or(usize::MAX)).len() as u64;
         self.swallowed += count;
@@ -493,28 +493,28 @@ impl Framer {
             self.state = State::SwallowLiteral { left: left - count };
             return Step::Wait;
         }
-        self.state = State::SwallowLine { literals: true, tail: Tail::default() };
+        self.state = State::SwallowLine { literals: true, tail: LineTail::default() };
         Step::Again
     }
 
-    fn swallow_line(&mut self, literals: bool, mut tail: Tail) -> Step {
+    fn swallow_line(&mut self, literals: bool, mut tail: LineTail) -> Step {
         let line_feed = self.line_feed();
         let line = self.take(line_feed.map_or(usize::MAX, |line_feed| line_feed + 1));
         self.swallowed += line.len() as u64;
         if self.swallowed > self.limits.swallow_bytes_max {
-            return self.die(untagged(BadKind::TooBig, "Too much to read"));
+            return self.fatal(untagged(BadKind::TooBig, "Too much to read"));
         }
         tail.extend(&line);
         if line_feed.is_none() {
             self.state = State::SwallowLine { literals, tail };
             return Step::Wait;
         }
-        match announced(tail.line()).filter(|_| literals) {
+        match trailing_literal(tail.line()).filter(|_| literals) {
             Some(Ok(literal)) if literal.non_sync => {
                 self.state = State::SwallowLiteral { left: literal.size }
             }
-            Some(Err(Endless { non_sync: true })) => {
-                return self.die(untagged(BadKind::TooBig, "Too much to read"));
+            Some(Err(LiteralOverflow { non_sync: true })) => {
+                return self.fatal(untagged(BadKind::TooBig, "Too much to read"));
             }
             // For a synchronising literal, the client reads the refusal instead of `+` and sends no data.
             Some(Ok(_) | Err(_)) | None => {
@@ -529,9 +529,9 @@ impl Framer {
     fn refuse_line(&mut self, limit: usize) -> Step {
         let start = self.buffered.get(..limit.min(TAG_BYTES_MAX + 1)).unwrap_or_default();
         let tag = parse::tag_of(&self.command).or_else(|| parse::tag_of(start));
-        self.forget_command();
+        self.reset_command();
         self.scanned = 0;
-        self.state = State::SwallowLine { literals: true, tail: Tail::default() };
+        self.state = State::SwallowLine { literals: true, tail: LineTail::default() };
         Step::Frame(Frame::Command(Err(BadCommand {
             tag,
             kind: BadKind::TooBig,
@@ -541,15 +541,20 @@ impl Framer {
 
     /// Refuses the command at the end of a line that announces `literal`.
     fn refuse(&mut self, bad: BadCommand, literal: AppendLiteral) -> Step {
-        self.forget_command();
-        self.leave_out(literal, bad, |bad| Frame::Command(Err(bad)))
+        self.reset_command();
+        self.skip_literal(literal, bad, |bad| Frame::Command(Err(bad)))
     }
 
     /// Reports `bad` through `frame`, and discards the literal if it is non-synchronising.
-    fn leave_out(&mut self, literal: AppendLiteral, bad: BadCommand, frame: fn(BadCommand) -> Frame) -> Step {
+    fn skip_literal(
+        &mut self,
+        literal: AppendLiteral,
+        bad: BadCommand,
+        frame: fn(BadCommand) -> Frame,
+    ) -> Step {
         if literal.non_sync {
             if literal.size > self.limits.swallow_bytes_max {
-                return self.die(bad);
+                return self.fatal(bad);
             }
             self.state = State::SwallowLiteral { left: literal.size };
         }
@@ -560,17 +565,17 @@ impl Framer {
     /// line.
     fn too_big(&mut self, line: &[u8], message: &str) -> BadCommand {
         let tag = if self.command.is_empty() { parse::tag_of(line) } else { parse::tag_of(&self.command) };
-        self.forget_command();
+        self.reset_command();
         BadCommand { tag, kind: BadKind::TooBig, message: message.to_owned() }
     }
 
-    fn forget_command(&mut self) {
+    fn reset_command(&mut self) {
         self.command = Vec::new();
         (self.literals, self.further) = (0, 0);
     }
 
-    fn die(&mut self, bad: BadCommand) -> Step {
-        self.forget_command();
+    fn fatal(&mut self, bad: BadCommand) -> Step {
+        self.reset_command();
         self.buffered = BytesMut::new();
         self.scanned = 0;
         self.state = State::Dead;

@@ -7,12 +7,12 @@ use super::command::AppendLiteral;
 
 /// An announced literal whose size does not fit in 63 bits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Endless {
+pub(super) struct LiteralOverflow {
     pub(super) non_sync: bool,
 }
 
 /// Returns the literal announced at the end of `line`, using the same syntax as the parser.
-pub(super) fn announced(line: &[u8]) -> Option<Result<AppendLiteral, Endless>> {
+pub(super) fn trailing_literal(line: &[u8]) -> Option<Result<AppendLiteral, LiteralOverflow>> {
     let inner = line.strip_suffix(b"}")?;
     let (inner, non_sync) = inner.strip_suffix(b"+").map_or((inner, false), |inner| (inner, true));
     let start = inner.iter().rposition(|byte| !byte.is_ascii_digit())?;
@@ -22,17 +22,17 @@ pub(super) fn announced(line: &[u8]) -> Option<Result<AppendLiteral, Endless>> {
     }
     let size = std::str::from_utf8(digits).ok().and_then(|digits| digits.parse::<u64>().ok());
     let size = size.filter(|size| *size <= i64::MAX as u64);
-    Some(size.map(|size| AppendLiteral { size, non_sync }).ok_or(Endless { non_sync }))
+    Some(size.map(|size| AppendLiteral { size, non_sync }).ok_or(LiteralOverflow { non_sync }))
 }
 
 /// The last bytes of a discarded line, kept to detect whether it announces a literal.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Tail {
-    bytes: [u8; Tail::BYTES],
+pub(super) struct LineTail {
+    bytes: [u8; LineTail::BYTES],
     length: usize,
 }
 
-impl Tail {
+impl LineTail {
     /// Enough for `{`, 19 digits, `+}` and CRLF, plus extra digits to detect an overflowing size.
     const BYTES: usize = 32;
 
@@ -48,12 +48,12 @@ impl Tail {
 
     /// Returns the kept bytes without the line ending.
     pub(super) fn line(&self) -> &[u8] {
-        without_end(self.bytes.get(..self.length).unwrap_or_default())
+        strip_line_ending(self.bytes.get(..self.length).unwrap_or_default())
     }
 }
 
 /// Strips CRLF, or the bare LF that some clients send.
-pub(super) fn without_end(line: &[u8]) -> &[u8] {
+pub(super) fn strip_line_ending(line: &[u8]) -> &[u8] {
     let line = line.strip_suffix(b"\n").unwrap_or(line);
     line.strip_suffix(b"\r").unwrap_or(line)
 }
@@ -65,22 +65,25 @@ mod tests {
     #[test]
     fn a_literal_is_announced_at_the_end_of_a_line_only() {
         let literal = |size, non_sync| Some(Ok(AppendLiteral { size, non_sync }));
-        assert_eq!(announced(b"a LOGIN {5}"), literal(5, false));
-        assert_eq!(announced(b"{0+}"), literal(0, true));
-        assert_eq!(announced(b"{9223372036854775808+}"), Some(Err(Endless { non_sync: true })));
+        assert_eq!(trailing_literal(b"a LOGIN {5}"), literal(5, false));
+        assert_eq!(trailing_literal(b"{0+}"), literal(0, true));
+        assert_eq!(
+            trailing_literal(b"{9223372036854775808+}"),
+            Some(Err(LiteralOverflow { non_sync: true }))
+        );
         for line in ["", "}", "{}", "{+}", "5}", "{5", "{5} ", "{-5}", "{5++}", "{a5}", "\"{5}\""] {
-            assert_eq!(announced(line.as_bytes()), None, "{line}");
+            assert_eq!(trailing_literal(line.as_bytes()), None, "{line}");
         }
     }
 
     #[test]
-    fn a_tail_keeps_the_end_however_the_line_comes() {
+    fn the_tail_does_not_depend_on_chunk_size() {
         let line = b"a line that is longer than any tail {9223372036854775807+}\r\n";
         for size in 1..line.len() {
-            let mut tail = Tail::default();
+            let mut tail = LineTail::default();
             line.chunks(size).for_each(|chunk| tail.extend(chunk));
             assert!(tail.line().ends_with(b" {9223372036854775807+}"));
-            assert_eq!(tail.line().len(), Tail::BYTES - 2);
+            assert_eq!(tail.line().len(), LineTail::BYTES - 2);
         }
     }
 }

@@ -25,7 +25,7 @@ pub enum NameEncoding {
 /// Internal names always use [`SEPARATOR`]. If clients see a different separator, the two characters are
 /// swapped, which keeps the mapping one-to-one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Names {
+pub struct MailboxNaming {
     pub encoding: NameEncoding,
     pub separator: char,
     /// Shows all other mailboxes below INBOX, as in "INBOX.Sent". This matches Courier, and Dovecot with
@@ -36,21 +36,21 @@ pub struct Names {
 const INBOX: &str = "INBOX";
 const BELOW_INBOX: &str = "INBOX/";
 
-impl Default for Names {
+impl Default for MailboxNaming {
     fn default() -> Self {
         NameEncoding::default().into()
     }
 }
 
-impl From<NameEncoding> for Names {
+impl From<NameEncoding> for MailboxNaming {
     fn from(encoding: NameEncoding) -> Self {
         Self { encoding, separator: SEPARATOR, below_inbox: false }
     }
 }
 
-impl Names {
+impl MailboxNaming {
     /// Swaps the internal and the client-visible separator. The operation is its own inverse.
-    fn exchange(self, text: String) -> String {
+    fn swap_separators(self, text: String) -> String {
         if self.separator == SEPARATOR {
             return text;
         }
@@ -63,7 +63,7 @@ impl Names {
     }
 
     /// Adds the INBOX prefix if one is configured. The result still uses the internal separator.
-    pub fn shown(self, name: &str) -> Cow<'_, str> {
+    pub fn with_prefix(self, name: &str) -> Cow<'_, str> {
         if self.below_inbox && name != INBOX {
             Cow::Owned(format!("{BELOW_INBOX}{name}"))
         } else {
@@ -73,7 +73,7 @@ impl Names {
 
     /// Removes the INBOX prefix if one is configured. Returns `None` if no mailbox can have this visible
     /// name.
-    fn named(self, shown: &str) -> Option<&str> {
+    fn without_prefix(self, shown: &str) -> Option<&str> {
         if !self.below_inbox || shown.eq_ignore_ascii_case(INBOX) {
             return Some(shown);
         }
@@ -85,9 +85,9 @@ impl Names {
 
     /// Converts a name in a Sieve script to the internal form. The script uses the client-visible separator,
     /// and the INBOX prefix is optional.
-    pub fn written(self, text: &str) -> String {
-        let text = self.exchange(text.to_owned());
-        self.named(&text).unwrap_or(&text).to_owned()
+    pub fn resolve_script_name(self, text: &str) -> String {
+        let text = self.swap_separators(text.to_owned());
+        self.without_prefix(&text).unwrap_or(&text).to_owned()
     }
 }
 
@@ -119,16 +119,16 @@ impl WireMailbox {
 
     /// Decodes and validates the name. One trailing separator is removed, because clients use it to declare
     /// that they will create children (RFC 3501 §6.3.3).
-    pub fn name(&self, names: impl Into<Names>) -> Result<MailboxName, MailboxError> {
+    pub fn name(&self, names: impl Into<MailboxNaming>) -> Result<MailboxName, MailboxError> {
         let names = names.into();
         let text = self.text(names)?;
         let text = text.strip_suffix(SEPARATOR).unwrap_or(&text);
-        Ok(MailboxName::new(names.named(text).ok_or(MailboxError::NotBelowInbox)?)?)
+        Ok(MailboxName::new(names.without_prefix(text).ok_or(MailboxError::NotBelowInbox)?)?)
     }
 
     /// Decodes the text without validating it or removing the INBOX prefix. This is for the LIST reference,
     /// which may be empty and need not be a valid name.
-    pub fn text(&self, names: impl Into<Names>) -> Result<String, MailboxError> {
+    pub fn text(&self, names: impl Into<MailboxNaming>) -> Result<String, MailboxError> {
         decode(&self.0, names.into())
     }
 }
@@ -154,7 +154,7 @@ impl ListPattern {
 
     /// Decodes the pattern, for matching against names that include any INBOX prefix. `*` and `%` never occur
     /// inside a shifted sequence of modified UTF-7.
-    pub fn text(&self, names: impl Into<Names>) -> Result<String, MailboxError> {
+    pub fn text(&self, names: impl Into<MailboxNaming>) -> Result<String, MailboxError> {
         decode(&self.0, names.into())
     }
 }
@@ -165,18 +165,18 @@ impl fmt::Debug for ListPattern {
     }
 }
 
-fn decode(bytes: &[u8], names: Names) -> Result<String, MailboxError> {
+fn decode(bytes: &[u8], names: MailboxNaming) -> Result<String, MailboxError> {
     let text = match names.encoding {
         NameEncoding::ModifiedUtf7 => decode_utf7(bytes).map_err(MailboxError::Utf7),
         NameEncoding::Utf8 => String::from_utf8(bytes.to_vec()).map_err(|_| MailboxError::Utf8),
     };
-    Ok(names.exchange(text?))
+    Ok(names.swap_separators(text?))
 }
 
 /// Converts an internal name to the session's wire form.
-pub fn encode_name(name: &str, names: impl Into<Names>) -> String {
+pub fn encode_name(name: &str, names: impl Into<MailboxNaming>) -> String {
     let names = names.into();
-    let name = names.exchange(names.shown(name).into_owned());
+    let name = names.swap_separators(names.with_prefix(name).into_owned());
     match names.encoding {
         NameEncoding::ModifiedUtf7 => encode_utf7(&name),
         NameEncoding::Utf8 => name,
@@ -188,7 +188,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_wire_name_becomes_a_mailbox_name_or_says_why_not() {
+    fn wire_names_are_decoded_and_validated() {
         let name = |wire: &str| WireMailbox::new(wire).name(NameEncoding::ModifiedUtf7);
         assert_eq!(name("inBox"), Ok(MailboxName::inbox()));
         assert_eq!(name("a/b/").unwrap().as_str(), "a/b");
@@ -203,8 +203,8 @@ mod tests {
     }
 
     #[test]
-    fn below_inbox_every_name_is_still_one() {
-        let names = Names { separator: '.', below_inbox: true, ..Names::default() };
+    fn names_map_one_to_one_with_the_inbox_prefix() {
+        let names = MailboxNaming { separator: '.', below_inbox: true, ..MailboxNaming::default() };
         for (shown, name) in [
             ("INBOX", "INBOX"),
             ("INBOX.Sent", "Sent"),
@@ -214,12 +214,12 @@ mod tests {
         ] {
             assert_eq!(WireMailbox::new(shown).name(names).unwrap().as_str(), name);
             assert_eq!(encode_name(name, names), shown);
-            assert_eq!(names.written(shown), name);
+            assert_eq!(names.resolve_script_name(shown), name);
         }
         assert_eq!(WireMailbox::new("inbox.Sent.").name(names).unwrap().as_str(), "Sent");
         for none in ["Sent", "INBOX.inbox", "INBOXES", "\u{fc}"] {
             assert!(WireMailbox::new(none).name(names).is_err(), "{none}");
         }
-        assert_eq!(names.written("Sent.2026"), "Sent/2026");
+        assert_eq!(names.resolve_script_name("Sent.2026"), "Sent/2026");
     }
 }

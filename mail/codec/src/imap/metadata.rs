@@ -69,16 +69,16 @@ impl Encoder<'_> {
     /// metadata.
     pub fn metadata(&mut self, mailbox: Option<&MailboxName>, value: MetadataValue<'_>) {
         if value.is_first {
-            put(self.text(), "* METADATA ");
+            put(self.buffer(), "* METADATA ");
             match mailbox {
                 Some(name) => self.mailbox(name),
-                None => put(self.text(), "\"\""),
+                None => put(self.buffer(), "\"\""),
             }
-            put(self.text(), " (");
+            put(self.buffer(), " (");
         } else {
-            put(self.text(), " ");
+            put(self.buffer(), " ");
         }
-        let out = self.text();
+        let out = self.buffer();
         put(out, astring(value.entry));
         put(out, " ");
         match value.value {

@@ -24,9 +24,9 @@ pub struct QuotaResource {
 impl Encoder<'_> {
     /// Writes `* QUOTAROOT mailbox root ...` (RFC 9208 §4.2.2).
     pub fn quota_root(&mut self, mailbox: &MailboxName, roots: &[&str]) {
-        put(self.text(), "* QUOTAROOT ");
+        put(self.buffer(), "* QUOTAROOT ");
         self.mailbox(mailbox);
-        let out = self.text();
+        let out = self.buffer();
         for root in roots {
             put(out, " ");
             quoted(out, root.as_bytes());
@@ -36,7 +36,7 @@ impl Encoder<'_> {
 
     /// Writes `* QUOTA root (resource used limit ...)` (RFC 9208 §4.2.1).
     pub fn quota(&mut self, root: &str, resources: &[QuotaResource]) {
-        let out = self.text();
+        let out = self.buffer();
         put(out, "* QUOTA ");
         quoted(out, root.as_bytes());
         put(out, " ");

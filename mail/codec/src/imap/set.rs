@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_set_is_refused() {
+    fn invalid_sets_are_rejected() {
         for bad in
             ["", "0", "1:", ":1", "1,,2", "1,", "1:2:3", "-1", "+1", "4294967296", "a", "1 ", "**", "0:*"]
         {

@@ -7,7 +7,7 @@
 //! - Recursion is as deep as the MIME tree, which the parser limits.
 
 use bytes::BytesMut;
-use message::{Address, Content, Disposition, Envelope, Message, Mime, Param, Part};
+use message::{Address, Content, Disposition, Envelope, Message, Mime, MimePart, Param};
 
 use super::encode::{list, nstring, put, string};
 use super::fetch_encode::FetchWriter;
@@ -22,14 +22,14 @@ pub fn envelope(envelope: &Envelope) -> BytesMut {
 }
 
 /// Encodes the BODY value, which is the structure without extension data.
-pub fn body(root: &Part) -> BytesMut {
+pub fn body(root: &MimePart) -> BytesMut {
     let mut out = BytesMut::new();
     put_part(&mut out, root, false);
     out
 }
 
 /// Encodes the BODYSTRUCTURE value.
-pub fn body_structure(root: &Part) -> BytesMut {
+pub fn body_structure(root: &MimePart) -> BytesMut {
     let mut out = BytesMut::new();
     put_part(&mut out, root, true);
     out
@@ -87,7 +87,7 @@ fn put_addresses(out: &mut BytesMut, addresses: &[Address]) {
     out.extend_from_slice(b")");
 }
 
-fn put_part(out: &mut BytesMut, part: &Part, extended: bool) {
+fn put_part(out: &mut BytesMut, part: &MimePart, extended: bool) {
     put(out, "(");
     match &part.content {
         Content::Multipart(children) => {
@@ -112,7 +112,7 @@ fn put_part(out: &mut BytesMut, part: &Part, extended: bool) {
     put(out, ")");
 }
 
-fn put_multipart(out: &mut BytesMut, part: &Part, children: &[Part], extended: bool) {
+fn put_multipart(out: &mut BytesMut, part: &MimePart, children: &[MimePart], extended: bool) {
     for child in children {
         put_part(out, child, extended);
     }
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn the_envelope_is_that_of_rfc_3501() {
+    fn the_envelope_matches_the_rfc_3501_example() {
         // RFC 3501 §8, the sample session.
         let wire = "Date: Wed, 17 Jul 1996 02:23:25 -0700 (PDT)\nFrom: Terry Gray <gray@cac.washington.edu>\n\
             Subject: IMAP4rev1 WG mtg summary and minutes\nTo: imap@cac.washington.edu\n\
@@ -247,12 +247,12 @@ mod tests {
     }
 
     #[test]
-    fn raw_eight_bit_headers_travel_as_literals() {
+    fn raw_eight_bit_headers_are_sent_as_literals() {
         assert!(envelope_of("Subject: caf\u{e9}\n\n").contains("(NIL {5}\r\ncaf\u{e9} NIL"));
     }
 
     #[test]
-    fn a_plain_text_has_lines() {
+    fn a_text_part_reports_its_line_count() {
         let structure = body_of("Content-Type: text/plain; charset=us-ascii\n\none\ntwo\n");
         let expected =
             "* 1 FETCH (BODY (\"text\" \"plain\" (\"charset\" \"us-ascii\") NIL NIL \"7bit\" 10 2))\r\n";
@@ -277,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn a_multipart_without_parts_still_has_one() {
+    fn a_multipart_without_boundaries_reports_one_part() {
         let structure = body_of("Content-Type: multipart/mixed; boundary=b\n\nnothing\n");
         let expected = "* 1 FETCH (BODY ((\"text\" \"plain\" (\"charset\" \"us-ascii\") NIL NIL \"7bit\" 9 1) \"mixed\"))\r\n";
         assert_eq!(structure, expected);

@@ -46,7 +46,7 @@ pub enum Body {
 
 /// Why a line is not a valid command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Syntax {
+pub enum LmtpSyntaxError {
     #[error("Unknown command")]
     Unknown,
     /// The client sent SMTP's HELO or EHLO (RFC 2033 §4.1).
@@ -62,7 +62,7 @@ pub enum Syntax {
     Parameter,
 }
 
-impl Syntax {
+impl LmtpSyntaxError {
     /// Returns the reply to send to the client.
     pub fn reply(self) -> Reply {
         let (code, enhanced) = match self {
@@ -78,7 +78,7 @@ impl Syntax {
 
 impl Command {
     /// Parses a line, given without its line ending.
-    pub fn parse(line: &[u8]) -> Result<Self, Syntax> {
+    pub fn parse(line: &[u8]) -> Result<Self, LmtpSyntaxError> {
         // MTAs accept addresses in other charsets, and would bounce the message if the line were refused.
         let line = String::from_utf8_lossy(line);
         let line = line.trim_end_matches([' ', '\t']);
@@ -86,7 +86,7 @@ impl Command {
         let rest = rest.trim_start_matches(' ');
         match verb.to_ascii_uppercase().as_str() {
             "LHLO" => lhlo(rest),
-            "HELO" | "EHLO" => Err(Syntax::NotSmtp),
+            "HELO" | "EHLO" => Err(LmtpSyntaxError::NotSmtp),
             "MAIL" => mail(rest),
             "RCPT" => rcpt(rest),
             "BDAT" => bdat(rest),
@@ -97,8 +97,8 @@ impl Command {
             // RFC 5321 §4.1.1.9: the argument of NOOP is ignored.
             "NOOP" => Ok(Self::Noop),
             "VRFY" if !rest.is_empty() => Ok(Self::Vrfy),
-            "VRFY" => Err(Syntax::Arguments),
-            _ => Err(Syntax::Unknown),
+            "VRFY" => Err(LmtpSyntaxError::Arguments),
+            _ => Err(LmtpSyntaxError::Unknown),
         }
     }
 
@@ -134,13 +134,13 @@ impl Mail {
     }
 }
 
-fn bare(command: Command, rest: &str) -> Result<Command, Syntax> {
-    if rest.is_empty() { Ok(command) } else { Err(Syntax::Arguments) }
+fn bare(command: Command, rest: &str) -> Result<Command, LmtpSyntaxError> {
+    if rest.is_empty() { Ok(command) } else { Err(LmtpSyntaxError::Arguments) }
 }
 
-fn lhlo(name: &str) -> Result<Command, Syntax> {
+fn lhlo(name: &str) -> Result<Command, LmtpSyntaxError> {
     let named = !name.is_empty() && name.len() <= 255 && !name.chars().any(|c| c.is_control() || c == ' ');
-    if named { Ok(Command::Lhlo(name.to_owned())) } else { Err(Syntax::Arguments) }
+    if named { Ok(Command::Lhlo(name.to_owned())) } else { Err(LmtpSyntaxError::Arguments) }
 }
 
 /// Strips `FROM:` or `TO:`. Spaces after the colon are tolerated.
@@ -150,9 +150,9 @@ fn after_keyword<'t>(text: &'t str, keyword: &str) -> Option<&'t str> {
 }
 
 /// Splits ` NAME=value NAME` into names and values.
-fn parameters(rest: &str) -> Result<impl Iterator<Item = (String, &str)>, Syntax> {
+fn parameters(rest: &str) -> Result<impl Iterator<Item = (String, &str)>, LmtpSyntaxError> {
     if !rest.is_empty() && !rest.starts_with(' ') {
-        return Err(Syntax::Arguments);
+        return Err(LmtpSyntaxError::Arguments);
     }
     let words = rest.split(' ').filter(|word| !word.is_empty());
     Ok(words.map(|word| {
@@ -161,9 +161,9 @@ fn parameters(rest: &str) -> Result<impl Iterator<Item = (String, &str)>, Syntax
     }))
 }
 
-fn mail(rest: &str) -> Result<Command, Syntax> {
-    let path = after_keyword(rest, "FROM:").ok_or(Syntax::Arguments)?;
-    let (from, rest) = Sender::parse(path).map_err(|BadAddress| Syntax::Sender)?;
+fn mail(rest: &str) -> Result<Command, LmtpSyntaxError> {
+    let path = after_keyword(rest, "FROM:").ok_or(LmtpSyntaxError::Arguments)?;
+    let (from, rest) = Sender::parse(path).map_err(|BadAddress| LmtpSyntaxError::Sender)?;
     let mut mail = Mail { from, size: None, body: None, smtputf8: false };
     for (name, value) in parameters(rest)? {
         match name.as_str() {
@@ -172,45 +172,45 @@ fn mail(rest: &str) -> Result<Command, Syntax> {
             "SMTPUTF8" if value.is_empty() => mail.smtputf8 = true,
             // The submitter's identity and the bounce format concern only the MTA, so ignore them.
             "AUTH" | "RET" | "ENVID" => {}
-            _ => return Err(Syntax::Parameter),
+            _ => return Err(LmtpSyntaxError::Parameter),
         }
     }
     Ok(Command::Mail(mail))
 }
 
-fn body(value: &str) -> Result<Body, Syntax> {
+fn body(value: &str) -> Result<Body, LmtpSyntaxError> {
     match value.to_ascii_uppercase().as_str() {
         "7BIT" => Ok(Body::SevenBit),
         "8BITMIME" => Ok(Body::EightBitMime),
         "BINARYMIME" => Ok(Body::BinaryMime),
-        _ => Err(Syntax::Arguments),
+        _ => Err(LmtpSyntaxError::Arguments),
     }
 }
 
-fn rcpt(rest: &str) -> Result<Command, Syntax> {
-    let path = after_keyword(rest, "TO:").ok_or(Syntax::Arguments)?;
-    let (to, rest) = Address::parse_recipient(path).map_err(|BadAddress| Syntax::Recipient)?;
+fn rcpt(rest: &str) -> Result<Command, LmtpSyntaxError> {
+    let path = after_keyword(rest, "TO:").ok_or(LmtpSyntaxError::Arguments)?;
+    let (to, rest) = Address::parse_recipient(path).map_err(|BadAddress| LmtpSyntaxError::Recipient)?;
     for (name, _) in parameters(rest)? {
         match name.as_str() {
             // The MTA generates delivery status notifications (RFC 3461).
             "NOTIFY" | "ORCPT" => {}
-            _ => return Err(Syntax::Parameter),
+            _ => return Err(LmtpSyntaxError::Parameter),
         }
     }
-    to.map(Command::Rcpt).ok_or(Syntax::Recipient)
+    to.map(Command::Rcpt).ok_or(LmtpSyntaxError::Recipient)
 }
 
-fn digits(text: &str) -> Result<u64, Syntax> {
+fn digits(text: &str) -> Result<u64, LmtpSyntaxError> {
     if text.is_empty() || !text.bytes().all(|byte| byte.is_ascii_digit()) {
-        return Err(Syntax::Arguments);
+        return Err(LmtpSyntaxError::Arguments);
     }
-    text.parse().map_err(|_| Syntax::Arguments)
+    text.parse().map_err(|_| LmtpSyntaxError::Arguments)
 }
 
-fn bdat(rest: &str) -> Result<Command, Syntax> {
+fn bdat(rest: &str) -> Result<Command, LmtpSyntaxError> {
     let (size, last) = match rest.split_once(' ') {
         Some((size, last)) if last.trim_start_matches(' ').eq_ignore_ascii_case("LAST") => (size, true),
-        Some(_) => return Err(Syntax::Arguments),
+        Some(_) => return Err(LmtpSyntaxError::Arguments),
         None => (rest, false),
     };
     Ok(Command::Bdat { size: digits(size)?, last })
@@ -220,12 +220,12 @@ fn bdat(rest: &str) -> Result<Command, Syntax> {
 mod tests {
     use super::*;
 
-    fn parse(line: &str) -> Result<Command, Syntax> {
+    fn parse(line: &str) -> Result<Command, LmtpSyntaxError> {
         Command::parse(line.as_bytes())
     }
 
     #[test]
-    fn commands_are_read_in_any_case() {
+    fn commands_are_case_insensitive() {
         assert_eq!(parse("lhlo mx.example.org"), Ok(Command::Lhlo("mx.example.org".into())));
         assert_eq!(parse("DATA"), Ok(Command::Data));
         assert_eq!(parse("data "), Ok(Command::Data));
@@ -236,22 +236,22 @@ mod tests {
     }
 
     #[test]
-    fn senders_come_with_parameters() {
+    fn mail_parameters_are_parsed() {
         let Ok(Command::Mail(mail)) = parse("MAIL FROM:<a@b> SIZE=12 body=8bitmime SMTPUTF8 RET=HDRS") else {
             panic!()
         };
         assert_eq!((mail.size, mail.body, mail.smtputf8), (Some(12), Some(Body::EightBitMime), true));
         let Ok(Command::Mail(mail)) = parse("mail from: <>") else { panic!() };
         assert_eq!(mail.from, Sender::Null);
-        assert_eq!(parse("MAIL FROM:<a@b>SIZE=1"), Err(Syntax::Sender));
-        assert_eq!(parse("MAIL FROM:<a@b> SIZE=x"), Err(Syntax::Arguments));
-        assert_eq!(parse("MAIL FROM:<a@b> FUTURE=1"), Err(Syntax::Parameter));
-        assert_eq!(parse("MAIL FROM:a@b"), Err(Syntax::Sender));
-        assert_eq!(parse("MAIL"), Err(Syntax::Arguments));
+        assert_eq!(parse("MAIL FROM:<a@b>SIZE=1"), Err(LmtpSyntaxError::Sender));
+        assert_eq!(parse("MAIL FROM:<a@b> SIZE=x"), Err(LmtpSyntaxError::Arguments));
+        assert_eq!(parse("MAIL FROM:<a@b> FUTURE=1"), Err(LmtpSyntaxError::Parameter));
+        assert_eq!(parse("MAIL FROM:a@b"), Err(LmtpSyntaxError::Sender));
+        assert_eq!(parse("MAIL"), Err(LmtpSyntaxError::Arguments));
     }
 
     #[test]
-    fn a_sender_is_accepted_in_any_spelling() {
+    fn malformed_senders_are_accepted() {
         for (path, shown) in [
             (&b"\"\"@example.com"[..], "\"\"@example.com"),
             (b"@example.com", "@example.com"),
@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn a_recipient_is_read_with_or_without_the_quotes_that_it_needs() {
+    fn quoting_of_a_recipient_is_optional() {
         for local in ["ada+x..y", "ada+x:y", "ada+x y", "ada+(x)", "ada+x,y", "ada+"] {
             for path in [format!("{local}@example.org"), format!("\"{local}\"@example.org")] {
                 let Ok(Command::Rcpt(to)) = parse(&format!("RCPT TO:<{path}>")) else { panic!("{path}") };
@@ -288,18 +288,18 @@ mod tests {
     #[test]
     fn recipients_are_never_null() {
         assert!(matches!(parse("RCPT TO:<a@b> NOTIFY=NEVER ORCPT=rfc822;a@b"), Ok(Command::Rcpt(_))));
-        assert_eq!(parse("RCPT TO:<>"), Err(Syntax::Recipient));
-        assert_eq!(parse("RCPT TO:<a@b> X=1"), Err(Syntax::Parameter));
+        assert_eq!(parse("RCPT TO:<>"), Err(LmtpSyntaxError::Recipient));
+        assert_eq!(parse("RCPT TO:<a@b> X=1"), Err(LmtpSyntaxError::Parameter));
     }
 
     #[test]
     fn bad_lines_have_replies() {
-        assert_eq!(parse("EHLO x"), Err(Syntax::NotSmtp));
-        assert_eq!(parse(""), Err(Syntax::Unknown));
-        assert_eq!(parse("BDAT -1"), Err(Syntax::Arguments));
-        assert_eq!(parse("BDAT 99999999999999999999"), Err(Syntax::Arguments));
-        assert_eq!(parse("BDAT 1 FIRST"), Err(Syntax::Arguments));
-        assert_eq!(parse("LHLO"), Err(Syntax::Arguments));
-        assert_eq!(Syntax::NotSmtp.reply().code, 500);
+        assert_eq!(parse("EHLO x"), Err(LmtpSyntaxError::NotSmtp));
+        assert_eq!(parse(""), Err(LmtpSyntaxError::Unknown));
+        assert_eq!(parse("BDAT -1"), Err(LmtpSyntaxError::Arguments));
+        assert_eq!(parse("BDAT 99999999999999999999"), Err(LmtpSyntaxError::Arguments));
+        assert_eq!(parse("BDAT 1 FIRST"), Err(LmtpSyntaxError::Arguments));
+        assert_eq!(parse("LHLO"), Err(LmtpSyntaxError::Arguments));
+        assert_eq!(LmtpSyntaxError::NotSmtp.reply().code, 500);
     }
 }

@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn dots_are_taken_off_and_commands_after_the_end_are_kept() {
+    fn dots_are_unstuffed_and_later_commands_are_kept() {
         assert_eq!(whole("a\r\n..b\r\n.c\r\n.\r\nQUIT\r\n"), ("a\r\n.b\r\nc\r\n".into(), Some(15)));
         assert_eq!(whole(".\r\nRSET"), ("".into(), Some(3)));
         assert_eq!(whole("\r\n.\r\n"), ("\r\n".into(), Some(5)));

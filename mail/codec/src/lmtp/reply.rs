@@ -73,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn texts_cannot_forge_lines() {
+    fn reply_text_cannot_inject_lines() {
         assert_eq!(encoded(&Reply::new(550, Some("5.1.1"), "a\r\n250 b")), "550 5.1.1 a  250 b\r\n");
         assert!(encoded(&Reply::new(550, None, "é".repeat(999))).len() <= 512);
         assert_eq!(encoded(&Reply::new(250, None, "<zoë@example.org>")), "250 <zo?@example.org>\r\n");

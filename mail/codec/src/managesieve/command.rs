@@ -44,7 +44,7 @@ pub struct Authenticate {
 
 /// Why a line is not a valid command. The error never quotes the line, which may contain a password.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Syntax {
+pub enum ManageSieveSyntaxError {
     #[error("Unknown command.")]
     Unknown,
     #[error("Wrong arguments.")]
@@ -57,7 +57,7 @@ pub enum Syntax {
 
 impl Command {
     /// Parses a complete command from a [`Frame`](super::Frame).
-    pub fn parse(command: &[u8]) -> Result<Self, Syntax> {
+    pub fn parse(command: &[u8]) -> Result<Self, ManageSieveSyntaxError> {
         let mut words = Words::new(command);
         let command = match words.verb().as_str() {
             "CAPABILITY" => Self::Capability,
@@ -69,7 +69,10 @@ impl Command {
             "LOGOUT" => Self::Logout,
             "NOOP" => {
                 let tag = words.try_string()?;
-                Self::Noop(tag.map(|tag| String::from_utf8(tag).map_err(|_| Syntax::NotUtf8)).transpose()?)
+                Self::Noop(
+                    tag.map(|tag| String::from_utf8(tag).map_err(|_| ManageSieveSyntaxError::NotUtf8))
+                        .transpose()?,
+                )
             }
             "HAVESPACE" => Self::HaveSpace { name: words.text()?, bytes: words.number()? },
             "PUTSCRIPT" => Self::PutScript { name: words.text()?, text: words.string()? },
@@ -79,7 +82,7 @@ impl Command {
             "GETSCRIPT" => Self::GetScript(words.text()?),
             "DELETESCRIPT" => Self::DeleteScript(words.text()?),
             "RENAMESCRIPT" => Self::RenameScript { from: words.text()?, to: words.text()? },
-            _ => return Err(Syntax::Unknown),
+            _ => return Err(ManageSieveSyntaxError::Unknown),
         };
         words.end()?;
         Ok(command)
@@ -144,7 +147,7 @@ impl Command {
 
 /// Parses the client's response to a SASL challenge. It is one string, and `*` cancels the exchange (RFC 5804
 /// §2.1).
-pub fn parse_response(command: &[u8]) -> Result<Secret, Syntax> {
+pub fn parse_response(command: &[u8]) -> Result<Secret, ManageSieveSyntaxError> {
     let mut words = Words::new(command);
     let response = words.string()?;
     words.end()?;
@@ -157,12 +160,12 @@ mod tests {
 
     use super::*;
 
-    fn parse(text: &str) -> Result<Command, Syntax> {
+    fn parse(text: &str) -> Result<Command, ManageSieveSyntaxError> {
         Command::parse(text.as_bytes())
     }
 
     #[test]
-    fn commands_are_read_as_the_rfc_shows_them() {
+    fn rfc_example_commands_are_parsed() {
         let initial = Some(Secret::from(&b"cXVhbG="[..]));
         for (text, command) in [
             ("CAPABILITY", Command::Capability),
@@ -186,21 +189,21 @@ mod tests {
     }
 
     #[test]
-    fn bad_commands_say_what_is_bad() {
+    fn invalid_commands_report_the_right_error() {
         for (text, why) in [
-            ("", Syntax::Unknown),
-            ("XYZZY", Syntax::Unknown),
-            ("LOGOUT now", Syntax::Arguments),
-            ("GETSCRIPT", Syntax::Arguments),
-            ("GETSCRIPT a", Syntax::Arguments),
-            ("GETSCRIPT \"a", Syntax::Arguments),
-            ("GETSCRIPT \"a\\b\"", Syntax::Arguments),
-            ("GETSCRIPT {9+}\r\na", Syntax::Arguments),
-            ("HAVESPACE \"a\" -1", Syntax::Number),
+            ("", ManageSieveSyntaxError::Unknown),
+            ("XYZZY", ManageSieveSyntaxError::Unknown),
+            ("LOGOUT now", ManageSieveSyntaxError::Arguments),
+            ("GETSCRIPT", ManageSieveSyntaxError::Arguments),
+            ("GETSCRIPT a", ManageSieveSyntaxError::Arguments),
+            ("GETSCRIPT \"a", ManageSieveSyntaxError::Arguments),
+            ("GETSCRIPT \"a\\b\"", ManageSieveSyntaxError::Arguments),
+            ("GETSCRIPT {9+}\r\na", ManageSieveSyntaxError::Arguments),
+            ("HAVESPACE \"a\" -1", ManageSieveSyntaxError::Number),
         ] {
             assert_eq!(parse(text), Err(why), "{text}");
         }
-        assert_eq!(Command::parse(b"GETSCRIPT \"\xff\""), Err(Syntax::NotUtf8));
+        assert_eq!(Command::parse(b"GETSCRIPT \"\xff\""), Err(ManageSieveSyntaxError::NotUtf8));
     }
 
     #[test]
@@ -228,7 +231,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_command_that_is_written_is_read_as_itself(command in command()) {
+        fn every_command_round_trips(command in command()) {
             let mut framer = super::super::Framer::new(super::super::Limits::BEFORE_LOGIN);
             framer.push(&command.encode());
             let Some(super::super::Frame::Command(read)) = framer.next_frame() else { panic!("no command") };

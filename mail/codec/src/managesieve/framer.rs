@@ -121,7 +121,7 @@ impl Framer {
             if text.len() > self.limits.line_bytes_max {
                 return Some(self.end());
             }
-            match announced(text) {
+            match trailing_literal(text) {
                 Some(literal) => {
                     self.take(&line);
                     self.expect(literal);
@@ -186,7 +186,7 @@ impl Framer {
 
 /// Returns the size from a trailing `{12+}`. Old clients omit the `+` but still do not wait for a
 /// continuation.
-fn announced(line: &[u8]) -> Option<u64> {
+fn trailing_literal(line: &[u8]) -> Option<u64> {
     let inner = line.strip_suffix(b"}")?;
     let inner = inner.strip_suffix(b"+").unwrap_or(inner);
     let open = inner.iter().rposition(|byte| !byte.is_ascii_digit())?;
@@ -224,20 +224,20 @@ mod tests {
     }
 
     #[test]
-    fn literals_belong_to_their_command_whatever_they_hold() {
+    fn literal_data_is_never_read_as_a_command() {
         let text = "NOOP\r\nPUT \"a\" {8+}\r\nLOGOUT\r\n\r\nNOOP\r\n";
         assert_eq!(frames(text), [command("NOOP"), command("PUT \"a\" {8+}\r\nLOGOUT\r\n"), command("NOOP")]);
         assert_eq!(frames("A {0+}\r\n\r\nB\n"), [command("A {0+}\r\n"), command("B")]);
     }
 
     #[test]
-    fn a_command_that_is_too_big_is_thrown_away_to_its_end() {
+    fn an_oversized_command_is_discarded_entirely() {
         let script = "x\r\n".repeat(20);
         assert_eq!(frames(&format!("PUT {{60+}}\r\n{script}\r\nNOOP\r\n")), [Frame::TooBig, command("NOOP")]);
     }
 
     #[test]
-    fn more_than_is_read_ends_the_connection() {
+    fn exceeding_the_read_limits_ends_the_connection() {
         for text in ["PUT {101+}\r\nx\r\n", "PUT {99999999999999999999+}\r\nx\r\n", &"x".repeat(40)] {
             assert_eq!(frames(text), [Frame::Endless], "{text}");
         }

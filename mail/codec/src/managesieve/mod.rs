@@ -8,6 +8,6 @@ mod framer;
 mod response;
 mod words;
 
-pub use command::{Authenticate, Command, Syntax, parse_response};
+pub use command::{Authenticate, Command, ManageSieveSyntaxError, parse_response};
 pub use framer::{Frame, Framer, Limits};
 pub use response::{Code, Status, bare_string, capability, challenge, script_line};

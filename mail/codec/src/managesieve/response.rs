@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_are_written_as_the_rfc_shows_them() {
+    fn responses_match_the_rfc_examples() {
         let status = |status: Status, code: Option<Code>, text: &str| {
             written(|out| status.encode(code.as_ref(), text, out))
         };

@@ -40,7 +40,7 @@ pub struct Auth {
 
 /// Why a line is not a valid command. The error text is sent to the client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Syntax {
+pub enum Pop3SyntaxError {
     #[error("Unknown command.")]
     Unknown,
     #[error("Missing or unexpected argument.")]
@@ -53,13 +53,15 @@ pub enum Syntax {
 
 impl Command {
     /// Parses a line, given without its line ending.
-    pub fn parse(line: &[u8]) -> Result<Self, Syntax> {
+    pub fn parse(line: &[u8]) -> Result<Self, Pop3SyntaxError> {
         let end = line.iter().position(|&byte| byte == b' ').unwrap_or(line.len());
         let (verb, rest) = line.split_at_checked(end).unwrap_or((line, b""));
         let arguments = rest.strip_prefix(b" ");
         match verb.to_ascii_uppercase().as_slice() {
             // The password is everything after the first space (RFC 1939 §7).
-            b"PASS" => arguments.map(|password| Self::Pass(Secret::from(password))).ok_or(Syntax::Arguments),
+            b"PASS" => {
+                arguments.map(|password| Self::Pass(Secret::from(password))).ok_or(Pop3SyntaxError::Arguments)
+            }
             b"USER" => user(arguments.unwrap_or_default()),
             b"STAT" => bare(Self::Stat, rest),
             b"NOOP" => bare(Self::Noop, rest),
@@ -73,7 +75,7 @@ impl Command {
             b"DELE" => number(rest.trim_ascii()).map(Self::Dele),
             b"TOP" => top(rest),
             b"AUTH" => auth(rest),
-            _ => Err(Syntax::Unknown),
+            _ => Err(Pop3SyntaxError::Unknown),
         }
     }
 
@@ -112,61 +114,61 @@ fn words(text: &[u8]) -> impl Iterator<Item = &[u8]> {
 }
 
 /// Accepts a command that takes no arguments. Trailing white space is tolerated.
-fn bare(command: Command, rest: &[u8]) -> Result<Command, Syntax> {
-    if rest.trim_ascii().is_empty() { Ok(command) } else { Err(Syntax::Arguments) }
+fn bare(command: Command, rest: &[u8]) -> Result<Command, Pop3SyntaxError> {
+    if rest.trim_ascii().is_empty() { Ok(command) } else { Err(Pop3SyntaxError::Arguments) }
 }
 
-fn user(name: &[u8]) -> Result<Command, Syntax> {
-    let name = std::str::from_utf8(name.trim_ascii()).map_err(|_| Syntax::NotUtf8)?;
+fn user(name: &[u8]) -> Result<Command, Pop3SyntaxError> {
+    let name = std::str::from_utf8(name.trim_ascii()).map_err(|_| Pop3SyntaxError::NotUtf8)?;
     if name.is_empty() || name.chars().any(char::is_control) {
-        return Err(Syntax::Arguments);
+        return Err(Pop3SyntaxError::Arguments);
     }
     Ok(Command::User(name.to_owned()))
 }
 
-fn digits<T: std::str::FromStr>(word: &[u8]) -> Result<T, Syntax> {
+fn digits<T: std::str::FromStr>(word: &[u8]) -> Result<T, Pop3SyntaxError> {
     // Check the digits first, because `parse` accepts a leading plus sign.
-    let text = std::str::from_utf8(word).map_err(|_| Syntax::Number)?;
+    let text = std::str::from_utf8(word).map_err(|_| Pop3SyntaxError::Number)?;
     if !text.bytes().all(|byte| byte.is_ascii_digit()) {
-        return Err(Syntax::Number);
+        return Err(Pop3SyntaxError::Number);
     }
-    text.parse().map_err(|_| Syntax::Number)
+    text.parse().map_err(|_| Pop3SyntaxError::Number)
 }
 
 /// Messages are numbered from 1.
-fn number(word: &[u8]) -> Result<u32, Syntax> {
+fn number(word: &[u8]) -> Result<u32, Pop3SyntaxError> {
     if word.is_empty() {
-        return Err(Syntax::Arguments);
+        return Err(Pop3SyntaxError::Arguments);
     }
-    digits(word).and_then(|number| if number == 0 { Err(Syntax::Number) } else { Ok(number) })
+    digits(word).and_then(|number| if number == 0 { Err(Pop3SyntaxError::Number) } else { Ok(number) })
 }
 
-fn optional_number(rest: &[u8]) -> Result<Option<u32>, Syntax> {
+fn optional_number(rest: &[u8]) -> Result<Option<u32>, Pop3SyntaxError> {
     let word = rest.trim_ascii();
     if word.is_empty() { Ok(None) } else { number(word).map(Some) }
 }
 
-fn top(rest: &[u8]) -> Result<Command, Syntax> {
+fn top(rest: &[u8]) -> Result<Command, Pop3SyntaxError> {
     let mut words = words(rest);
-    let message = number(words.next().ok_or(Syntax::Arguments)?)?;
-    let lines = digits(words.next().ok_or(Syntax::Arguments)?)?;
+    let message = number(words.next().ok_or(Pop3SyntaxError::Arguments)?)?;
+    let lines = digits(words.next().ok_or(Pop3SyntaxError::Arguments)?)?;
     if words.next().is_some() {
-        return Err(Syntax::Arguments);
+        return Err(Pop3SyntaxError::Arguments);
     }
     Ok(Command::Top { message, lines })
 }
 
-fn auth(rest: &[u8]) -> Result<Command, Syntax> {
+fn auth(rest: &[u8]) -> Result<Command, Pop3SyntaxError> {
     let mut words = words(rest);
     let Some(mechanism) = words.next() else { return Ok(Command::Auth(None)) };
     let named = |byte: &u8| byte.is_ascii_alphanumeric() || *byte == b'-' || *byte == b'_';
     if mechanism.len() > 20 || !mechanism.iter().all(named) {
-        return Err(Syntax::Arguments);
+        return Err(Pop3SyntaxError::Arguments);
     }
     let mechanism = String::from_utf8_lossy(mechanism).to_ascii_uppercase();
     let initial = words.next().map(Secret::from);
     if words.next().is_some() {
-        return Err(Syntax::Arguments);
+        return Err(Pop3SyntaxError::Arguments);
     }
     Ok(Command::Auth(Some(Auth { mechanism, initial })))
 }
@@ -175,12 +177,12 @@ fn auth(rest: &[u8]) -> Result<Command, Syntax> {
 mod tests {
     use super::*;
 
-    fn parse(line: &str) -> Result<Command, Syntax> {
+    fn parse(line: &str) -> Result<Command, Pop3SyntaxError> {
         Command::parse(line.as_bytes())
     }
 
     #[test]
-    fn verbs_are_read_in_any_case() {
+    fn verbs_are_case_insensitive() {
         assert_eq!(parse("stat"), Ok(Command::Stat));
         assert_eq!(parse("QUIT "), Ok(Command::Quit));
         assert_eq!(parse("List"), Ok(Command::List(None)));
@@ -202,22 +204,22 @@ mod tests {
         assert_eq!(parse("AUTH"), Ok(Command::Auth(None)));
         let auth = Auth { mechanism: "PLAIN".into(), initial: Some(Secret::from(&b"AGEAYg=="[..])) };
         assert_eq!(parse("auth plain AGEAYg=="), Ok(Command::Auth(Some(auth))));
-        assert_eq!(parse("AUTH PL*IN"), Err(Syntax::Arguments));
-        assert_eq!(parse("AUTH PLAIN a b"), Err(Syntax::Arguments));
+        assert_eq!(parse("AUTH PL*IN"), Err(Pop3SyntaxError::Arguments));
+        assert_eq!(parse("AUTH PLAIN a b"), Err(Pop3SyntaxError::Arguments));
     }
 
     #[test]
-    fn bad_lines_say_what_is_bad() {
-        assert_eq!(parse(""), Err(Syntax::Unknown));
-        assert_eq!(parse("XYZZY"), Err(Syntax::Unknown));
-        assert_eq!(parse("STAT 1"), Err(Syntax::Arguments));
-        assert_eq!(parse("RETR"), Err(Syntax::Arguments));
-        assert_eq!(parse("RETR 0"), Err(Syntax::Number));
-        assert_eq!(parse("RETR +1"), Err(Syntax::Number));
-        assert_eq!(parse("RETR 4294967296"), Err(Syntax::Number));
-        assert_eq!(parse("TOP 1"), Err(Syntax::Arguments));
-        assert_eq!(parse("TOP 1 -1"), Err(Syntax::Number));
-        assert_eq!(Command::parse(b"USER \xff"), Err(Syntax::NotUtf8));
-        assert_eq!(Command::parse(b"USER a\0b"), Err(Syntax::Arguments));
+    fn invalid_lines_report_the_right_error() {
+        assert_eq!(parse(""), Err(Pop3SyntaxError::Unknown));
+        assert_eq!(parse("XYZZY"), Err(Pop3SyntaxError::Unknown));
+        assert_eq!(parse("STAT 1"), Err(Pop3SyntaxError::Arguments));
+        assert_eq!(parse("RETR"), Err(Pop3SyntaxError::Arguments));
+        assert_eq!(parse("RETR 0"), Err(Pop3SyntaxError::Number));
+        assert_eq!(parse("RETR +1"), Err(Pop3SyntaxError::Number));
+        assert_eq!(parse("RETR 4294967296"), Err(Pop3SyntaxError::Number));
+        assert_eq!(parse("TOP 1"), Err(Pop3SyntaxError::Arguments));
+        assert_eq!(parse("TOP 1 -1"), Err(Pop3SyntaxError::Number));
+        assert_eq!(Command::parse(b"USER \xff"), Err(Pop3SyntaxError::NotUtf8));
+        assert_eq!(Command::parse(b"USER a\0b"), Err(Pop3SyntaxError::Arguments));
     }
 }

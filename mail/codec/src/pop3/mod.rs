@@ -5,7 +5,7 @@ mod response;
 mod secret;
 mod text;
 
-pub use command::{Auth, COMMAND_BYTES_MAX, Command, Syntax};
+pub use command::{Auth, COMMAND_BYTES_MAX, Command, Pop3SyntaxError};
 pub use response::{Code, Status, continuation};
 pub use secret::Secret;
 pub use text::{DotStuffer, Top};

@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn top_shows_the_header_and_so_many_lines() {
+    fn top_returns_the_header_and_the_requested_lines() {
         let mail = b"A: b\r\n c\r\n\r\n1\r\n\r\n3\r\n";
         assert_eq!(Top::new(0).cut(mail), b"A: b\r\n c\r\n\r\n");
         assert_eq!(Top::new(2).cut(mail), b"A: b\r\n c\r\n\r\n1\r\n\r\n");

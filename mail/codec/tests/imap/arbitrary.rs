@@ -14,7 +14,7 @@ use codec::imap::set::Bound;
 use codec::imap::{
     FetchItem, ListPattern, Partial, SearchKey, Section, SectionText, SequenceSet, WireMailbox,
 };
-use model::rights::{Change, Right, Rights};
+use model::rights::{Right, Rights, RightsUpdate};
 use model::{Flag, Keyword, SpecialUse, SystemFlag, UidValidity};
 use proptest::collection::vec;
 use proptest::option;
@@ -288,7 +288,7 @@ fn identifier() -> impl Strategy<Value = String> {
 }
 
 fn set_acl() -> impl Strategy<Value = SetAcl> {
-    let change = select(vec![Change::Replace, Change::Add, Change::Remove]);
+    let change = select(vec![RightsUpdate::Replace, RightsUpdate::Add, RightsUpdate::Remove]);
     let rights = subsequence(Right::ALL.to_vec(), 0..=11).prop_map(|rights| Rights::of(&rights));
     (mailbox(), identifier(), change, rights).prop_map(|(mailbox, identifier, change, rights)| SetAcl {
         mailbox,

@@ -8,7 +8,7 @@ use codec::imap::date::{Date, DateTime};
 use codec::imap::metadata::Depth;
 use codec::imap::quota::SetQuota;
 use codec::imap::{FetchItem, Partial, SearchKey, Section, SectionText, SequenceSet};
-use model::rights::Change;
+use model::rights::RightsUpdate;
 use model::{Flag, Keyword, SpecialUse, SystemFlag, UidValidity};
 
 use crate::read;
@@ -144,14 +144,14 @@ const MALFORMED_EXTENSIONS: &[&str] = &[
 ];
 
 #[test]
-fn what_is_no_command_is_refused() {
+fn malformed_commands_are_rejected() {
     for row in MALFORMED.iter().chain(MALFORMED_EXTENSIONS) {
         assert!(read(row).is_err(), "{row:?} was read as {:?}", read(row));
     }
 }
 
 #[test]
-fn sloppy_commands_that_dovecot_answers_mean_the_same_as_strict_ones() {
+fn sloppy_commands_that_dovecot_accepts_parse_like_strict_ones() {
     for (sloppy, strict) in [
         ("CHECK  ", "CHECK"),
         ("SELECT  Work ", "SELECT Work"),
@@ -307,7 +307,7 @@ fn list_reads_its_extensions() {
 }
 
 #[test]
-fn metadata_is_asked_for_with_options_on_either_side_of_the_mailbox() {
+fn getmetadata_accepts_options_before_or_after_the_mailbox() {
     let get = |text| match body(text) {
         Body::GetMetadata(get) => get,
         other => panic!("{other:?}"),
@@ -334,7 +334,7 @@ fn metadata_is_asked_for_with_options_on_either_side_of_the_mailbox() {
 }
 
 #[test]
-fn metadata_is_set_to_any_octets_or_to_nothing() {
+fn setmetadata_accepts_binary_values_and_nil() {
     let Body::SetMetadata(set) =
         body("a SETMETADATA INBOX (/private/comment ~{3+}\r\na\0b /shared/comment NIL)")
     else {
@@ -345,13 +345,13 @@ fn metadata_is_set_to_any_octets_or_to_nothing() {
 }
 
 #[test]
-fn rights_are_replaced_added_and_taken_away() {
+fn setacl_replaces_adds_and_removes_rights() {
     // RFC 4314 §2.1.1 and §3.1.
     for (text, change, rights) in [
-        ("A001 Setacl INBOX/Drafts David lrswida", Change::Replace, "lrswitea"),
-        ("a SETACL INBOX -bob +c", Change::Add, "kx"),
-        ("a SETACL INBOX \"$my staff\" {3+}\r\n-rd", Change::Remove, "rte"),
-        ("a SETACL INBOX bob \"\"", Change::Replace, ""),
+        ("A001 Setacl INBOX/Drafts David lrswida", RightsUpdate::Replace, "lrswitea"),
+        ("a SETACL INBOX -bob +c", RightsUpdate::Add, "kx"),
+        ("a SETACL INBOX \"$my staff\" {3+}\r\n-rd", RightsUpdate::Remove, "rte"),
+        ("a SETACL INBOX bob \"\"", RightsUpdate::Replace, ""),
     ] {
         let Body::SetAcl(set) = body(text) else { panic!("{text}") };
         assert_eq!((set.change, set.rights.to_string().as_str()), (change, rights), "{text}");
@@ -433,7 +433,7 @@ fn search_reads_the_examples() {
 }
 
 #[test]
-fn sort_and_thread_search_too() {
+fn sort_and_thread_accept_search_keys() {
     let Body::Sort(sort) = body("a UID SORT (REVERSE Date subject) utf-8 UNSEEN FROM x") else {
         panic!("no SORT")
     };
@@ -485,7 +485,7 @@ fn a_long_chain_of_or_is_one_key() {
 }
 
 #[test]
-fn deep_nesting_is_refused_and_not_followed() {
+fn deep_nesting_is_rejected_without_recursion() {
     for text in [
         "NOT (NEW ".repeat(5000) + "ALL" + &")".repeat(5000),
         "OR NEW NOT ".repeat(5000) + "ALL",
@@ -557,7 +557,7 @@ fn fetch_and_store_read_their_modifiers() {
 }
 
 #[test]
-fn small_commands_are_read_in_any_case() {
+fn simple_commands_are_case_insensitive() {
     for (text, expected) in [
         ("a capability", Body::Capability),
         ("a Noop", Body::Noop),

@@ -2,7 +2,7 @@
 
 use codec::imap::command::{AppendLiteral, AppendMessage, BadCommand, BadKind, Body};
 use codec::imap::framer::LineTooLong;
-use codec::imap::{Decision, Frame, Framer, Limits};
+use codec::imap::{AppendDecision, Frame, Framer, Limits};
 
 fn framer(text: &[u8]) -> Framer {
     let mut framer = Framer::new(Limits::AFTER_LOGIN);
@@ -53,7 +53,7 @@ fn an_idle_framer_holds_no_memory() {
 }
 
 #[test]
-fn a_synchronising_literal_is_asked_for_once_the_command_is_right_so_far() {
+fn a_continuation_is_requested_only_for_a_valid_prefix() {
     let mut framer = framer(b"a LOGIN {4}\r\n");
     assert_eq!(framer.next_frame(), Some(Frame::NeedContinuation));
     assert_eq!(framer.next_frame(), None);
@@ -79,7 +79,7 @@ fn the_session_may_refuse_a_literal() {
 }
 
 #[test]
-fn a_refused_non_synchronising_literal_is_thrown_away_unread() {
+fn a_refused_non_synchronising_literal_is_discarded() {
     // RFC 7888 §4. The literal's data looks like commands, and a second literal follows it.
     let mut framer = framer(b"a FOO {15+}\r\nx LOGOUT\r\nx {9} {8+}\r\nx NOOP\r\n rest\r\nb NOOP\r\n");
     assert_eq!(tag(&bad(&mut framer)), Some("a"));
@@ -102,7 +102,7 @@ fn a_literal_beyond_the_limit_is_too_big() {
 }
 
 #[test]
-fn literals_that_are_never_read_to_the_end_end_the_connection() {
+fn a_literal_too_large_to_discard_ends_the_connection() {
     for text in [&b"a LOGIN {999999999999+}\r\nx"[..], b"a LOGIN {99999999999999999999999+}\r\nx"] {
         let mut framer = framer(text);
         let Some(Frame::Fatal(bad)) = framer.next_frame() else { panic!() };
@@ -173,7 +173,7 @@ fn an_appended_message_passes_through_in_chunks() {
     assert!(matches!(command.body, Body::Append(_)));
     framer.push(b"01234");
     assert_eq!(framer.next_frame(), None, "nothing comes before the decision");
-    framer.decide(Decision::Accept);
+    framer.decide(AppendDecision::Accept);
     assert_eq!(framer.next_frame(), Some(Frame::LiteralChunk(b"01234"[..].into())));
     assert_eq!((framer.next_frame(), framer.held_bytes()), (None, 0));
     framer.push(b"\r\n789\r");
@@ -185,10 +185,10 @@ fn an_appended_message_passes_through_in_chunks() {
 }
 
 #[test]
-fn an_empty_message_is_a_message() {
+fn an_empty_append_literal_is_accepted() {
     let mut framer = framer(b"a APPEND {5+}\r\nINBOX {0+}\r\n\r\n");
     assert!(matches!(framer.next_frame(), Some(Frame::AppendStart(_))));
-    framer.decide(Decision::Accept);
+    framer.decide(AppendDecision::Accept);
     assert_eq!(framer.next_frame(), Some(Frame::LiteralEnd(Ok(()))));
 }
 
@@ -196,17 +196,17 @@ fn an_empty_message_is_a_message() {
 fn a_refused_message_leaves_no_trace() {
     let mut framer = framer(b"a APPEND x {10}\r\nb APPEND x {12+}\r\nc LOGOUT\r\nxx\r\nd NOOP\r\n");
     assert!(matches!(framer.next_frame(), Some(Frame::AppendStart(_))));
-    framer.decide(Decision::Refuse);
+    framer.decide(AppendDecision::Refuse);
     assert!(matches!(framer.next_frame(), Some(Frame::AppendStart(_))));
-    framer.decide(Decision::Refuse);
+    framer.decide(AppendDecision::Refuse);
     assert_eq!(body(&mut framer), Body::Noop);
 }
 
 #[test]
-fn an_abandoned_message_is_read_to_its_end_in_silence() {
+fn an_abandoned_message_is_discarded_without_frames() {
     let mut framer = framer(b"a APPEND x {10+}\r\n01234");
     assert!(matches!(framer.next_frame(), Some(Frame::AppendStart(_))));
-    framer.decide(Decision::Accept);
+    framer.decide(AppendDecision::Accept);
     assert!(matches!(framer.next_frame(), Some(Frame::LiteralChunk(_))));
     framer.abandon_message();
     framer.push(b"56789\r\nb NOOP\r\n");
@@ -214,7 +214,7 @@ fn an_abandoned_message_is_read_to_its_end_in_silence() {
 }
 
 #[test]
-fn a_message_that_is_too_large_is_refused_before_the_session_hears_of_it() {
+fn an_oversized_message_is_refused_by_the_framer() {
     let mut framer = framer(b"a APPEND INBOX {67108865}\r\nb APPEND INBOX {67108865+}\r\n");
     for expected in ["a", "b"] {
         let refused = bad(&mut framer);
@@ -226,11 +226,11 @@ fn a_message_that_is_too_large_is_refused_before_the_session_hears_of_it() {
 }
 
 #[test]
-fn a_message_with_something_after_it_is_not_complete() {
+fn trailing_text_after_a_message_fails_the_append() {
     for after in ["x {3+}\r\nxyz", " x {3+}\r\nxyz {4+}\r\nwxyz", " (\\Seen {3}", " {3+} ", " x", " {3}x"] {
         let mut framer = framer(format!("a APPEND x {{3+}}\r\nabc{after}\r\nb NOOP\r\n").as_bytes());
         assert!(matches!(framer.next_frame(), Some(Frame::AppendStart(_))));
-        framer.decide(Decision::Accept);
+        framer.decide(AppendDecision::Accept);
         assert!(matches!(framer.next_frame(), Some(Frame::LiteralChunk(_))));
         let end = framer.next_frame();
         assert!(matches!(&end, Some(Frame::LiteralEnd(Err(bad))) if bad.kind == BadKind::Syntax), "{end:?}");
@@ -241,16 +241,16 @@ fn a_message_with_something_after_it_is_not_complete() {
 /// Accepts the next message of a MULTIAPPEND and returns its arguments.
 fn further(framer: &mut Framer) -> AppendMessage {
     let Some(Frame::AppendNext(message)) = framer.next_frame() else { panic!() };
-    framer.decide(Decision::Accept);
+    framer.decide(AppendDecision::Accept);
     message
 }
 
 #[test]
-fn an_append_brings_several_messages() {
+fn multiappend_yields_each_message() {
     // RFC 3502.
     let mut framer = framer(b"a APPEND x (\\Seen) {3}\r\n");
     assert!(matches!(framer.next_frame(), Some(Frame::AppendStart(_))));
-    framer.decide(Decision::Accept);
+    framer.decide(AppendDecision::Accept);
     framer.push(b"abc (\\Draft $Work) \" 7-Feb-1994 21:52:25 -0800\" {2}\r\n");
     assert_eq!(framer.next_frame(), Some(Frame::LiteralChunk(b"abc"[..].into())));
     let second = further(&mut framer);
@@ -269,16 +269,16 @@ fn a_refused_further_message_leaves_no_trace() {
     for rest in ["{3}\r\n", "{3+}\r\nxyz\r\n", "{3+}\r\nxyz (\\Seen) {8+}\r\nc LOGOUT {5}\r\n"] {
         let mut framer = framer(format!("a APPEND x {{1+}}\r\na {rest}b NOOP\r\n").as_bytes());
         assert!(matches!(framer.next_frame(), Some(Frame::AppendStart(_))));
-        framer.decide(Decision::Accept);
+        framer.decide(AppendDecision::Accept);
         assert!(matches!(framer.next_frame(), Some(Frame::LiteralChunk(_))));
         assert!(matches!(framer.next_frame(), Some(Frame::AppendNext(_))));
-        framer.decide(Decision::Refuse);
+        framer.decide(AppendDecision::Refuse);
         assert_eq!(body(&mut framer), Body::Noop, "{rest}");
     }
 }
 
 #[test]
-fn a_further_message_that_is_too_large_makes_the_append_wrong() {
+fn an_oversized_later_message_fails_the_append() {
     let limits = Limits { append_bytes_max: 5, swallow_bytes_max: 50, ..Limits::AFTER_LOGIN };
     for (rest, kind) in [
         ("{6}\r\n", BadKind::MessageTooBig),
@@ -288,7 +288,7 @@ fn a_further_message_that_is_too_large_makes_the_append_wrong() {
         let mut framer = Framer::new(limits);
         framer.push(format!("a APPEND x {{1+}}\r\na {rest}b NOOP\r\n").as_bytes());
         assert!(matches!(framer.next_frame(), Some(Frame::AppendStart(_))));
-        framer.decide(Decision::Accept);
+        framer.decide(AppendDecision::Accept);
         assert!(matches!(framer.next_frame(), Some(Frame::LiteralChunk(_))));
         let end = framer.next_frame();
         assert!(matches!(&end, Some(Frame::LiteralEnd(Err(bad))) if bad.kind == kind), "{rest}: {end:?}");
@@ -297,7 +297,7 @@ fn a_further_message_that_is_too_large_makes_the_append_wrong() {
 }
 
 #[test]
-fn what_is_said_of_all_messages_together_is_bounded() {
+fn the_total_size_of_multiappend_arguments_is_limited() {
     let limits = Limits { line_bytes_max: 100, command_bytes_max: 200, ..Limits::AFTER_LOGIN };
     let mut framer = Framer::new(limits);
     framer.push(b"a APPEND x {1+}\r\na");
@@ -308,7 +308,7 @@ fn what_is_said_of_all_messages_together_is_bounded() {
     let mut messages = 0;
     let end = loop {
         match framer.next_frame() {
-            Some(Frame::AppendStart(_) | Frame::AppendNext(_)) => framer.decide(Decision::Accept),
+            Some(Frame::AppendStart(_) | Frame::AppendNext(_)) => framer.decide(AppendDecision::Accept),
             Some(Frame::LiteralChunk(_)) => messages += 1,
             end => break end,
         }
@@ -319,7 +319,7 @@ fn what_is_said_of_all_messages_together_is_bounded() {
 }
 
 #[test]
-fn an_expected_line_is_given_as_it_is() {
+fn an_expected_line_is_returned_unparsed() {
     let mut framer = framer(b"a IDLE\r\nDONE\r\nb AUTHENTICATE PLAIN\r\nAGEAYg==\r\n");
     assert_eq!(body(&mut framer), Body::Idle);
     framer.expect_line();
@@ -335,7 +335,7 @@ fn an_expected_line_is_given_as_it_is() {
 }
 
 #[test]
-fn what_came_in_plain_text_after_starttls_is_discarded() {
+fn plaintext_after_starttls_is_discarded() {
     // CVE-2011-0411.
     let mut framer = framer(b"a STARTTLS\r\nb LOGIN eve x\r\nc NO");
     assert_eq!(body(&mut framer), Body::StartTls);
@@ -355,13 +355,13 @@ fn a_bad_line_has_its_tag_where_one_can_be_read() {
 }
 
 #[test]
-fn create_with_an_unknown_special_use_is_no_syntax_error() {
+fn create_with_an_unknown_special_use_gets_useattr() {
     let mut framer = framer(b"a CREATE x (USE (\\Foo))\r\n");
     assert_eq!(bad(&mut framer).kind, BadKind::UseAttr);
 }
 
 #[test]
-fn a_command_too_long_is_refused_alike_however_it_comes() {
+fn an_overlong_command_is_refused_for_any_chunk_size() {
     let limits = Limits { line_bytes_max: 60, command_bytes_max: 50, ..Limits::BEFORE_LOGIN };
     let text =
         [b"a LOGIN {3+}\r\nabc ".as_slice(), &[b'x'; 90], b"\r\n", &[b'y'; 70], b" NOOP\r\nb NOOP\r\n"]

@@ -47,7 +47,7 @@ fn merge_in_key(key: &mut SearchKey) {
 }
 
 /// The oracle rejects search keys nested deeper than this. The round-trip tests cover those.
-const JUDGED_DEPTH_MAX: usize = 8;
+const ORACLE_DEPTH_MAX: usize = 8;
 
 /// Returns an upper bound on the depth of the encoded key, counting each OR and each pair of parentheses.
 fn depth(key: &SearchKey) -> usize {
@@ -74,11 +74,11 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(1500))]
 
     #[test]
-    fn the_judge_reads_what_we_write_and_we_agree_on_its_meaning(command in command(rfc3501_body())) {
+    fn commands_round_trip_through_the_oracle(command in command(rfc3501_body())) {
         let mut text = BytesMut::new();
         encode_command(&command, &mut text);
         let theirs = rewritten(&text);
-        let is_too_deep = matches!(&command.body, Body::Search(search) if depth(&search.key) > JUDGED_DEPTH_MAX);
+        let is_too_deep = matches!(&command.body, Body::Search(search) if depth(&search.key) > ORACLE_DEPTH_MAX);
         prop_assume!(theirs.is_some() || !is_too_deep);
         prop_assert!(theirs.is_some(), "refused: {}", text.escape_ascii());
         let theirs = String::from_utf8_lossy(&theirs.unwrap()).into_owned();
@@ -90,7 +90,7 @@ proptest! {
 }
 
 #[test]
-fn the_judge_refuses_what_we_refuse() {
+fn the_oracle_also_rejects_malformed_commands() {
     let read: Vec<_> = crate::commands::MALFORMED
         .iter()
         .filter(|row| rewritten(format!("{row}\r\n").as_bytes()).is_some())

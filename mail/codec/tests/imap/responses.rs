@@ -85,7 +85,7 @@ fn status_responses_carry_their_codes() {
 }
 
 #[test]
-fn text_for_humans_can_break_nothing() {
+fn response_text_cannot_inject_lines_or_codes() {
     let line = written(|out| out.tagged(&tag(), Status::No, None, "no\r\n* OK caf\u{e9}"));
     assert_eq!(line, "a1 NO no??* OK caf?\r\n");
     assert_eq!(written(|out| out.untagged(Status::Ok, None, "[ALERT] x")), "* OK .[ALERT] x\r\n");
@@ -194,7 +194,7 @@ fn metadata_is_written_value_by_value() {
 }
 
 #[test]
-fn rights_are_written_with_those_that_old_clients_know() {
+fn rights_include_the_rfc_2086_aliases() {
     let rights = |letters| Rights::parse(letters).unwrap();
     let entry = |identifier, letters, is_first, is_last| AclEntry {
         identifier,
@@ -219,7 +219,7 @@ fn rights_are_written_with_those_that_old_clients_know() {
 }
 
 #[test]
-fn quota_responses_are_those_of_the_rfc() {
+fn quota_responses_match_the_rfc() {
     let inbox = MailboxName::inbox();
     let root = written(|out| out.quota_root(&inbox, &["User quota"]));
     assert_eq!(root, "* QUOTAROOT \"INBOX\" \"User quota\"\r\n");
@@ -244,7 +244,7 @@ fn a_fetch_response_is_written_item_by_item() {
     let partial = Some(Partial { offset: 2, length: 9 });
     writer.octets_begin(&mut out, &FetchItem::Section { peek: true, section, partial }, 5);
     writer.octets(&mut out, b"a\0");
-    assert_eq!(writer.owed(), 3);
+    assert_eq!(writer.remaining_octets(), 3);
     writer.octets(&mut out, b"\r\n\xffbeyond");
     writer.octets_nil(&mut out, &FetchItem::Rfc822Text);
     assert!(writer.end(&mut out));
@@ -298,7 +298,7 @@ fn structures(stored: &[u8]) -> BytesMut {
 }
 
 #[test]
-fn the_deepest_message_has_a_structure() {
+fn a_deeply_nested_message_has_a_structure() {
     let embedded = "Content-Type: message/rfc822\r\n\r\n".repeat(10_000);
     let out = structures(embedded.as_bytes());
     assert!(out.ends_with(b"))\r\n"));

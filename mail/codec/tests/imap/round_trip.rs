@@ -3,7 +3,7 @@
 use bytes::BytesMut;
 use codec::exercise;
 use codec::imap::command_encode::encode_command;
-use codec::imap::{Command, Decision, Frame, Framer, Limits};
+use codec::imap::{AppendDecision, Command, Frame, Framer, Limits};
 use proptest::collection::vec;
 use proptest::prelude::*;
 
@@ -29,7 +29,7 @@ fn commands(bytes: &[u8], sizes: &[usize]) -> Vec<Command> {
                 Frame::Command(Ok(command)) => commands.push(command),
                 Frame::AppendStart(command) => {
                     commands.push(command);
-                    framer.decide(Decision::Refuse);
+                    framer.decide(AppendDecision::Refuse);
                 }
                 other => panic!("{other:?}"),
             }
@@ -45,7 +45,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(2000))]
 
     #[test]
-    fn every_command_that_is_written_is_read_as_itself(command in command(body())) {
+    fn every_command_round_trips(command in command(body())) {
         prop_assert_eq!(commands(&written(&command), &[usize::MAX]), [command]);
     }
 }
@@ -71,19 +71,19 @@ proptest! {
     }
 
     #[test]
-    fn octets_of_any_kind_keep_every_promise(bytes in vec(any::<u8>(), 0..200)) {
+    fn invariants_hold_for_arbitrary_bytes(bytes in vec(any::<u8>(), 0..200)) {
         exercise::imap(&bytes);
     }
 
     #[test]
-    fn text_that_is_almost_a_command_keeps_every_promise(
+    fn invariants_hold_for_almost_valid_commands(
         text in "(a )?(LOGIN|SEARCH|FETCH 1|LIST|APPEND|UID|STORE 1|SELECT)( |\\(|\\)|\"|\\{[0-9]{1,2}\\+?\\}\r\n|BODY\\[|\\]|<1.2>|NOT|OR|[a-z0-9*:,]{1,3}|\r\n){0,20}",
     ) {
         exercise::imap(text.as_bytes());
     }
 
     #[test]
-    fn what_is_almost_an_append_of_several_messages_keeps_every_promise(
+    fn invariants_hold_for_almost_valid_multiappends(
         text in "a APPEND x( \\{[0-4]\\+?\\}\r\n[a-z ]{0,4}| \\(\\\\Seen\\)| \" 1-Feb-2020 10:00:00 \\+0100\"|\r?\n){1,12}\r\nb NOOP\r\n",
     ) {
         exercise::imap(text.as_bytes());

@@ -6,18 +6,18 @@
 
 use std::fmt;
 
-use crate::user::{NameRefused, UserName, prepared};
+use crate::user::{UserName, UserNameError, saslprep};
 
 /// The identifier of an ACL entry.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Identifier {
-    pub whom: Whom,
+    pub whom: AclSubject,
     /// True for negative rights, which override every grant (RFC 4314 §2).
     pub takes_away: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Whom {
+pub enum AclSubject {
     /// The user to whom the account belongs. Never stored in an ACL.
     Owner,
     Anyone,
@@ -31,7 +31,7 @@ pub enum Whom {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadIdentifier {
     #[error(transparent)]
-    User(#[from] NameRefused),
+    User(#[from] UserNameError),
     #[error("a group's name is not empty and has no control characters")]
     Group,
     #[error("{0:?} is not a valid identifier: write user=NAME, group=NAME, anyone, authenticated or owner")]
@@ -44,13 +44,13 @@ const OWNER: &str = "owner";
 
 impl Identifier {
     /// Parses an identifier that is already stored in an ACL, without validating it.
-    pub fn listed(identifier: &str) -> Self {
+    pub fn of_stored(identifier: &str) -> Self {
         let (takes_away, name) = without_dash(identifier);
         let whom = match (name, name.strip_prefix('$')) {
-            (ANYONE, _) => Whom::Anyone,
-            (AUTHENTICATED, _) => Whom::Authenticated,
-            (_, Some(group)) => Whom::Group(group.to_owned()),
-            (_, None) => Whom::User(name.to_owned()),
+            (ANYONE, _) => AclSubject::Anyone,
+            (AUTHENTICATED, _) => AclSubject::Authenticated,
+            (_, Some(group)) => AclSubject::Group(group.to_owned()),
+            (_, None) => AclSubject::User(name.to_owned()),
         };
         Self { whom, takes_away }
     }
@@ -59,11 +59,11 @@ impl Identifier {
     pub fn of_client(text: &str, owner: &str) -> Result<Self, BadIdentifier> {
         let (takes_away, name) = without_dash(text);
         let whom = match (name, name.strip_prefix('$')) {
-            (ANYONE, _) => Whom::Anyone,
-            (AUTHENTICATED, _) => Whom::Authenticated,
-            (OWNER, _) => Whom::Owner,
-            (_, Some(group)) => Whom::group(group)?,
-            (_, None) => Whom::user(name, owner)?,
+            (ANYONE, _) => AclSubject::Anyone,
+            (AUTHENTICATED, _) => AclSubject::Authenticated,
+            (OWNER, _) => AclSubject::Owner,
+            (_, Some(group)) => AclSubject::group(group)?,
+            (_, None) => AclSubject::user(name, owner)?,
         };
         Ok(Self { whom, takes_away })
     }
@@ -72,11 +72,11 @@ impl Identifier {
     pub fn of_dovecot(text: &str, owner: &str) -> Result<Self, BadIdentifier> {
         let (takes_away, name) = without_dash(text);
         let whom = match (name, name.split_once('=')) {
-            (ANYONE | "anonymous", _) => Whom::Anyone,
-            (AUTHENTICATED, _) => Whom::Authenticated,
-            (OWNER, _) => Whom::Owner,
-            (_, Some(("user", user))) => Whom::user(user, owner)?,
-            (_, Some(("group", group))) => Whom::group(group)?,
+            (ANYONE | "anonymous", _) => AclSubject::Anyone,
+            (AUTHENTICATED, _) => AclSubject::Authenticated,
+            (OWNER, _) => AclSubject::Owner,
+            (_, Some(("user", user))) => AclSubject::user(user, owner)?,
+            (_, Some(("group", group))) => AclSubject::group(group)?,
             (_, Some(_) | None) => return Err(BadIdentifier::Unknown(name.to_owned())),
         };
         Ok(Self { whom, takes_away })
@@ -87,15 +87,15 @@ fn without_dash(text: &str) -> (bool, &str) {
     text.strip_prefix('-').map_or((false, text), |name| (true, name))
 }
 
-impl Whom {
+impl AclSubject {
     fn user(text: &str, owner: &str) -> Result<Self, BadIdentifier> {
         let domain = owner.split_once('@').map(|(_, domain)| domain);
-        let name = UserName::parse(&prepared(text), domain)?;
+        let name = UserName::parse(&saslprep(text), domain)?;
         Ok(if name.as_str() == owner { Self::Owner } else { Self::User(name.as_str().to_owned()) })
     }
 
     fn group(text: &str) -> Result<Self, BadIdentifier> {
-        let name = prepared(text);
+        let name = saslprep(text);
         let is_name = !name.is_empty() && !name.chars().any(char::is_control);
         if is_name { Ok(Self::Group(name.into_owned())) } else { Err(BadIdentifier::Group) }
     }
@@ -117,11 +117,11 @@ impl fmt::Display for Identifier {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(if self.takes_away { "-" } else { "" })?;
         match &self.whom {
-            Whom::Owner => f.write_str(OWNER),
-            Whom::Anyone => f.write_str(ANYONE),
-            Whom::Authenticated => f.write_str(AUTHENTICATED),
-            Whom::Group(group) => write!(f, "${group}"),
-            Whom::User(user) => f.write_str(user),
+            AclSubject::Owner => f.write_str(OWNER),
+            AclSubject::Anyone => f.write_str(ANYONE),
+            AclSubject::Authenticated => f.write_str(AUTHENTICATED),
+            AclSubject::Group(group) => write!(f, "${group}"),
+            AclSubject::User(user) => f.write_str(user),
         }
     }
 }
@@ -133,7 +133,7 @@ mod tests {
     const ADA: &str = "ada@example.org";
 
     #[test]
-    fn a_name_is_the_one_that_its_user_has_after_login() {
+    fn user_identifiers_are_normalized_to_the_login_name() {
         for (typed, listed) in [
             ("Bob", "bob@example.org"),
             ("bob@Other.org", "bob@other.org"),
@@ -147,8 +147,8 @@ mod tests {
         ] {
             let identifier = Identifier::of_client(typed, ADA).unwrap();
             assert_eq!(identifier.to_string(), listed);
-            if identifier.whom != Whom::Owner {
-                assert_eq!(Identifier::listed(listed), identifier);
+            if identifier.whom != AclSubject::Owner {
+                assert_eq!(Identifier::of_stored(listed), identifier);
             }
             let dovecot = identifier.whom.dovecot();
             assert_eq!(Identifier::of_dovecot(&dovecot, ADA).unwrap().whom, identifier.whom, "{dovecot}");
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn what_names_nobody_is_refused() {
+    fn invalid_identifiers_are_rejected() {
         for typed in ["", "-", "$", "a b", "a\nb", "$a\0", "a@b@c"] {
             assert!(Identifier::of_client(typed, ADA).is_err(), "{typed:?}");
         }

@@ -2,14 +2,16 @@
 
 use std::collections::BTreeSet;
 
-use super::entry::{Entry, Tag};
-use super::{AccountState, Applied, ClaimKind, Effects, Facts, Home, Horizon, Mailbox, Removed, registers};
-use crate::op::{Append, Claim, Kept, NumberedUid, Path};
+use super::entry::{Entry, EntryTag};
+use super::{
+    AccountFacts, AccountState, Applied, ClaimKind, Effects, Home, Horizon, Mailbox, RemovedTag, registers,
+};
+use crate::op::{Append, BodyLocation, MailboxClaim, MailboxPath, QualifiedUid};
 use crate::{Dot, EntryId, Flag, MailboxId, Op, Record, Stamp, VersionVector};
 
 /// The dot and stamp of the operation being applied.
 #[derive(Clone, Copy)]
-struct By {
+struct OpOrigin {
     dot: Dot,
     stamp: Stamp,
 }
@@ -27,9 +29,9 @@ impl AccountState {
         self.facts.clock.observe(record.stamp);
         self.facts.newest = self.facts.newest.max(record.stamp);
         let mut effects = Effects::default();
-        self.join(record, By { dot: record.dot, stamp: record.stamp }, &mut effects);
-        let found: Vec<_> = self.index.found_of(record.dot).collect();
-        self.forget_found(found, &mut effects);
+        self.join(record, OpOrigin { dot: record.dot, stamp: record.stamp }, &mut effects);
+        let found: Vec<_> = self.index.recovered_with_dot(record.dot).collect();
+        self.drop_recovered_tags(found, &mut effects);
         self.facts.deliveries.prune(self.facts.newest);
         effects.entries.sort();
         effects.entries.dedup();
@@ -38,7 +40,7 @@ impl AccountState {
         Applied::Done(effects)
     }
 
-    fn join(&mut self, record: &Record, by: By, effects: &mut Effects) {
+    fn join(&mut self, record: &Record, by: OpOrigin, effects: &mut Effects) {
         match &record.op {
             Op::Append(append) => self.append(append, (true, record), by, effects),
             Op::Copy { source: _, append } => self.append(append, (false, record), by, effects),
@@ -96,9 +98,9 @@ impl AccountState {
             // The presence of bodies is not replicated state. Report the entries, so that the caller rechecks
             // their visibility.
             Op::Filled { entries } => {
-                for (entry, base) in entries.iter().zip(record.kept.iter().flat_map(Kept::filled)) {
+                for (entry, base) in entries.iter().zip(record.kept.iter().flat_map(BodyLocation::bases)) {
                     if let Some(known) = self.facts.entries.get_mut(*entry) {
-                        known.put_bytes(base);
+                        known.set_base(base);
                     }
                 }
                 effects.entries.extend(entries);
@@ -106,7 +108,7 @@ impl AccountState {
         }
     }
 
-    fn account_changed(&mut self, effects: &mut Effects) -> &mut Facts {
+    fn account_changed(&mut self, effects: &mut Effects) -> &mut AccountFacts {
         effects.account = true;
         &mut self.facts
     }
@@ -124,7 +126,7 @@ impl AccountState {
         &mut self,
         append: &Append,
         (is_delivery, record): (bool, &Record),
-        by: By,
+        by: OpOrigin,
         effects: &mut Effects,
     ) {
         let mut header = append.header.clone();
@@ -136,7 +138,7 @@ impl AccountState {
         let key_before = entry.header().delivery;
         entry.join_header(&header, by.stamp, by.dot);
         for flag in &append.flags {
-            entry.join_flag(self.facts.keywords.number(flag), true, by.stamp);
+            entry.join_flag(self.facts.keywords.intern(flag), true, by.stamp);
         }
         let key_after = entry.header().delivery;
         self.index.remove_key(key_before.filter(|_| key_before != key_after), append.entry);
@@ -148,26 +150,26 @@ impl AccountState {
         }
         self.place_in(append.entry, append.mailbox, append.uid, by);
         if by.stamp == Stamp::ZERO {
-            self.index.add_found(append.entry);
-            self.forget_found(vec![append.entry], effects);
+            self.index.add_recovered(append.entry);
+            self.drop_recovered_tags(vec![append.entry], effects);
         }
         self.touch(append.entry, effects);
     }
 
     /// Removes the provisional tags of those recovered entries whose creating operation is now known. Their
     /// real history is then known too, so the presence of their files no longer matters.
-    pub(super) fn forget_found(&mut self, found: Vec<EntryId>, effects: &mut Effects) {
+    pub(super) fn drop_recovered_tags(&mut self, found: Vec<EntryId>, effects: &mut Effects) {
         let known = found.into_iter().filter(|entry| self.facts.seen.covers(entry.creation()));
         for id in known.collect::<Vec<_>>() {
-            if !self.index.take_found(id) {
+            if !self.index.take_recovered(id) {
                 continue;
             }
             self.touch(id, effects);
-            let found: Vec<_> = self.tags(id).iter().filter(|tag| tag.is_found()).copied().collect();
+            let found: Vec<_> = self.tags(id).iter().filter(|tag| tag.is_recovered()).copied().collect();
             for tag in found {
                 self.drop_tag(id, tag.dot, tag.mailbox);
                 // Record the removal, because a UID assignment for this tag may still arrive.
-                let removed = Removed { entry: id, mailbox: tag.mailbox, by: tag.dot };
+                let removed = RemovedTag { entry: id, mailbox: tag.mailbox, by: tag.dot };
                 self.facts.removed.insert(tag.dot, removed);
             }
         }
@@ -178,20 +180,20 @@ impl AccountState {
         entry: EntryId,
         observed: &[Dot],
         to: MailboxId,
-        uid: Option<NumberedUid>,
-        by: By,
+        uid: Option<QualifiedUid>,
+        by: OpOrigin,
         effects: &mut Effects,
     ) {
         self.touch(entry, effects);
-        self.take_off(entry, observed, by.dot);
+        self.remove_observed_tags(entry, observed, by.dot);
         self.place_in(entry, to, uid, by);
         self.touch(entry, effects);
     }
 
-    fn expunge(&mut self, entries: &[(EntryId, Vec<Dot>)], by: By, effects: &mut Effects) {
+    fn expunge(&mut self, entries: &[(EntryId, Vec<Dot>)], by: OpOrigin, effects: &mut Effects) {
         for (entry, observed) in entries {
             self.touch(*entry, effects);
-            self.take_off(*entry, observed, by.dot);
+            self.remove_observed_tags(*entry, observed, by.dot);
         }
         self.count_removed(by, entries.len());
     }
@@ -201,11 +203,11 @@ impl AccountState {
         entries: &[EntryId],
         set: &[Flag],
         clear: &[Flag],
-        by: By,
+        by: OpOrigin,
         effects: &mut Effects,
     ) {
-        let mut changes: Vec<_> = set.iter().map(|flag| (self.facts.keywords.number(flag), true)).collect();
-        changes.extend(clear.iter().map(|flag| (self.facts.keywords.number(flag), false)));
+        let mut changes: Vec<_> = set.iter().map(|flag| (self.facts.keywords.intern(flag), true)).collect();
+        changes.extend(clear.iter().map(|flag| (self.facts.keywords.intern(flag), false)));
         for id in entries {
             let Some(entry) = self.facts.entries.get_mut(*id) else { continue };
             let mut counts = false;
@@ -218,7 +220,7 @@ impl AccountState {
         }
     }
 
-    fn assign(&mut self, uids: &[(EntryId, Dot, NumberedUid)], effects: &mut Effects) {
+    fn assign(&mut self, uids: &[(EntryId, Dot, QualifiedUid)], effects: &mut Effects) {
         for (id, tag, uid) in uids {
             let live = self.facts.entries.get_mut(*id).and_then(|entry| entry.join_uid(*tag, *uid));
             if live.is_some() {
@@ -257,21 +259,21 @@ impl AccountState {
 
     /// Adds the operation's own tag. An unknown entry cannot be placed, but its UID is still consumed (R-OP1,
     /// R-U0).
-    fn place_in(&mut self, id: EntryId, mailbox: MailboxId, uid: Option<NumberedUid>, by: By) {
+    fn place_in(&mut self, id: EntryId, mailbox: MailboxId, uid: Option<QualifiedUid>, by: OpOrigin) {
         let known = self.facts.mailboxes.entry(mailbox).or_default();
         uid.into_iter().for_each(|uid| known.note_uid(uid));
         if let Some(entry) = self.facts.entries.get_mut(id) {
-            entry.add_tag(Tag { dot: by.dot, mailbox, stamp: by.stamp, uid });
+            entry.add_tag(EntryTag { dot: by.dot, mailbox, stamp: by.stamp, uid });
             self.index.add_tag(mailbox, id);
         }
     }
 
     /// Removes the tags that the issuer had seen, and no others.
-    fn take_off(&mut self, id: EntryId, observed: &[Dot], by: Dot) {
+    fn remove_observed_tags(&mut self, id: EntryId, observed: &[Dot], by: Dot) {
         let seen: Vec<_> = self.tags(id).iter().filter(|tag| observed.contains(&tag.dot)).copied().collect();
         for tag in seen {
             self.drop_tag(id, tag.dot, tag.mailbox);
-            self.facts.removed.insert(tag.dot, Removed { entry: id, mailbox: tag.mailbox, by });
+            self.facts.removed.insert(tag.dot, RemovedTag { entry: id, mailbox: tag.mailbox, by });
         }
     }
 
@@ -281,7 +283,7 @@ impl AccountState {
     pub(super) fn touch(&self, id: EntryId, effects: &mut Effects) {
         let Some(entry) = self.facts.entries.get(id) else { return };
         effects.entries.push(id);
-        if let Some(key) = entry.header().delivery.filter(|key| self.index.has_twins(*key)) {
+        if let Some(key) = entry.header().delivery.filter(|key| self.index.has_duplicates(*key)) {
             effects.entries.extend(self.index.keyed(key));
         }
         let unclaimed =
@@ -289,7 +291,7 @@ impl AccountState {
         effects.mailboxes.extend(entry.tags().iter().map(|tag| tag.mailbox).filter(unclaimed));
     }
 
-    fn count_removed(&mut self, by: By, count: usize) {
+    fn count_removed(&mut self, by: OpOrigin, count: usize) {
         let total = self.facts.removed_total.entry(by.dot.rid()).or_default();
         *total = total.saturating_add(count as u64);
     }
@@ -297,7 +299,7 @@ impl AccountState {
 
 /// Mailboxes.
 impl AccountState {
-    fn claim(&mut self, kind: ClaimKind, claim: &Claim, by: By, effects: &mut Effects) {
+    fn claim(&mut self, kind: ClaimKind, claim: &MailboxClaim, by: OpOrigin, effects: &mut Effects) {
         let mailbox = self.mailbox_changed(claim.mailbox, effects);
         let (deletes, uid_validity) = (mailbox.deletes_in_force(), mailbox.uid_validity());
         mailbox.join_claim(kind, claim, by.dot, by.stamp);
@@ -316,8 +318,8 @@ impl AccountState {
         id: MailboxId,
         observed: &[Dot],
         context: &VersionVector,
-        gone: &Path,
-        by: By,
+        gone: &MailboxPath,
+        by: OpOrigin,
         effects: &mut Effects,
     ) {
         let mailbox = self.mailbox_changed(id, effects);
@@ -351,7 +353,7 @@ impl AccountState {
             return 0;
         }
         let concerned =
-            |tag: &Tag| tag.mailbox == id && contexts.iter().any(|context| context.covers(tag.dot));
+            |tag: &EntryTag| tag.mailbox == id && contexts.iter().any(|context| context.covers(tag.dot));
         let mut count = 0;
         for entry in self.index.tagged(id) {
             if self.tags(entry).iter().any(concerned) {

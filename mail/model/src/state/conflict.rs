@@ -15,10 +15,10 @@
 
 mod written;
 
-use super::{AccountState, Mailbox, NameClaim, Parts, Place};
-use crate::op::{Header, Path};
+use super::{AccountState, EntryPlacement, Mailbox, NameClaim, PartialState};
+use crate::op::{EntryHeader, MailboxPath};
 use crate::{EntryId, Flag, MailboxId, Op, Record, Stamp, SystemFlag, VersionVector};
-pub use written::Written;
+pub use written::SettingConflict;
 
 /// A conflict and its outcome. `ours` refers to this site, which detected it, and `theirs` to the peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,7 +36,7 @@ pub enum Conflict {
     /// Both sites created the mailbox. The two become one.
     Created { mailbox: MailboxId },
     /// Both sites renamed the mailbox. The local name wins.
-    Renamed { mailbox: MailboxId, theirs: Path },
+    Renamed { mailbox: MailboxId, theirs: MailboxPath },
     /// Two mailboxes were given the same name. The peer's keeps it, and the local one gets a suffix (V5).
     SameName { ours: MailboxId, theirs: MailboxId },
     /// Two mailboxes were moved into each other. The peer's is shown at the top level (V5).
@@ -49,7 +49,7 @@ pub enum Conflict {
     /// One site subscribed and the other unsubscribed. The local change wins.
     Subscribed { name: String, on: bool },
     /// A conflict over an ACL, metadata or a Sieve script.
-    Written(Written),
+    Written(SettingConflict),
 }
 
 impl Conflict {
@@ -88,7 +88,7 @@ impl ConflictFinder {
     /// Returns the conflicts that a peer's operation causes. Call it before applying the operation to
     /// `state`.
     pub fn find(&mut self, state: &AccountState, record: &Record) -> Vec<Conflict> {
-        let theirs = Theirs { state, stamp: record.stamp };
+        let theirs = PeerChange { state, stamp: record.stamp };
         let goes_on = self.command == Some(record.stamp);
         match &record.op {
             Op::Append(append) => {
@@ -115,7 +115,9 @@ impl ConflictFinder {
             | Op::Acl { .. }
             | Op::ScriptPut { .. }
             | Op::ScriptDelete { .. }
-            | Op::ScriptActivate { .. } => theirs.write(record).map(Conflict::Written).into_iter().collect(),
+            | Op::ScriptActivate { .. } => {
+                theirs.change_setting(record).map(Conflict::Written).into_iter().collect()
+            }
             // A copy never conflicts. UIDs and homes are managed without user action, and no client protocol
             // undeletes a mailbox.
             Op::Copy { .. }
@@ -132,12 +134,12 @@ impl ConflictFinder {
     ///
     /// A state does not show whether changes to flags, subscriptions or metadata, or removals, were
     /// concurrent. These are not reported, and neither are ACL and script conflicts.
-    pub fn find_between(state: &AccountState, theirs: &Parts) -> Vec<Conflict> {
+    pub fn find_between(state: &AccountState, theirs: &PartialState) -> Vec<Conflict> {
         let (mut found, theirs) = (Vec::new(), &theirs.state);
         for (id, other) in theirs.facts.entries.iter() {
             let place = theirs.place(id, other.tags()).filter(|place| !state.version().covers(place.tag));
-            let Some(Place { mailbox, tag, stamp, .. }) = place else { continue };
-            let theirs = Theirs { state, stamp };
+            let Some(EntryPlacement { mailbox, tag, stamp, .. }) = place else { continue };
+            let theirs = PeerChange { state, stamp };
             found.extend(if other.creation().1 == tag {
                 theirs.deliver(id, other.header(), mailbox)
             } else {
@@ -147,7 +149,7 @@ impl ConflictFinder {
         for (id, other) in &theirs.facts.mailboxes {
             let is_new = other.observed_tags().iter().any(|tag| !state.version().covers(*tag));
             if let Some(NameClaim { moved, stamp, path }) = other.name().filter(|_| is_new) {
-                found.extend(Theirs { state, stamp: *stamp }.claim(*id, path, *moved));
+                found.extend(PeerChange { state, stamp: *stamp }.claim(*id, path, *moved));
             }
         }
         found
@@ -155,13 +157,13 @@ impl ConflictFinder {
 }
 
 /// The stamp of a peer's operation, and the local state before it is applied.
-struct Theirs<'a> {
+struct PeerChange<'a> {
     state: &'a AccountState,
     stamp: Stamp,
 }
 
 /// Messages.
-impl Theirs<'_> {
+impl PeerChange<'_> {
     /// Whether `ours` is a stamp of this site and is later than the peer's change.
     fn is_before(&self, ours: Stamp) -> bool {
         ours > self.stamp && self.is_ours(ours)
@@ -171,7 +173,7 @@ impl Theirs<'_> {
         stamp.site() == self.state.clock().site()
     }
 
-    fn deliver(&self, entry: EntryId, header: &Header, mailbox: MailboxId) -> Option<Conflict> {
+    fn deliver(&self, entry: EntryId, header: &EntryHeader, mailbox: MailboxId) -> Option<Conflict> {
         let facts = &self.state.facts;
         let is_twin = |id: &EntryId| {
             let Some(known) = facts.entries.get(*id).filter(|_| *id != entry) else { return false };
@@ -225,8 +227,8 @@ impl Theirs<'_> {
 }
 
 /// Mailboxes and their names.
-impl Theirs<'_> {
-    fn claim(&self, mailbox: MailboxId, path: &Path, moved: bool) -> Option<Conflict> {
+impl PeerChange<'_> {
+    fn claim(&self, mailbox: MailboxId, path: &MailboxPath, moved: bool) -> Option<Conflict> {
         let known = self.state.mailbox(mailbox);
         // Mailboxes that the configuration creates at every site have stamp 0 (row 20).
         if self.stamp == Stamp::ZERO {
@@ -248,7 +250,7 @@ impl Theirs<'_> {
         self.same_name(mailbox, path).or_else(|| self.cycle(mailbox, path))
     }
 
-    fn same_name(&self, theirs: MailboxId, path: &Path) -> Option<Conflict> {
+    fn same_name(&self, theirs: MailboxId, path: &MailboxPath) -> Option<Conflict> {
         let has_it = |(id, known): &(MailboxId, &Mailbox)| {
             let name = known.name().filter(|name| name.path == *path && self.is_before(name.stamp));
             *id != theirs && known.is_live() && name.is_some()
@@ -259,7 +261,7 @@ impl Theirs<'_> {
 
     /// Detects that the mailbox would become its own ancestor because of a later local claim on one of its
     /// ancestors.
-    fn cycle(&self, theirs: MailboxId, path: &Path) -> Option<Conflict> {
+    fn cycle(&self, theirs: MailboxId, path: &MailboxPath) -> Option<Conflict> {
         let (mut above, mut ours) = (path.parent?, None);
         // Bound the walk, because there may already be a cycle that does not include this mailbox.
         for _ in 0..self.state.facts.mailboxes.len() {

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::digest::Canon;
+use super::digest::CanonicalHasher;
 use crate::{ContentId, DeliveryKey, EntryId, Stamp};
 
 /// The stamp, entry, key and content of one delivery.
@@ -18,14 +18,14 @@ const WINDOW_MS: u64 = 60 * 60 * 1000;
 const DELIVERIES_MAX: usize = 65_536;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(super) struct Deliveries {
+pub(super) struct RecentDeliveries {
     by_age: BTreeSet<Delivery>,
     /// An index of `by_age` by key, rebuilt on load.
     #[serde(skip)]
     by_key: BTreeSet<(DeliveryKey, ContentId, Stamp, EntryId)>,
 }
 
-impl Deliveries {
+impl RecentDeliveries {
     pub(super) fn add(&mut self, key: DeliveryKey, content: ContentId, stamp: Stamp, entry: EntryId) {
         self.by_age.insert((stamp, entry, key, content));
         self.by_key.insert((key, content, stamp, entry));
@@ -71,7 +71,7 @@ impl Deliveries {
         self.by_key = self.by_age.iter().map(by_key).collect();
     }
 
-    pub(super) fn digest_into(&self, canon: &mut Canon) {
+    pub(super) fn digest_into(&self, canon: &mut CanonicalHasher) {
         canon.count(self.by_age.len());
         for (stamp, entry, key, content) in &self.by_age {
             canon.number(stamp.get()).bytes(entry.as_bytes()).number(key.0).bytes(content.as_bytes());
@@ -85,13 +85,13 @@ mod tests {
     use crate::{Clock, SiteId};
 
     #[test]
-    fn a_delivery_is_known_for_an_hour_whatever_else_has_the_key() {
+    fn a_delivery_is_found_by_key_and_content_for_an_hour() {
         let mut clock = Clock::new(SiteId::new(1).unwrap());
         let start = crate::clock::STAMP_EPOCH_UNIX_MS + 1;
         let (early, late) = (clock.issue(start), clock.issue(start + WINDOW_MS + 1));
         let (one, two) = (ContentId::of(b"one"), ContentId::of(b"two"));
         let entry = EntryId::from_bytes([1; 16]);
-        let mut deliveries = Deliveries::default();
+        let mut deliveries = RecentDeliveries::default();
         deliveries.add(DeliveryKey(7), one, early, entry);
         deliveries.prune(early);
         assert_eq!(deliveries.find(DeliveryKey(7), one), Some(entry));
@@ -105,7 +105,7 @@ mod tests {
     fn the_oldest_go_first_when_there_are_too_many() {
         let mut clock = Clock::new(SiteId::new(1).unwrap());
         let content = ContentId::of(b"x");
-        let mut deliveries = Deliveries::default();
+        let mut deliveries = RecentDeliveries::default();
         for key in 0..=DELIVERIES_MAX as u64 {
             let stamp = clock.issue(crate::clock::STAMP_EPOCH_UNIX_MS);
             deliveries.add(DeliveryKey(key), content, stamp, EntryId::from_bytes([0; 16]));

@@ -7,16 +7,16 @@
 use std::collections::BTreeMap;
 
 use super::AccountState;
-use super::entry::{Entry, Tag};
+use super::entry::{Entry, EntryTag};
 use super::registers::Lww;
-use crate::op::{Header, Path};
+use crate::op::{EntryHeader, MailboxPath};
 use crate::{Dot, EntryId, VersionVector};
 
 /// Hashes values in an unambiguous encoding: numbers have a fixed width, and variable-length data has a
 /// length prefix.
-pub(super) struct Canon(blake3::Hasher);
+pub(super) struct CanonicalHasher(blake3::Hasher);
 
-impl Canon {
+impl CanonicalHasher {
     pub(super) fn new(context: &str) -> Self {
         Self(blake3::Hasher::new_derive_key(context))
     }
@@ -69,7 +69,7 @@ impl Canon {
         self
     }
 
-    pub(super) fn path(&mut self, path: &Path) -> &mut Self {
+    pub(super) fn path(&mut self, path: &MailboxPath) -> &mut Self {
         self.optional(path.parent.as_ref().map(|parent| parent.as_bytes().as_slice())).text(&path.level)
     }
 
@@ -81,7 +81,7 @@ impl Canon {
         self
     }
 
-    fn header(&mut self, header: &Header) -> &mut Self {
+    fn header(&mut self, header: &EntryHeader) -> &mut Self {
         self.bytes(header.message.as_bytes()).bytes(header.content.as_bytes());
         self.number(header.size).number(header.wire_size);
         self.number(header.internal_date.cast_unsigned()).number(header.save_date.cast_unsigned());
@@ -103,7 +103,7 @@ impl AccountState {
     /// The canonical digest. Walks the whole account.
     pub fn digest(&self) -> [u8; 32] {
         let facts = &self.facts;
-        let mut canon = Canon::new("roost 2026 account state digest");
+        let mut canon = CanonicalHasher::new("roost 2026 account state digest");
         canon.bytes(facts.account.as_bytes()).version(&facts.seen).number(facts.newest.get());
         for (id, entry) in facts.entries.iter() {
             self.digest_entry(id, &entry, &mut canon);
@@ -135,7 +135,7 @@ impl AccountState {
     }
 
     /// Hashes an entry if it has a tag that is neither removed nor hidden.
-    fn digest_entry(&self, id: EntryId, entry: &Entry, canon: &mut Canon) {
+    fn digest_entry(&self, id: EntryId, entry: &Entry, canon: &mut CanonicalHasher) {
         let shown = entry.tags().iter().filter(|tag| !self.is_hidden(tag.mailbox, tag.dot));
         let tags: Vec<_> = shown.collect();
         if !tags.is_empty() {
@@ -144,7 +144,13 @@ impl AccountState {
     }
 
     /// Hashes an entry with the given subset of its tags.
-    pub(super) fn digest_tagged(&self, id: EntryId, entry: &Entry, mut tags: Vec<&Tag>, canon: &mut Canon) {
+    pub(super) fn digest_tagged(
+        &self,
+        id: EntryId,
+        entry: &Entry,
+        mut tags: Vec<&EntryTag>,
+        canon: &mut CanonicalHasher,
+    ) {
         tags.sort_by_key(|tag| tag.dot);
         canon.bytes(id.as_bytes()).header(entry.header()).number(entry.created().get()).count(tags.len());
         for tag in tags {

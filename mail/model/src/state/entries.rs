@@ -13,28 +13,28 @@ use serde::de::{MapAccess, Visitor};
 use serde::ser::SerializeMap;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::pages::Pages;
-use super::{AccountState, Entry, Facts, Index, index};
+use super::pages::EntryPages;
+use super::{AccountFacts, AccountState, Entry, EntryIndex, index};
 use crate::EntryId;
-use crate::paged::{self, Paged};
+use crate::paged::{self, PagedMap};
 use crate::spill::{Pageable, Spill};
 
 /// The entries that may have changed. Becomes `None` when there are too many to be worth tracking.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Touched(Option<BTreeSet<EntryId>>);
+pub struct DirtyEntries(Option<BTreeSet<EntryId>>);
 
-impl Default for Touched {
+impl Default for DirtyEntries {
     fn default() -> Self {
         Self(Some(BTreeSet::new()))
     }
 }
 
-impl Touched {
+impl DirtyEntries {
     /// Tracking stops when more than one entry in this many has changed.
     pub const SHARE: usize = 4;
 
     /// Marks an entry as changed. `of` is the total number of entries.
-    pub fn note(&mut self, entry: EntryId, of: usize) {
+    pub fn mark(&mut self, entry: EntryId, of: usize) {
         self.0.take_if(|some| {
             some.insert(entry);
             some.len() > of / Self::SHARE
@@ -42,19 +42,19 @@ impl Touched {
     }
 
     /// Returns the changed entries, or `None` if there were too many to track.
-    pub fn few(self) -> Option<BTreeSet<EntryId>> {
+    pub fn into_tracked(self) -> Option<BTreeSet<EntryId>> {
         self.0
     }
 }
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Entries {
-    all: Pages,
-    touched: Touched,
+    all: EntryPages,
+    touched: DirtyEntries,
 }
 
 impl Deref for Entries {
-    type Target = Pages;
+    type Target = EntryPages;
 
     fn deref(&self) -> &Self::Target {
         &self.all
@@ -63,22 +63,22 @@ impl Deref for Entries {
 
 impl Entries {
     pub(super) fn get_mut(&mut self, id: EntryId) -> Option<&mut Entry> {
-        self.touched.note(id, self.all.len());
+        self.touched.mark(id, self.all.len());
         self.all.get_mut(id)
     }
 
     pub(super) fn get_or_insert_with(&mut self, id: EntryId, new: impl FnOnce() -> Entry) -> &mut Entry {
-        self.touched.note(id, self.all.len());
+        self.touched.mark(id, self.all.len());
         self.all.get_or_insert_with(id, new)
     }
 
     pub(super) fn remove(&mut self, id: EntryId) -> Option<Entry> {
-        self.touched.note(id, self.all.len());
+        self.touched.mark(id, self.all.len());
         self.all.remove(id)
     }
 
     pub(super) fn retain(&mut self, is_kept: impl Fn(&EntryId) -> bool) {
-        self.touched = Touched(None);
+        self.touched = DirtyEntries(None);
         let gone: Vec<_> = self.all.ids().filter(|id| !is_kept(id)).collect();
         gone.into_iter().for_each(|id| _ = self.all.remove(id));
     }
@@ -87,12 +87,12 @@ impl Entries {
 /// A state as stored in a checkpoint, with all of its entries or a subset. A serialized [`AccountState`] can
 /// be read as a layer that has all of them.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Layer(Facts);
+pub struct StateLayer(AccountFacts);
 
-impl Layer {
+impl StateLayer {
     /// Applies a newer layer on top of this one. The result is `newer` plus this layer's entries that are not
     /// in `changed`. `newer` must contain every changed entry that still exists.
-    pub fn under(mut self, mut newer: Self, changed: &BTreeSet<EntryId>) -> Self {
+    pub fn overlay(mut self, mut newer: Self, changed: &BTreeSet<EntryId>) -> Self {
         let all = &mut self.0.entries.all;
         changed.iter().for_each(|entry| _ = all.remove(*entry));
         newer.0.entries.iter().for_each(|(id, entry)| all.insert(id, entry.into_owned()));
@@ -101,10 +101,10 @@ impl Layer {
     }
 }
 
-impl From<Layer> for AccountState {
-    fn from(Layer(mut facts): Layer) -> Self {
+impl From<StateLayer> for AccountState {
+    fn from(StateLayer(mut facts): StateLayer) -> Self {
         facts.deliveries.rebuild();
-        let index = Index::of(&facts.entries);
+        let index = EntryIndex::of(&facts.entries);
         Self { facts, index }
     }
 }
@@ -112,28 +112,28 @@ impl From<Layer> for AccountState {
 impl AccountState {
     /// Returns the entries that may have changed since the last call, or since the state was loaded. Also
     /// packs pending changes, so that the pages match the coming checkpoint.
-    pub fn take_touched(&mut self) -> Touched {
+    pub fn take_dirty(&mut self) -> DirtyEntries {
         self.facts.entries.all.pack();
         std::mem::take(&mut self.facts.entries.touched)
     }
 
     /// Returns a copy of the state with only these entries. The other entries add no cost, and `self` is left
     /// unchanged.
-    pub fn layer(&mut self, entries: &BTreeSet<EntryId>) -> Layer {
+    pub fn layer(&mut self, entries: &BTreeSet<EntryId>) -> StateLayer {
         let all = std::mem::take(&mut self.facts.entries);
         let mut layer = self.facts.clone();
         let some = entries.iter().filter_map(|id| Some((*id, all.get(*id)?)));
         some.for_each(|(id, entry)| layer.entries.all.insert(id, entry.into_owned()));
         self.facts.entries = all;
-        Layer(layer)
+        StateLayer(layer)
     }
 }
 
 /// The locations of a state's entries and index in a spill.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Spilled {
-    entries: paged::Spilled,
-    index: index::Spilled,
+pub struct SpilledAccountState {
+    entries: paged::SpilledMap,
+    index: index::SpilledEntryIndex,
 }
 
 /// Paging.
@@ -143,19 +143,23 @@ impl AccountState {
     }
 
     /// Writes every page that the spill does not have yet. Returns `None` if the spill is out of space.
-    pub fn copy_to(&mut self, spill: &Arc<dyn Spill>) -> Option<Spilled> {
+    pub fn copy_to(&mut self, spill: &Arc<dyn Spill>) -> Option<SpilledAccountState> {
         self.facts.entries.all.pack();
-        Some(Spilled {
+        Some(SpilledAccountState {
             entries: self.facts.entries.all.packed.copy_to(spill)?,
             index: self.index.copy_to(spill)?,
         })
     }
 
     /// Opens a state from its spilled pages and a [layer](Self::layer) without entries. No page is loaded.
-    pub fn at(spill: &Arc<dyn Spill>, Layer(mut facts): Layer, Spilled { entries, index }: Spilled) -> Self {
+    pub fn from_spill(
+        spill: &Arc<dyn Spill>,
+        StateLayer(mut facts): StateLayer,
+        SpilledAccountState { entries, index }: SpilledAccountState,
+    ) -> Self {
         facts.deliveries.rebuild();
-        facts.entries.all = Paged::at(spill, &entries).into();
-        Self { facts, index: Index::at(spill, index) }
+        facts.entries.all = PagedMap::from_spill(spill, &entries).into();
+        Self { facts, index: EntryIndex::from_spill(spill, index) }
     }
 }
 
@@ -170,8 +174,8 @@ impl Serialize for Entries {
 /// Packs the entries while reading them. Holding them all unpacked would take several times the memory.
 impl<'de> Deserialize<'de> for Entries {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct OneByOne;
-        impl<'de> Visitor<'de> for OneByOne {
+        struct EntriesVisitor;
+        impl<'de> Visitor<'de> for EntriesVisitor {
             type Value = Entries;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -186,6 +190,6 @@ impl<'de> Deserialize<'de> for Entries {
                 Ok(entries)
             }
         }
-        deserializer.deserialize_map(OneByOne)
+        deserializer.deserialize_map(EntriesVisitor)
     }
 }

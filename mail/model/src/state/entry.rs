@@ -5,48 +5,48 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::op::{Header, NumberedUid};
+use crate::op::{EntryHeader, QualifiedUid};
 use crate::{Dot, Flag, Keyword, MailboxId, Stamp, SystemFlag, SystemFlags};
 
 /// The replicated state of one message instance.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
-    header: Header,
+    header: EntryHeader,
     /// The stamp and dot of the earliest append. An entry has several appends when several sites imported the
     /// message (R-ID5).
     created: Stamp,
     creation: Dot,
-    tags: Vec<Tag>,
+    tags: Vec<EntryTag>,
     flags: Vec<FlagRegister>,
 }
 
 /// The mailbox and UID of an entry (V1, V2).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Place {
+pub struct EntryPlacement {
     pub mailbox: MailboxId,
     /// The dot of the operation that placed the entry.
     pub tag: Dot,
     pub stamp: Stamp,
     /// `None` until the home site assigns one under the mailbox's present UIDVALIDITY.
-    pub uid: Option<NumberedUid>,
+    pub uid: Option<QualifiedUid>,
 }
 
 /// Records that an operation put the entry into a mailbox. It stays until an operation that observed it
 /// removes it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Tag {
+pub(super) struct EntryTag {
     pub(super) dot: Dot,
     pub(super) mailbox: MailboxId,
     pub(super) stamp: Stamp,
-    pub(super) uid: Option<NumberedUid>,
+    pub(super) uid: Option<QualifiedUid>,
 }
 
-impl Tag {
+impl EntryTag {
     /// Whether the tag was recovered from the message files of a site that lost its journal.
     ///
     /// A file says nothing about the message's history, so the tag is provisional. Any other tag takes
     /// precedence, and this one is dropped once the entry's creating operation is known.
-    pub(super) fn is_found(&self) -> bool {
+    pub(super) fn is_recovered(&self) -> bool {
         self.stamp == Stamp::ZERO
     }
 }
@@ -75,25 +75,25 @@ impl FlagId {
 }
 
 impl Entry {
-    pub(super) fn new(header: &Header, created: Stamp, creation: Dot) -> Self {
-        Self::whole(header.clone(), (created, creation), Vec::new(), Vec::new())
+    pub(super) fn new(header: &EntryHeader, created: Stamp, creation: Dot) -> Self {
+        Self::from_parts(header.clone(), (created, creation), Vec::new(), Vec::new())
     }
 
-    pub(super) fn whole(
-        header: Header,
+    pub(super) fn from_parts(
+        header: EntryHeader,
         (created, creation): (Stamp, Dot),
-        tags: Vec<Tag>,
+        tags: Vec<EntryTag>,
         flags: Vec<FlagRegister>,
     ) -> Self {
         Self { header, created, creation, tags, flags }
     }
 
-    pub fn header(&self) -> &Header {
+    pub fn header(&self) -> &EntryHeader {
         &self.header
     }
 
     /// Sets the local name of the body. It can differ from the name assigned while the body was pending.
-    pub(super) fn put_bytes(&mut self, base: &str) {
+    pub(super) fn set_base(&mut self, base: &str) {
         if *self.header.base != *base {
             self.header.base = base.into();
         }
@@ -107,7 +107,7 @@ impl Entry {
     /// Returns when the entry was moved into `mailbox`, or `None` if it was created there or is not there.
     pub fn moved_into(&self, mailbox: MailboxId) -> Option<Stamp> {
         // Each site that imported the message added its own tag, so use the earliest.
-        let here = self.tags.iter().filter(|tag| tag.mailbox == mailbox && !tag.is_found());
+        let here = self.tags.iter().filter(|tag| tag.mailbox == mailbox && !tag.is_recovered());
         let first = here.map(|tag| tag.stamp).min()?;
         (first != self.created).then_some(first)
     }
@@ -124,7 +124,7 @@ impl Entry {
         &self.flags
     }
 
-    pub(super) fn tags(&self) -> &[Tag] {
+    pub(super) fn tags(&self) -> &[EntryTag] {
         &self.tags
     }
 
@@ -134,12 +134,12 @@ impl Entry {
 
     /// Merges the header from another append of the same entry. The earliest append wins, but the local name
     /// of the body is kept.
-    pub(super) fn join_header(&mut self, header: &Header, created: Stamp, creation: Dot) {
+    pub(super) fn join_header(&mut self, header: &EntryHeader, created: Stamp, creation: Dot) {
         // A header recovered after a journal loss was only reconstructed from the file, so it ranks last.
         let order = |created: Stamp, creation: Dot| (created == Stamp::ZERO, created, creation);
         if order(created, creation) < order(self.created, self.creation) {
             let base = std::sync::Arc::clone(&self.header.base);
-            self.header = Header { base, ..header.clone() };
+            self.header = EntryHeader { base, ..header.clone() };
             (self.created, self.creation) = (created, creation);
         }
     }
@@ -149,20 +149,20 @@ impl Entry {
         (self.created, self.creation)
     }
 
-    pub(super) fn add_tag(&mut self, tag: Tag) {
+    pub(super) fn add_tag(&mut self, tag: EntryTag) {
         // Nearly every entry only ever has one tag, and the default growth would reserve four.
         self.tags.reserve_exact(1);
         self.tags.push(tag);
     }
 
     /// Removes a tag and returns it, if it was present.
-    pub(super) fn remove_tag(&mut self, dot: Dot) -> Option<Tag> {
+    pub(super) fn remove_tag(&mut self, dot: Dot) -> Option<EntryTag> {
         let at = self.tags.iter().position(|tag| tag.dot == dot)?;
         Some(self.tags.swap_remove(at))
     }
 
     /// Merges a UID into a tag's register. The greatest (UIDVALIDITY, UID) wins. Returns the tag's mailbox.
-    pub(super) fn join_uid(&mut self, dot: Dot, uid: NumberedUid) -> Option<MailboxId> {
+    pub(super) fn join_uid(&mut self, dot: Dot, uid: QualifiedUid) -> Option<MailboxId> {
         let tag = self.tags.iter_mut().find(|tag| tag.dot == dot)?;
         tag.uid = tag.uid.max(Some(uid));
         Some(tag.mailbox)
@@ -188,14 +188,14 @@ impl Entry {
 /// Interns the keywords of an account. Each keeps the case in which it was first used.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(from = "Vec<Keyword>", into = "Vec<Keyword>")]
-pub(super) struct Keywords {
+pub(super) struct KeywordInterner {
     names: Vec<Keyword>,
     numbers: std::collections::BTreeMap<Keyword, u32>,
 }
 
-impl Keywords {
+impl KeywordInterner {
     /// Returns the id of a flag, assigning the next id to a new keyword.
-    pub(super) fn number(&mut self, flag: &Flag) -> FlagId {
+    pub(super) fn intern(&mut self, flag: &Flag) -> FlagId {
         match flag {
             Flag::System(flag) => FlagId::of_system(*flag),
             Flag::Keyword(keyword) => {
@@ -226,15 +226,15 @@ impl Keywords {
     }
 }
 
-impl From<Vec<Keyword>> for Keywords {
+impl From<Vec<Keyword>> for KeywordInterner {
     fn from(names: Vec<Keyword>) -> Self {
         let numbers = names.iter().cloned().zip(0..).collect();
         Self { names, numbers }
     }
 }
 
-impl From<Keywords> for Vec<Keyword> {
-    fn from(keywords: Keywords) -> Self {
+impl From<KeywordInterner> for Vec<Keyword> {
+    fn from(keywords: KeywordInterner) -> Self {
         keywords.names
     }
 }
@@ -245,13 +245,13 @@ mod tests {
 
     #[test]
     fn keywords_keep_the_case_first_given_and_their_number() {
-        let mut keywords = Keywords::default();
+        let mut keywords = KeywordInterner::default();
         let flag = |name| Flag::Keyword(Keyword::new(name).unwrap());
-        let first = keywords.number(&flag("$Forwarded"));
-        assert_eq!(keywords.number(&flag("$forwarded")), first);
-        assert_ne!(keywords.number(&flag("other")), first);
+        let first = keywords.intern(&flag("$Forwarded"));
+        assert_eq!(keywords.intern(&flag("$forwarded")), first);
+        assert_ne!(keywords.intern(&flag("other")), first);
         assert_eq!(keywords.get(first).unwrap().as_str(), "$Forwarded");
-        let mut again = Keywords::from(Vec::from(keywords.clone()));
-        assert_eq!(again.number(&flag("$FORWARDED")), first);
+        let mut again = KeywordInterner::from(Vec::from(keywords.clone()));
+        assert_eq!(again.intern(&flag("$FORWARDED")), first);
     }
 }

@@ -1,13 +1,13 @@
 //! Reports the full state of one message, so that an operator can see why it is or is not visible.
 
 use super::AccountState;
-use crate::op::{Header, NumberedUid};
+use crate::op::{EntryHeader, QualifiedUid};
 use crate::{Dot, EntryId, Flag, MailboxId, Stamp, Uid};
 
 /// The full replicated state of one message.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Explained {
-    pub header: Header,
+pub struct EntryExplanation {
+    pub header: EntryHeader,
     /// Stamp and dot of the append that created it.
     pub created: (Stamp, Dot),
     /// The live tags. Concurrent operations can leave several. The first places the message, unless it is
@@ -25,7 +25,7 @@ pub struct ExplainedTag {
     pub dot: Dot,
     pub mailbox: MailboxId,
     pub stamp: Stamp,
-    pub uid: Option<NumberedUid>,
+    pub uid: Option<QualifiedUid>,
     /// True if a deletion of the mailbox observed this tag and hides it (V2).
     pub hidden: bool,
     /// The UIDNEXT that some site had exposed before it learned of the message (R-U5).
@@ -34,8 +34,8 @@ pub struct ExplainedTag {
 
 impl AccountState {
     /// Returns the entries that were assigned this UID in a mailbox, whether or not they are shown under it.
-    pub fn numbered(&self, mailbox: MailboxId, uid: Uid) -> Vec<EntryId> {
-        let has_it = |tag: &super::entry::Tag| {
+    pub fn entries_with_uid(&self, mailbox: MailboxId, uid: Uid) -> Vec<EntryId> {
+        let has_it = |tag: &super::entry::EntryTag| {
             tag.mailbox == mailbox && tag.uid.is_some_and(|(_, number)| number == uid)
         };
         self.index.tagged(mailbox).filter(|entry| self.tags(*entry).iter().any(has_it)).collect()
@@ -43,9 +43,9 @@ impl AccountState {
 
     /// Returns the state of one entry. It scans all removed tags, so use it for diagnostics and not for
     /// client requests.
-    pub fn explain(&self, entry: EntryId) -> Option<Explained> {
+    pub fn explain(&self, entry: EntryId) -> Option<EntryExplanation> {
         let known = self.facts.entries.get(entry)?;
-        let tag = |tag: &super::entry::Tag| ExplainedTag {
+        let tag = |tag: &super::entry::EntryTag| ExplainedTag {
             dot: tag.dot,
             mailbox: tag.mailbox,
             stamp: tag.stamp,
@@ -63,7 +63,7 @@ impl AccountState {
             };
             Some((flag, register.on, register.stamp))
         };
-        Some(Explained {
+        Some(EntryExplanation {
             header: known.header().clone(),
             created: known.creation(),
             tags,

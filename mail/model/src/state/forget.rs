@@ -13,12 +13,12 @@ impl AccountState {
     /// everything that any site issued before applying it. No operation that arrives later can then be
     /// concurrent with it. A site without peers passes its own version.
     pub fn forget_removed(&mut self, stable: &VersionVector) -> Vec<EntryId> {
-        self.forget_removed_but(stable, &BTreeSet::new(), &|_| false)
+        self.forget_removed_except(stable, &BTreeSet::new(), &|_| false)
     }
 
     /// Like `forget_removed`, but spares entries that may still be restored: those hidden by deletions of the
     /// `held` mailboxes, and those for which `is_kept` is true.
-    pub fn forget_removed_but(
+    pub fn forget_removed_except(
         &mut self,
         stable: &VersionVector,
         held: &BTreeSet<MailboxId>,
@@ -57,8 +57,9 @@ impl AccountState {
         };
         for (id, mailbox) in self.facts.mailboxes.iter().filter(|(id, mailbox)| gone_for_good(id, mailbox)) {
             for entry in self.index.tagged(*id) {
-                let gone =
-                    |tag: &&super::entry::Tag| tag.mailbox == *id && mailbox.hides_for_good(tag.dot, stable);
+                let gone = |tag: &&super::entry::EntryTag| {
+                    tag.mailbox == *id && mailbox.hides_permanently(tag.dot, stable)
+                };
                 hidden.extend(self.tags(entry).iter().filter(gone).map(|tag| (entry, tag.dot, *id)));
             }
         }

@@ -6,19 +6,19 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::entry::Tag;
-use super::pages::Pages;
-use crate::paged::{self, Paged};
+use super::entry::EntryTag;
+use super::pages::EntryPages;
+use crate::paged::{self, PagedMap};
 use crate::spill::{Pageable, Spill};
 use crate::{DeliveryKey, Dot, EntryId, MailboxId};
 
 const KEYED_BYTES: usize = size_of::<DeliveryKey>() + EntryId::BYTES;
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct Index {
-    tagged: BTreeMap<MailboxId, Paged<{ EntryId::BYTES }>>,
+pub(super) struct EntryIndex {
+    tagged: BTreeMap<MailboxId, PagedMap<{ EntryId::BYTES }>>,
     /// The set of (short delivery key, entry id) pairs.
-    keyed: Paged<KEYED_BYTES>,
+    keyed: PagedMap<KEYED_BYTES>,
     /// The delivery keys that have more than one entry. These are rare.
     twinned: BTreeSet<DeliveryKey>,
     /// Recovered entries that may have a provisional tag, which is dropped when their creating operation
@@ -28,9 +28,9 @@ pub(super) struct Index {
 
 /// An index whose pages are in a spill.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Spilled {
-    tagged: BTreeMap<MailboxId, paged::Spilled>,
-    keyed: paged::Spilled,
+pub(super) struct SpilledEntryIndex {
+    tagged: BTreeMap<MailboxId, paged::SpilledMap>,
+    keyed: paged::SpilledMap,
     twinned: BTreeSet<DeliveryKey>,
     found: BTreeSet<EntryId>,
 }
@@ -43,15 +43,15 @@ fn pair(key: DeliveryKey, entry: EntryId) -> [u8; KEYED_BYTES] {
     pair
 }
 
-impl Index {
+impl EntryIndex {
     /// Builds the index. Keys are inserted in order, which produces full pages.
-    pub(super) fn of(entries: &Pages) -> Self {
+    pub(super) fn of(entries: &EntryPages) -> Self {
         let (mut index, mut keys) = (Self::default(), Vec::new());
-        for (id, (tags, delivery)) in entries.fronts() {
+        for (id, (tags, delivery)) in entries.prefixes() {
             tags.iter().for_each(|tag| index.add_tag(tag.mailbox, id));
             keys.extend(delivery.map(|key| (key.short(), id)));
-            if tags.iter().any(Tag::is_found) {
-                index.add_found(id);
+            if tags.iter().any(EntryTag::is_recovered) {
+                index.add_recovered(id);
             }
         }
         keys.sort_unstable();
@@ -62,37 +62,41 @@ impl Index {
         index
     }
 
-    pub(super) fn add_found(&mut self, entry: EntryId) {
+    pub(super) fn add_recovered(&mut self, entry: EntryId) {
         if !entry.is_imported() {
             self.found.insert(entry);
         }
     }
 
     /// The recovered entries whose id contains this creation dot.
-    pub(super) fn found_of(&self, creation: Dot) -> impl Iterator<Item = EntryId> {
+    pub(super) fn recovered_with_dot(&self, creation: Dot) -> impl Iterator<Item = EntryId> {
         let all = EntryId::new(creation, 0)..=EntryId::new(creation, u64::MAX);
         self.found.range(all).copied()
     }
 
-    pub(super) fn all_found(&self) -> Vec<EntryId> {
+    pub(super) fn all_recovered(&self) -> Vec<EntryId> {
         self.found.iter().copied().collect()
     }
 
     /// Removes an entry from the recovered set. Returns false if it was not in the set.
-    pub(super) fn take_found(&mut self, entry: EntryId) -> bool {
+    pub(super) fn take_recovered(&mut self, entry: EntryId) -> bool {
         self.found.remove(&entry)
     }
 
     /// Entries with a live tag in the mailbox, hidden and shadowed ones too.
     pub(super) fn tagged(&self, mailbox: MailboxId) -> impl Iterator<Item = EntryId> {
-        self.tagged.get(&mailbox).into_iter().flat_map(Paged::iter).map(|row| EntryId::from_bytes(row.key()))
+        self.tagged
+            .get(&mailbox)
+            .into_iter()
+            .flat_map(PagedMap::iter)
+            .map(|row| EntryId::from_bytes(row.key()))
     }
 
-    pub(super) fn has_any_twins(&self) -> bool {
+    pub(super) fn has_any_duplicates(&self) -> bool {
         !self.twinned.is_empty()
     }
 
-    pub(super) fn has_twins(&self, key: DeliveryKey) -> bool {
+    pub(super) fn has_duplicates(&self, key: DeliveryKey) -> bool {
         self.twinned.contains(&key.short())
     }
 
@@ -105,7 +109,7 @@ impl Index {
     }
 
     /// The entries that share their delivery key with another entry.
-    pub(super) fn with_twins(&self) -> impl Iterator<Item = EntryId> {
+    pub(super) fn with_duplicates(&self) -> impl Iterator<Item = EntryId> {
         self.twinned.iter().flat_map(|key| self.keyed(*key))
     }
 
@@ -133,7 +137,7 @@ impl Index {
     pub(super) fn remove_key(&mut self, key: Option<DeliveryKey>, entry: EntryId) {
         let Some(key) = key.map(DeliveryKey::short) else { return };
         self.keyed.remove(&pair(key, entry));
-        if self.has_twins(key) && self.keyed(key).nth(1).is_none() {
+        if self.has_duplicates(key) && self.keyed(key).nth(1).is_none() {
             self.twinned.remove(&key);
         }
     }
@@ -142,14 +146,18 @@ impl Index {
         self.tagged.values().map(|tagged| tagged as &dyn Pageable).chain([&self.keyed as &dyn Pageable])
     }
 
-    pub(super) fn copy_to(&self, spill: &Arc<dyn Spill>) -> Option<Spilled> {
+    pub(super) fn copy_to(&self, spill: &Arc<dyn Spill>) -> Option<SpilledEntryIndex> {
         let tagged = self.tagged.iter().map(|(mailbox, tagged)| Some((*mailbox, tagged.copy_to(spill)?)));
         let (tagged, keyed) = (tagged.collect::<Option<_>>()?, self.keyed.copy_to(spill)?);
-        Some(Spilled { tagged, keyed, twinned: self.twinned.clone(), found: self.found.clone() })
+        Some(SpilledEntryIndex { tagged, keyed, twinned: self.twinned.clone(), found: self.found.clone() })
     }
 
-    pub(super) fn at(spill: &Arc<dyn Spill>, Spilled { tagged, keyed, twinned, found }: Spilled) -> Self {
-        let tagged = tagged.iter().map(|(mailbox, tagged)| (*mailbox, Paged::at(spill, tagged))).collect();
-        Self { tagged, keyed: Paged::at(spill, &keyed), twinned, found }
+    pub(super) fn from_spill(
+        spill: &Arc<dyn Spill>,
+        SpilledEntryIndex { tagged, keyed, twinned, found }: SpilledEntryIndex,
+    ) -> Self {
+        let tagged =
+            tagged.iter().map(|(mailbox, tagged)| (*mailbox, PagedMap::from_spill(spill, tagged))).collect();
+        Self { tagged, keyed: PagedMap::from_spill(spill, &keyed), twinned, found }
     }
 }

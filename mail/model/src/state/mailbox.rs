@@ -10,8 +10,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::op::{Claim, Path};
-use crate::state::merge::Sight;
+use crate::op::{MailboxClaim, MailboxPath};
+use crate::state::merge::MergeVersions;
 use crate::state::registers::{self, Acl, Lww};
 use crate::{Dot, SiteId, SpecialUse, Stamp, UidValidity, VersionVector};
 
@@ -22,7 +22,7 @@ pub const STRIPE_0_END: u32 = 65_536;
 /// arrive for them.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Mailbox {
-    tags: Vec<Tag>,
+    tags: Vec<ClaimTag>,
     deletes: BTreeMap<Dot, VersionVector>,
     name: Option<NameClaim>,
     uid_validity: Option<UidValidity>,
@@ -53,7 +53,7 @@ pub struct NameClaim {
     /// True for a rename or undelete, false for a create.
     pub moved: bool,
     pub stamp: Stamp,
-    pub path: Path,
+    pub path: MailboxPath,
 }
 
 /// A bound above which sites other than the home must assign their fallback UIDs, with the operation that set
@@ -67,7 +67,7 @@ pub struct Horizon {
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-struct Tag {
+struct ClaimTag {
     dot: Dot,
     kind: ClaimKind,
     seen_deletes: Vec<Dot>,
@@ -113,7 +113,7 @@ impl Mailbox {
     }
 
     /// Whether any UID has been assigned under this UIDVALIDITY.
-    pub fn has_numbers(&self, uid_validity: UidValidity) -> bool {
+    pub fn has_uids(&self, uid_validity: UidValidity) -> bool {
         self.greatest_uid.contains_key(&uid_validity)
     }
 
@@ -161,22 +161,22 @@ impl Mailbox {
     }
 
     /// The register of one metadata key. Its value is `None` if the key was removed.
-    pub(super) fn written(&self, key: &str) -> Option<&Lww<Option<Vec<u8>>>> {
+    pub(super) fn metadata_register(&self, key: &str) -> Option<&Lww<Option<Vec<u8>>>> {
         self.metadata.get(key)
     }
 
-    pub(super) fn purpose_written(&self) -> Option<&Lww<Option<SpecialUse>>> {
+    pub(super) fn special_use_register(&self) -> Option<&Lww<Option<SpecialUse>>> {
         self.special_use.as_ref()
     }
 
-    /// See [`Acl::unseen`].
+    /// See [`Acl::concurrent_value`].
     pub(super) fn unseen_rights(
         &self,
         identifier: &str,
         observed: &[Dot],
         site: SiteId,
     ) -> Option<Option<&str>> {
-        self.acl.unseen(identifier, observed, site)
+        self.acl.concurrent_value(identifier, observed, site)
     }
 
     /// Whether a deletion in force hides the tag of this dot (V2).
@@ -185,7 +185,7 @@ impl Mailbox {
     }
 
     /// Like [`hides`](Self::hides), but only considers deletions that `stable` covers.
-    pub(super) fn hides_for_good(&self, tag: Dot, stable: &VersionVector) -> bool {
+    pub(super) fn hides_permanently(&self, tag: Dot, stable: &VersionVector) -> bool {
         self.deletes
             .iter()
             .any(|(dot, context)| stable.covers(*dot) && context.covers(tag) && !self.is_void(*dot, context))
@@ -210,9 +210,9 @@ impl Mailbox {
 
 /// Merge rules. They do not report their effects: `apply` compares the state before and after.
 impl Mailbox {
-    pub(super) fn join_claim(&mut self, kind: ClaimKind, claim: &Claim, dot: Dot, stamp: Stamp) {
+    pub(super) fn join_claim(&mut self, kind: ClaimKind, claim: &MailboxClaim, dot: Dot, stamp: Stamp) {
         self.tags.retain(|tag| !claim.observed.contains(&tag.dot));
-        self.tags.push(Tag { dot, kind, seen_deletes: claim.seen_deletes.clone() });
+        self.tags.push(ClaimTag { dot, kind, seen_deletes: claim.seen_deletes.clone() });
         let moved = kind != ClaimKind::Create;
         let name = NameClaim { moved, stamp, path: claim.path.clone() };
         if self.name.as_ref().is_none_or(|known| *known < name) {
@@ -243,12 +243,12 @@ impl Mailbox {
 
     pub(super) fn join_horizon(&mut self, horizon: Horizon) {
         self.horizons.push(horizon);
-        self.forget_former_homes();
+        self.drop_superseded_horizons();
     }
 
     /// For each UIDVALIDITY, keeps only the horizons of the latest home epoch. Concurrent claims to be the
     /// home can share that epoch.
-    fn forget_former_homes(&mut self) {
+    fn drop_superseded_horizons(&mut self) {
         let mut latest: BTreeMap<UidValidity, u64> = BTreeMap::new();
         for Horizon { uid_validity, lineage, .. } in &self.horizons {
             let epoch = latest.entry(*uid_validity).or_default();
@@ -258,7 +258,7 @@ impl Mailbox {
     }
 
     /// Merges a peer's state of this mailbox. See [`AccountState::merge`](super::AccountState::merge).
-    pub(super) fn merge(&mut self, theirs: &Self, sight: Sight<'_>) {
+    pub(super) fn merge(&mut self, theirs: &Self, sight: MergeVersions<'_>) {
         let is_there = |dot: Dot| theirs.tags.iter().any(|tag| tag.dot == dot);
         self.tags.retain(|tag| is_there(tag.dot) || sight.keeps(tag.dot));
         for tag in theirs.tags.iter().filter(|tag| sight.takes(tag.dot)) {
@@ -281,13 +281,13 @@ impl Mailbox {
                 self.horizons.push(*horizon);
             }
         }
-        self.forget_former_homes();
+        self.drop_superseded_horizons();
         Lww::merge(&mut self.special_use, theirs.special_use.as_ref());
         registers::merge_keys(&mut self.metadata, &theirs.metadata);
         self.acl.merge(&theirs.acl, sight);
     }
 
-    pub(super) fn note_uid(&mut self, (uid_validity, uid): crate::op::NumberedUid) {
+    pub(super) fn note_uid(&mut self, (uid_validity, uid): crate::op::QualifiedUid) {
         let greatest = self.greatest_uid.entry(uid_validity).or_default();
         *greatest = uid.get().max(*greatest);
     }
@@ -299,7 +299,7 @@ impl Mailbox {
 
 /// Digest support.
 impl Mailbox {
-    pub(super) fn digest_into(&self, canon: &mut super::digest::Canon) {
+    pub(super) fn digest_into(&self, canon: &mut super::digest::CanonicalHasher) {
         let mut tags: Vec<_> = self.tags.iter().collect();
         tags.sort_by_key(|tag| tag.dot);
         canon.count(tags.len());

@@ -14,18 +14,18 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::entry::{Entry, Tag};
-use super::index::Index;
-use super::parts::{Parts, Register};
+use super::entry::{Entry, EntryTag};
+use super::index::EntryIndex;
+use super::parts::{PartialState, Register};
 use super::registers;
-use super::{AccountState, Effects, Mailbox, Removed};
-use crate::op::Header;
+use super::{AccountState, Effects, Mailbox, RemovedTag};
+use crate::op::EntryHeader;
 use crate::{Dot, EntryId, Flag, MailboxId, ReplicaId, VersionVector};
 
 /// The operations that each side of a merge has seen. They decide whether an item that only one side holds is
 /// new or removed.
 #[derive(Clone, Copy)]
-pub(super) struct Sight<'a> {
+pub(super) struct MergeVersions<'a> {
     ours: &'a VersionVector,
     theirs: &'a VersionVector,
     /// Forked replicas for which the peer lacks some local operations although it covers their dots.
@@ -37,7 +37,7 @@ pub(super) struct Sight<'a> {
     knows_ours: bool,
 }
 
-impl Sight<'_> {
+impl MergeVersions<'_> {
     /// Whether to keep a local item that the peer lacks, because the peer has not seen it or has lost it.
     pub(super) fn keeps(&self, dot: Dot) -> bool {
         self.knows_theirs || !self.theirs.covers(dot) || self.unseen_there.contains(&dot.rid())
@@ -51,7 +51,7 @@ impl Sight<'_> {
 
 /// Why a state cannot be merged into another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Unmerged {
+pub enum StateMergeError {
     /// The local state has lost operations since the comparison, so ranges that were equal may now differ.
     #[error("the account has lost changes since it was compared with the peer site")]
     Behind,
@@ -61,7 +61,7 @@ pub enum Unmerged {
 
 /// The local items that a merge would remove by inference, without a known removing operation (R-L3G).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Removals {
+pub struct InferredRemovals {
     /// Messages that the peer has seen and does not hold.
     pub entries: Vec<EntryId>,
     /// How far the peer's removal counters are ahead of the local ones. That many removals are corroborated.
@@ -80,17 +80,17 @@ impl AccountState {
     /// Fails without changing anything if the states may also differ outside the given parts.
     pub fn merge(
         &mut self,
-        theirs: &Parts,
+        theirs: &PartialState,
         before: &VersionVector,
-        base: &mut dyn FnMut(EntryId, &Header) -> Arc<str>,
-    ) -> Result<Effects, Unmerged> {
+        base: &mut dyn FnMut(EntryId, &EntryHeader) -> Arc<str>,
+    ) -> Result<Effects, StateMergeError> {
         let seen = self.facts.seen.clone();
-        if !theirs.fit(&seen) {
-            return Err(Unmerged::Behind);
+        if !theirs.applies_to(&seen) {
+            return Err(StateMergeError::Behind);
         }
         let (unseen_there, unseen_here) =
             (theirs.version().forked_from(&seen), seen.forked_from(theirs.version()));
-        let sight = Sight {
+        let sight = MergeVersions {
             ours: &seen,
             theirs: theirs.version(),
             unseen_there: &unseen_there,
@@ -101,14 +101,14 @@ impl AccountState {
         let mut changed = self.merge_mailboxes(&theirs.state, sight);
         self.merge_entries(theirs, sight, base, &mut changed.entries);
         self.merge_registers(theirs, sight);
-        self.index = Index::of(&self.facts.entries);
+        self.index = EntryIndex::of(&self.facts.entries);
         let mut effects = Effects { account: true, ..Effects::default() };
-        self.forget_found(self.index.all_found(), &mut effects);
+        self.drop_recovered_tags(self.index.all_recovered(), &mut effects);
         Ok(self.effects_of(changed, effects))
     }
 
     /// Returns the local items that merging `parts` would remove.
-    pub fn removals_by(&self, parts: &Parts) -> Removals {
+    pub fn removals_by(&self, parts: &PartialState) -> InferredRemovals {
         let theirs = &parts.state;
         let forked = theirs.facts.seen.forked_from(&self.facts.seen);
         let knows_theirs = self.facts.seen.covers_all(&theirs.facts.seen);
@@ -116,13 +116,13 @@ impl AccountState {
             |dot: Dot| !knows_theirs && theirs.facts.seen.covers(dot) && !forked.contains(&dot.rid());
         let is_gone = |id: &EntryId| {
             let here = self.tags(*id);
-            let is_seen = |tag: &Tag| {
-                have_seen(if tag.is_found() && !id.is_imported() { id.creation() } else { tag.dot })
+            let is_seen = |tag: &EntryTag| {
+                have_seen(if tag.is_recovered() && !id.is_imported() { id.creation() } else { tag.dot })
             };
             // An entry hidden by a mailbox deletion is already gone.
             theirs.tags(*id).is_empty() && here.iter().all(is_seen) && self.place(*id, &here).is_some()
         };
-        let entries = self.facts.entries.ids().filter(|id| parts.tell_of(id.as_bytes()) && is_gone(id));
+        let entries = self.facts.entries.ids().filter(|id| parts.covers(id.as_bytes()) && is_gone(id));
         let counted = theirs.facts.removed_total.iter().map(|(replica, total)| {
             total.saturating_sub(self.facts.removed_total.get(replica).copied().unwrap_or(0))
         });
@@ -131,10 +131,10 @@ impl AccountState {
             let other = theirs.facts.mailboxes.get(id);
             let is_known = other.is_some_and(|other| other.is_live() || other.deletes().next().is_some());
             let seen = ours.observed_tags().into_iter().all(have_seen);
-            parts.tell_of(id.as_bytes()) && ours.is_live() && !is_known && seen
+            parts.covers(id.as_bytes()) && ours.is_live() && !is_known && seen
         };
         let mailboxes = self.facts.mailboxes.iter().filter(|(id, ours)| is_forgotten(id, ours));
-        Removals {
+        InferredRemovals {
             entries: entries.collect(),
             // Saturate, because corrupt counters could overflow.
             counted: counted.fold(0, u64::saturating_add),
@@ -144,8 +144,8 @@ impl AccountState {
 
     /// Returns the mailboxes that changed, and all entries that may be hidden, shown or given a new UID as a
     /// result.
-    fn merge_mailboxes(&mut self, theirs: &Self, sight: Sight<'_>) -> Changed {
-        let mut changed = Changed::default();
+    fn merge_mailboxes(&mut self, theirs: &Self, sight: MergeVersions<'_>) -> MergeChanges {
+        let mut changed = MergeChanges::default();
         for (id, mailbox) in &theirs.facts.mailboxes {
             let ours = self.facts.mailboxes.entry(*id).or_default();
             let before = (ours.fingerprint(), ours.deletes_in_force(), ours.uid_validity());
@@ -162,16 +162,16 @@ impl AccountState {
 
     fn merge_entries(
         &mut self,
-        parts: &Parts,
-        sight: Sight<'_>,
-        base: &mut dyn FnMut(EntryId, &Header) -> Arc<str>,
+        parts: &PartialState,
+        sight: MergeVersions<'_>,
+        base: &mut dyn FnMut(EntryId, &EntryHeader) -> Arc<str>,
         changed: &mut BTreeSet<EntryId>,
     ) {
         let theirs = &parts.state;
         for (id, other) in theirs.facts.entries.iter() {
             self.facts.entries.get_or_insert_with(id, || {
                 let (created, creation) = other.creation();
-                let header = Header { base: base(id, other.header()), ..other.header().clone() };
+                let header = EntryHeader { base: base(id, other.header()), ..other.header().clone() };
                 Entry::new(&header, created, creation)
             });
             if self.merge_entry(id, &other, theirs, sight) {
@@ -181,9 +181,9 @@ impl AccountState {
         // A tag that the peer has seen and does not hold was removed. That includes the tags of entries that
         // it has garbage-collected.
         let mut gone = Vec::new();
-        for id in self.facts.entries.ids().filter(|id| parts.tell_of(id.as_bytes())) {
+        for id in self.facts.entries.ids().filter(|id| parts.covers(id.as_bytes())) {
             let (here, there) = (self.tags(id), theirs.tags(id));
-            let is_there = |tag: &Tag| there.iter().any(|known| known.dot == tag.dot);
+            let is_there = |tag: &EntryTag| there.iter().any(|known| known.dot == tag.dot);
             let removed = here.iter().filter(|tag| !is_there(tag) && !sight.keeps(tag.dot));
             gone.extend(removed.map(|tag| (id, *tag)));
         }
@@ -193,7 +193,7 @@ impl AccountState {
             // peer has seen will do.
             let removed = theirs.facts.removed.get(&tag.dot).copied();
             let by = removed.map_or(tag.dot, |removed| removed.by);
-            self.facts.removed.insert(tag.dot, Removed { entry: id, mailbox: tag.mailbox, by });
+            self.facts.removed.insert(tag.dot, RemovedTag { entry: id, mailbox: tag.mailbox, by });
             changed.insert(id);
         }
         for (dot, removed) in &theirs.facts.removed {
@@ -204,7 +204,7 @@ impl AccountState {
     }
 
     /// Merges an entry that both sides hold. Returns true if its visible state may have changed.
-    fn merge_entry(&mut self, id: EntryId, other: &Entry, theirs: &Self, sight: Sight<'_>) -> bool {
+    fn merge_entry(&mut self, id: EntryId, other: &Entry, theirs: &Self, sight: MergeVersions<'_>) -> bool {
         let Some(ours) = self.facts.entries.get_mut(id) else { return false };
         let (before, (created, creation)) = (ours.creation(), other.creation());
         ours.join_header(other.header(), created, creation);
@@ -218,7 +218,7 @@ impl AccountState {
                 // This side removed the tag. If that record was garbage-collected, add it again so that the
                 // entry is collected again.
                 (None, _) => {
-                    let removed = Removed { entry: id, mailbox: tag.mailbox, by: tag.dot };
+                    let removed = RemovedTag { entry: id, mailbox: tag.mailbox, by: tag.dot };
                     self.facts.removed.entry(tag.dot).or_insert(removed);
                     continue;
                 }
@@ -248,14 +248,14 @@ impl AccountState {
                 None => theirs.facts.keywords.get(flag.id).cloned().map(Flag::Keyword),
             };
             if let Some(named) = named {
-                let id = self.facts.keywords.number(&named);
+                let id = self.facts.keywords.intern(&named);
                 changed |= ours.join_flag(id, flag.on, flag.stamp);
             }
         }
         changed
     }
 
-    fn merge_registers(&mut self, parts: &Parts, sight: Sight<'_>) {
+    fn merge_registers(&mut self, parts: &PartialState, sight: MergeVersions<'_>) {
         let (ours, theirs) = (&mut self.facts, &parts.state.facts);
         for (path, left) in &theirs.left {
             ours.left.entry(path.clone()).or_default().extend(left);
@@ -267,7 +267,7 @@ impl AccountState {
         ours.home = ours.home.max(theirs.home);
         registers::merge_keys(&mut ours.subscriptions, &theirs.subscriptions);
         registers::merge_keys(&mut ours.metadata, &theirs.metadata);
-        if parts.tell_of(&Register::Scripts.id()) {
+        if parts.covers(&Register::Scripts.id()) {
             ours.scripts.merge(&theirs.scripts, sight);
         }
         ours.deliveries.merge(&theirs.deliveries);
@@ -277,7 +277,7 @@ impl AccountState {
         ours.seen.join(&theirs.seen);
     }
 
-    fn effects_of(&self, changed: Changed, mut effects: Effects) -> Effects {
+    fn effects_of(&self, changed: MergeChanges, mut effects: Effects) -> Effects {
         effects.mailboxes.extend(changed.mailboxes);
         changed.entries.into_iter().for_each(|entry| self.touch(entry, &mut effects));
         // A mailbox that exists only because it contains entries may have lost its last one.
@@ -292,14 +292,14 @@ impl AccountState {
 }
 
 #[derive(Default)]
-struct Changed {
+struct MergeChanges {
     entries: BTreeSet<EntryId>,
     mailboxes: BTreeSet<MailboxId>,
 }
 
 impl Mailbox {
     fn fingerprint(&self) -> [u8; 32] {
-        let mut canon = super::digest::Canon::new("roost 2026 mailbox fingerprint");
+        let mut canon = super::digest::CanonicalHasher::new("roost 2026 mailbox fingerprint");
         self.digest_into(&mut canon);
         canon.finish()
     }

@@ -6,9 +6,9 @@
 //! - The encoding depends only on the entry.
 //! - The fields that determine a message's mailbox come first, and can be read without the rest.
 
-use super::entry::{Entry, FlagId, FlagRegister, Tag};
-use crate::op::Header;
-use crate::packing::{Packing, Repeated, Unpacking};
+use super::entry::{Entry, EntryTag, FlagId, FlagRegister};
+use crate::op::EntryHeader;
+use crate::packing::{FileNameFields, PackedReader, PackedWriter};
 use crate::{ContentId, DeliveryKey, Dot, EntryId, MailboxId, MessageId, Stamp, Uid, UidValidity};
 
 const HAS_DELIVERY: u8 = 1;
@@ -16,8 +16,8 @@ const HAS_OWN_MESSAGE: u8 = 2;
 const HAS_UIDL: u8 = 4;
 
 /// The leading fields of a packed entry.
-pub(super) struct Front {
-    pub(super) tags: Vec<Tag>,
+pub(super) struct EntryPrefix {
+    pub(super) tags: Vec<EntryTag>,
     pub(super) delivery: Option<DeliveryKey>,
     creation: (Stamp, Dot),
     has: u8,
@@ -26,7 +26,7 @@ pub(super) struct Front {
 /// Replaces the contents of `into` with the packed entry. `name` is a scratch buffer.
 pub(super) fn pack(id: EntryId, entry: &Entry, name: &mut Vec<u8>, into: &mut Vec<u8>) {
     into.clear();
-    let (mut out, (created, creation), header) = (Packing(into), entry.creation(), entry.header());
+    let (mut out, (created, creation), header) = (PackedWriter(into), entry.creation(), entry.header());
     let own = Some(header.message.as_bytes()).filter(|own| *own != id.as_bytes());
     let uidl = header.uidl.as_deref();
     out.array(&[header.delivery.map_or(0, |_| HAS_DELIVERY)
@@ -48,21 +48,21 @@ pub(super) fn pack(id: EntryId, entry: &Entry, name: &mut Vec<u8>, into: &mut Ve
         out.number(u64::from(flag.id.0) << 1 | u64::from(flag.on));
         out.number(flag.stamp.0 ^ created.0);
     }
-    let Header { content, size, wire_size, internal_date, save_date, .. } = *header;
+    let EntryHeader { content, size, wire_size, internal_date, save_date, .. } = *header;
     own.iter().for_each(|own| out.array(*own));
-    uidl.iter().for_each(|uidl| out.counted(uidl.as_bytes()));
+    uidl.iter().for_each(|uidl| out.prefixed(uidl.as_bytes()));
     out.array(content.as_bytes());
     out.number(size);
     out.number(wire_size ^ size);
     [internal_date, save_date].iter().for_each(|date| out.number(date.cast_unsigned() ^ seconds(created)));
-    Repeated { entry: id, size, wire_size }.abridge(&header.base, name);
+    FileNameFields { entry: id, size, wire_size }.abridge(&header.base, name);
     out.array(name);
 }
 
 pub(super) fn unpack(id: EntryId, packed: &[u8]) -> Entry {
-    let mut from = Unpacking(packed);
-    let Front { tags, delivery, creation: (created, creation), has } = front(id, &mut from);
-    let flags = exactly((0..from.number()).map(|_| {
+    let mut from = PackedReader(packed);
+    let EntryPrefix { tags, delivery, creation: (created, creation), has } = unpack_prefix(id, &mut from);
+    let flags = collect_exact((0..from.number()).map(|_| {
         let (flag, stamp) = (from.number(), Stamp(from.number() ^ created.0));
         FlagRegister { id: FlagId((flag >> 1) as u32), on: flag & 1 == 1, stamp }
     }));
@@ -72,26 +72,27 @@ pub(super) fn unpack(id: EntryId, packed: &[u8]) -> Entry {
     let (content, size) = (ContentId::from_bytes(from.array()), from.number());
     let wire_size = from.number() ^ size;
     let [internal_date, save_date] = [(); 2].map(|()| (from.number() ^ seconds(created)).cast_signed());
-    let base = Repeated { entry: id, size, wire_size }.expand(&[from.0]);
-    let header = Header { message, content, size, wire_size, internal_date, save_date, base, delivery, uidl };
-    Entry::whole(header, (created, creation), tags, flags)
+    let base = FileNameFields { entry: id, size, wire_size }.expand(&[from.0]);
+    let header =
+        EntryHeader { message, content, size, wire_size, internal_date, save_date, base, delivery, uidl };
+    Entry::from_parts(header, (created, creation), tags, flags)
 }
 
-pub(super) fn front(id: EntryId, from: &mut Unpacking<'_>) -> Front {
+pub(super) fn unpack_prefix(id: EntryId, from: &mut PackedReader<'_>) -> EntryPrefix {
     let [has] = from.array();
     let delivery = (has & HAS_DELIVERY != 0).then(|| DeliveryKey(u64::from_le_bytes(from.array())));
     let (created, creation) = (Stamp(from.number()), unpack_dot(from, id.creation()));
-    let tags = exactly((0..from.number()).map(|_| {
+    let tags = collect_exact((0..from.number()).map(|_| {
         let (mailbox, validity) =
             (MailboxId::from_bytes(from.array()), UidValidity::new(from.number() as u32));
         let uid = validity.zip(Uid::new(from.number() as u32));
-        Tag { mailbox, uid, dot: unpack_dot(from, creation), stamp: Stamp(from.number() ^ created.0) }
+        EntryTag { mailbox, uid, dot: unpack_dot(from, creation), stamp: Stamp(from.number() ^ created.0) }
     }));
-    Front { tags, delivery, creation: (created, creation), has }
+    EntryPrefix { tags, delivery, creation: (created, creation), has }
 }
 
 /// Collects without spare capacity. There is nearly always one item, and `collect` would allocate for four.
-fn exactly<T>(items: impl Iterator<Item = T>) -> Vec<T> {
+fn collect_exact<T>(items: impl Iterator<Item = T>) -> Vec<T> {
     let mut all = Vec::with_capacity(items.size_hint().0);
     all.extend(items);
     all
@@ -101,13 +102,13 @@ fn seconds(stamp: Stamp) -> u64 {
     stamp.unix_ms() / 1000
 }
 
-fn pack_dot(out: &mut Packing<'_>, dot: Dot, near: Dot) {
+fn pack_dot(out: &mut PackedWriter<'_>, dot: Dot, near: Dot) {
     let (ours, theirs) = (dot.parts(), near.parts());
     out.number((ours.0 ^ theirs.0).into());
     out.number(ours.1 ^ theirs.1);
 }
 
-fn unpack_dot(from: &mut Unpacking<'_>, near: Dot) -> Dot {
+fn unpack_dot(from: &mut PackedReader<'_>, near: Dot) -> Dot {
     let (replica, seq) = near.parts();
     Dot::from_parts(from.number() as u32 ^ replica, from.number() ^ seq)
 }

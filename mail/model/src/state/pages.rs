@@ -8,10 +8,10 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry as Slot;
 
-use super::entry::{Entry, Tag};
+use super::entry::{Entry, EntryTag};
 use super::packed;
-use crate::packing::Unpacking;
-use crate::paged::{Paged, Row, less};
+use crate::packing::PackedReader;
+use crate::paged::{PagedMap, Row, predecessor};
 use crate::{DeliveryKey, Dot, EntryId};
 
 /// The number of changed entries that are buffered before packing. One operation changes an entry several
@@ -19,31 +19,31 @@ use crate::{DeliveryKey, Dot, EntryId};
 const LOOSE_MAX: usize = 64;
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct Pages {
-    pub(super) packed: Paged<{ EntryId::BYTES }>,
+pub(super) struct EntryPages {
+    pub(super) packed: PagedMap<{ EntryId::BYTES }>,
     /// Unpacked entries, which override those in the pages. `None` marks a removed entry.
     loose: BTreeMap<EntryId, Option<Entry>>,
     len: usize,
 }
 
 /// A reference to an entry in either form.
-enum Held<'a> {
+enum EntryRepr<'a> {
     Loose(&'a Entry),
     Packed(Row<{ EntryId::BYTES }>),
 }
 
-impl<'a> Held<'a> {
-    fn front(self, id: EntryId) -> (Cow<'a, [Tag]>, Option<DeliveryKey>) {
+impl<'a> EntryRepr<'a> {
+    fn prefix(self, id: EntryId) -> (Cow<'a, [EntryTag]>, Option<DeliveryKey>) {
         match self {
             Self::Loose(entry) => (Cow::Borrowed(entry.tags()), entry.header().delivery),
             Self::Packed(row) => {
-                let front = packed::front(id, &mut Unpacking(row.value()));
+                let front = packed::unpack_prefix(id, &mut PackedReader(row.value()));
                 (Cow::Owned(front.tags), front.delivery)
             }
         }
     }
 
-    fn whole(self, id: EntryId) -> Cow<'a, Entry> {
+    fn into_entry(self, id: EntryId) -> Cow<'a, Entry> {
         match self {
             Self::Loose(entry) => Cow::Borrowed(entry),
             Self::Packed(row) => Cow::Owned(packed::unpack(id, row.value())),
@@ -51,8 +51,8 @@ impl<'a> Held<'a> {
     }
 }
 
-impl From<Paged<{ EntryId::BYTES }>> for Pages {
-    fn from(packed: Paged<{ EntryId::BYTES }>) -> Self {
+impl From<PagedMap<{ EntryId::BYTES }>> for EntryPages {
+    fn from(packed: PagedMap<{ EntryId::BYTES }>) -> Self {
         Self { len: packed.len(), packed, loose: BTreeMap::new() }
     }
 }
@@ -77,36 +77,38 @@ fn overlaid<T>(
 }
 
 /// Reading.
-impl Pages {
+impl EntryPages {
     pub(super) fn len(&self) -> usize {
         self.len
     }
 
     pub(super) fn contains(&self, id: EntryId) -> bool {
-        self.held(id).is_some()
+        self.lookup(id).is_some()
     }
 
     pub(super) fn get(&self, id: EntryId) -> Option<Cow<'_, Entry>> {
-        Some(self.held(id)?.whole(id))
+        Some(self.lookup(id)?.into_entry(id))
     }
 
     /// Returns an entry's tags without unpacking the whole entry.
-    pub(super) fn tags(&self, id: EntryId) -> Option<Cow<'_, [Tag]>> {
-        Some(self.held(id)?.front(id).0)
+    pub(super) fn tags(&self, id: EntryId) -> Option<Cow<'_, [EntryTag]>> {
+        Some(self.lookup(id)?.prefix(id).0)
     }
 
     /// The tags and the delivery key of each entry, in id order.
-    pub(super) fn fronts(&self) -> impl Iterator<Item = (EntryId, (Cow<'_, [Tag]>, Option<DeliveryKey>))> {
-        self.all_held().map(|(id, held)| (id, held.front(id)))
+    pub(super) fn prefixes(
+        &self,
+    ) -> impl Iterator<Item = (EntryId, (Cow<'_, [EntryTag]>, Option<DeliveryKey>))> {
+        self.iter_raw().map(|(id, held)| (id, held.prefix(id)))
     }
 
     /// Ascending by id.
     pub(super) fn iter(&self) -> impl Iterator<Item = (EntryId, Cow<'_, Entry>)> {
-        self.all_held().map(|(id, held)| (id, held.whole(id)))
+        self.iter_raw().map(|(id, held)| (id, held.into_entry(id)))
     }
 
     pub(super) fn ids(&self) -> impl Iterator<Item = EntryId> {
-        self.all_held().map(|(id, _)| id)
+        self.iter_raw().map(|(id, _)| id)
     }
 
     /// Returns some creation dots of entries, including the latest one of each replica. Reads one page per
@@ -114,48 +116,48 @@ impl Pages {
     pub(super) fn last_creations(&self) -> impl Iterator<Item = Dot> {
         let of_replica_before = |id: &[u8; EntryId::BYTES]| {
             let (replica, _) = EntryId::from_bytes(*id).creation().parts();
-            self.packed.up_to(less(*EntryId::new(Dot::from_parts(replica, 0), 0).as_bytes())?)
+            self.packed.up_to(predecessor(*EntryId::new(Dot::from_parts(replica, 0), 0).as_bytes())?)
         };
         let packed = std::iter::successors(self.packed.up_to([u8::MAX; EntryId::BYTES]), of_replica_before);
         let loose = self.loose.iter().filter(|(_, entry)| entry.is_some()).map(|(id, _)| *id);
         packed.map(EntryId::from_bytes).chain(loose).map(EntryId::creation)
     }
 
-    fn held(&self, id: EntryId) -> Option<Held<'_>> {
+    fn lookup(&self, id: EntryId) -> Option<EntryRepr<'_>> {
         match self.loose.get(&id) {
-            Some(loose) => loose.as_ref().map(Held::Loose),
-            None => self.packed.get(id.as_bytes()).map(Held::Packed),
+            Some(loose) => loose.as_ref().map(EntryRepr::Loose),
+            None => self.packed.get(id.as_bytes()).map(EntryRepr::Packed),
         }
     }
 
-    fn all_held(&self) -> impl Iterator<Item = (EntryId, Held<'_>)> {
-        let packed = self.packed.iter().map(|row| (EntryId::from_bytes(row.key()), Held::Packed(row)));
-        overlaid(packed, self.loose.iter().map(|(id, loose)| (*id, loose.as_ref().map(Held::Loose))))
+    fn iter_raw(&self) -> impl Iterator<Item = (EntryId, EntryRepr<'_>)> {
+        let packed = self.packed.iter().map(|row| (EntryId::from_bytes(row.key()), EntryRepr::Packed(row)));
+        overlaid(packed, self.loose.iter().map(|(id, loose)| (*id, loose.as_ref().map(EntryRepr::Loose))))
     }
 }
 
 /// Changing.
-impl Pages {
+impl EntryPages {
     pub(super) fn get_mut(&mut self, id: EntryId) -> Option<&mut Entry> {
-        self.loosen(id).as_mut()
+        self.unpacked_mut(id).as_mut()
     }
 
     pub(super) fn get_or_insert_with(&mut self, id: EntryId, new: impl FnOnce() -> Entry) -> &mut Entry {
-        self.len += usize::from(self.loosen(id).is_none());
+        self.len += usize::from(self.unpacked_mut(id).is_none());
         self.loose.entry(id).or_default().get_or_insert_with(new)
     }
 
     pub(super) fn insert(&mut self, id: EntryId, entry: Entry) {
-        self.len += usize::from(self.loosen(id).replace(entry).is_none());
+        self.len += usize::from(self.unpacked_mut(id).replace(entry).is_none());
     }
 
     pub(super) fn remove(&mut self, id: EntryId) -> Option<Entry> {
-        let gone = self.loosen(id).take();
+        let gone = self.unpacked_mut(id).take();
         self.len -= usize::from(gone.is_some());
         gone
     }
 
-    fn loosen(&mut self, id: EntryId) -> &mut Option<Entry> {
+    fn unpacked_mut(&mut self, id: EntryId) -> &mut Option<Entry> {
         if self.loose.len() >= LOOSE_MAX && !self.loose.contains_key(&id) {
             self.pack();
         }
@@ -188,7 +190,7 @@ mod tests {
 
     use super::super::entry::{FlagId, FlagRegister};
     use super::*;
-    use crate::op::Header;
+    use crate::op::EntryHeader;
     use crate::{ContentId, MailboxId, MessageId, Stamp, Uid, UidValidity};
 
     fn id(number: u16) -> EntryId {
@@ -196,11 +198,11 @@ mod tests {
     }
 
     /// A typical entry: delivered, and marked as read a minute later.
-    fn usual(id: EntryId, size: u64) -> Entry {
+    fn typical(id: EntryId, size: u64) -> Entry {
         let (created, uid) =
             (Stamp::from_u64(62_000_000_000 << 12), UidValidity::new(999).zip(Uid::new(70_000)));
         let date = i64::try_from(created.unix_ms() / 1000).unwrap();
-        let header = Header {
+        let header = EntryHeader {
             message: MessageId::from_bytes(*id.as_bytes()),
             content: ContentId::of(b""),
             size,
@@ -211,9 +213,10 @@ mod tests {
             delivery: Some(DeliveryKey(u64::MAX)),
             uidl: None,
         };
-        let tag = Tag { dot: id.creation(), mailbox: MailboxId::from_bytes([1; 16]), stamp: created, uid };
+        let tag =
+            EntryTag { dot: id.creation(), mailbox: MailboxId::from_bytes([1; 16]), stamp: created, uid };
         let seen = FlagRegister { id: FlagId(0), on: true, stamp: Stamp::from_u64(62_000_060_000 << 12) };
-        Entry::whole(header, (created, id.creation()), vec![tag], vec![seen])
+        Entry::from_parts(header, (created, id.creation()), vec![tag], vec![seen])
     }
 
     fn any_dot() -> impl Strategy<Value = Dot> {
@@ -224,7 +227,7 @@ mod tests {
         let tag = (any_dot(), 0..3u8, any::<u64>(), 0..3u32, 1..=u32::MAX).prop_map(
             |(dot, mailbox, stamp, validity, uid)| {
                 let uid = UidValidity::new(validity).zip(Uid::new(uid));
-                Tag { dot, mailbox: MailboxId::from_bytes([mailbox; 16]), stamp: Stamp(stamp), uid }
+                EntryTag { dot, mailbox: MailboxId::from_bytes([mailbox; 16]), stamp: Stamp(stamp), uid }
             },
         );
         let flag = any::<(u32, bool, u64)>().prop_map(|(id, on, stamp)| FlagRegister {
@@ -234,40 +237,42 @@ mod tests {
         });
         let header = any::<([u8; 16], [u8; 32], [u64; 2], [i64; 2], String, Option<u64>, Option<String>)>()
             .prop_map(
-                |(message, content, [size, wire_size], [internal_date, save_date], base, key, uidl)| Header {
-                    message: MessageId::from_bytes(message),
-                    content: ContentId::from_bytes(content),
-                    size,
-                    wire_size,
-                    internal_date,
-                    save_date,
-                    base: base.into(),
-                    delivery: key.map(DeliveryKey),
-                    uidl: uidl.map(Into::into),
+                |(message, content, [size, wire_size], [internal_date, save_date], base, key, uidl)| {
+                    EntryHeader {
+                        message: MessageId::from_bytes(message),
+                        content: ContentId::from_bytes(content),
+                        size,
+                        wire_size,
+                        internal_date,
+                        save_date,
+                        base: base.into(),
+                        delivery: key.map(DeliveryKey),
+                        uidl: uidl.map(Into::into),
+                    }
                 },
             );
         let lists = (prop::collection::vec(tag, 0..3), prop::collection::vec(flag, 0..3));
         (header, any::<u64>(), any_dot(), lists).prop_map(|(header, created, creation, (tags, flags))| {
-            Entry::whole(header, (Stamp(created), creation), tags, flags)
+            Entry::from_parts(header, (Stamp(created), creation), tags, flags)
         })
     }
 
     #[test]
-    fn a_usual_entry_takes_a_hundred_octets_beside_the_name_of_its_file() {
-        let mut pages = Pages::default();
-        (0..10_000).for_each(|number| pages.insert(id(number), usual(id(number), 20_000)));
+    fn a_typical_entry_packs_into_a_hundred_octets_plus_its_file_name() {
+        let mut pages = EntryPages::default();
+        (0..10_000).for_each(|number| pages.insert(id(number), typical(id(number), 20_000)));
         let each = pages.packed.iter().map(|row| row.value().len()).sum::<usize>() / pages.len();
         assert!((80..=100).contains(&each) && pages.loose.len() <= LOOSE_MAX, "{each}");
     }
 
     #[test]
-    fn the_last_creation_of_each_replica_is_found_without_going_through_all() {
-        let mut pages = Pages::default();
+    fn the_last_creation_of_each_replica_is_found_without_a_full_scan() {
+        let mut pages = EntryPages::default();
         for (replica, seq) in
             (1..4).flat_map(|replica| (1..=500 * u64::from(replica)).map(move |seq| (replica, seq)))
         {
             let id = EntryId::new(Dot::from_parts(replica, seq), 7);
-            pages.insert(id, usual(id, 1));
+            pages.insert(id, typical(id, 1));
         }
         pages.pack();
         assert!(pages.last_creations().map(Dot::parts).eq([(3, 1500), (2, 1000), (1, 500)]));
@@ -275,9 +280,9 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_entry_is_unpacked_as_it_was(entry in any_entry(), id in any::<[u8; 16]>()) {
+        fn any_entry_round_trips(entry in any_entry(), id in any::<[u8; 16]>()) {
             let (id, mut name, mut octets) = (EntryId::from_bytes(id), Vec::new(), Vec::new());
-            for entry in [usual(id, 1), entry] {
+            for entry in [typical(id, 1), entry] {
                 packed::pack(id, &entry, &mut name, &mut octets);
                 prop_assert_eq!(packed::unpack(id, &octets), entry);
             }
@@ -288,22 +293,22 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(40))]
         #[test]
         fn pages_hold_what_a_plain_map_would(steps in prop::collection::vec((0..5u8, 0..600u16, 1..150u16), 1..40)) {
-            let (mut pages, mut plain) = (Pages::default(), BTreeMap::new());
+            let (mut pages, mut plain) = (EntryPages::default(), BTreeMap::new());
             for (size, (what, first, count)) in (0..).zip(steps) {
                 for id in (0..count).map(|at| id((first + at * u16::from(1 + what % 2)) % 600)) {
                     match what {
                         0 | 1 => {
-                            pages.insert(id, usual(id, size));
-                            plain.insert(id, usual(id, size));
+                            pages.insert(id, typical(id, size));
+                            plain.insert(id, typical(id, size));
                         }
                         2 => prop_assert_eq!(pages.remove(id), plain.remove(&id)),
                         3 => {
                             let both = pages.get_mut(id).into_iter().chain(plain.get_mut(&id));
-                            both.for_each(|entry| entry.put_bytes("elsewhere"));
+                            both.for_each(|entry| entry.set_base("elsewhere"));
                         }
                         _ => prop_assert_eq!(
-                            pages.get_or_insert_with(id, || usual(id, size)),
-                            plain.entry(id).or_insert_with(|| usual(id, size))
+                            pages.get_or_insert_with(id, || typical(id, size)),
+                            plain.entry(id).or_insert_with(|| typical(id, size))
                         ),
                     }
                 }

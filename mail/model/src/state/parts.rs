@@ -12,11 +12,11 @@ use serde::{Deserialize, Serialize};
 
 use super::AccountState;
 use super::deliveries::Delivery;
-use super::digest::Canon;
-use super::index::Index;
-use super::merge::Unmerged;
-use super::registers::Scripts;
-use crate::op::Path;
+use super::digest::CanonicalHasher;
+use super::index::EntryIndex;
+use super::merge::StateMergeError;
+use super::registers::ScriptRegisters;
+use crate::op::MailboxPath;
 use crate::{AccountId, Dot, EntryId, SiteId, Stamp, VersionVector};
 
 /// Entries and mailboxes use their own ids. A register's id is a hash of its name.
@@ -25,51 +25,51 @@ pub(super) type Digest = [u8; 16];
 
 /// The id and digest of a piece of state that is merged independently.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Item {
+pub(super) struct StateItem {
     pub(super) id: ItemId,
     pub(super) digest: Digest,
 }
 
 /// A half-open range of item ids. It has no upper bound if `to` is `None`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(super) struct Range {
+pub(super) struct ItemIdRange {
     pub(super) from: ItemId,
     pub(super) to: Option<ItemId>,
 }
 
-impl Range {
+impl ItemIdRange {
     pub(super) const ALL: Self = Self { from: [0; 16], to: None };
 }
 
 /// A peer site's state, either whole or restricted to the ranges in which it differs from the receiver's.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Parts {
+pub struct PartialState {
     /// Sorted and disjoint.
-    ranges: Vec<Range>,
+    ranges: Vec<ItemIdRange>,
     /// The receiver's version when the two states were compared.
     compared: VersionVector,
     pub(super) state: AccountState,
 }
 
-impl From<AccountState> for Parts {
+impl From<AccountState> for PartialState {
     fn from(state: AccountState) -> Self {
-        Self { ranges: vec![Range::ALL], compared: VersionVector::default(), state }
+        Self { ranges: vec![ItemIdRange::ALL], compared: VersionVector::default(), state }
     }
 }
 
-impl Parts {
+impl PartialState {
     /// Restricts a state to these ranges.
-    pub(super) fn of(mut state: AccountState, ranges: Vec<Range>, compared: VersionVector) -> Self {
-        let ranges = joined(ranges);
-        state.keep(|id| contains(&ranges, id));
+    pub(super) fn of(mut state: AccountState, ranges: Vec<ItemIdRange>, compared: VersionVector) -> Self {
+        let ranges = coalesce(ranges);
+        state.retain_items(|id| contains(&ranges, id));
         Self { ranges, compared, state }
     }
 
     /// Reconstructs the sender's whole state. `ours` is the state that it was compared with, which is equal
     /// outside the ranges.
-    pub(super) fn completed(&self, ours: &AccountState) -> Result<AccountState, Unmerged> {
+    pub(super) fn completed(&self, ours: &AccountState) -> Result<AccountState, StateMergeError> {
         let mut theirs = ours.clone();
-        theirs.keep(|id| !self.tell_of(id));
+        theirs.retain_items(|id| !self.covers(id));
         // With an empty version vector, the merge accepts every item. Fields that are always sent must come
         // from the sender alone.
         let facts = &mut theirs.facts;
@@ -109,23 +109,23 @@ impl Parts {
 
     /// Whether a state at version `seen` still has all operations that it had during the comparison. It may
     /// have advanced since.
-    pub(super) fn fit(&self, seen: &VersionVector) -> bool {
+    pub(super) fn applies_to(&self, seen: &VersionVector) -> bool {
         seen.covers_all(&self.compared)
     }
 
     /// Whether this is for the requested account and ranges.
-    pub(super) fn answer(&self, wanted: &[Range], account: AccountId) -> bool {
+    pub(super) fn matches_request(&self, wanted: &[ItemIdRange], account: AccountId) -> bool {
         self.ranges == wanted && self.account() == account
     }
 
     /// Whether `id` is within the ranges, so that its absence here means that the sender lacks the item.
-    pub(super) fn tell_of(&self, id: &ItemId) -> bool {
+    pub(super) fn covers(&self, id: &ItemId) -> bool {
         contains(&self.ranges, id)
     }
 }
 
 /// Sorts the ranges and merges adjacent ones.
-pub(super) fn joined(mut ranges: Vec<Range>) -> Vec<Range> {
+pub(super) fn coalesce(mut ranges: Vec<ItemIdRange>) -> Vec<ItemIdRange> {
     ranges.sort_unstable();
     ranges.dedup_by(|next, last| {
         let follows = last.to == Some(next.from);
@@ -137,14 +137,14 @@ pub(super) fn joined(mut ranges: Vec<Range>) -> Vec<Range> {
     ranges
 }
 
-fn contains(ranges: &[Range], id: &ItemId) -> bool {
+fn contains(ranges: &[ItemIdRange], id: &ItemId) -> bool {
     let begun = ranges.partition_point(|range| range.from <= *id);
     begun.checked_sub(1).and_then(|at| ranges.get(at)).is_some_and(|range| range.to.is_none_or(|to| *id < to))
 }
 
 /// An item that is neither an entry nor a mailbox. Fields that are always sent are not items.
 pub(super) enum Register<'a> {
-    Left(&'a Path),
+    Left(&'a MailboxPath),
     Subscription(&'a str),
     Metadata(&'a str),
     Delivery(&'a Delivery),
@@ -168,13 +168,13 @@ impl Register<'_> {
         })
     }
 
-    fn item(&self, write: impl FnOnce(&mut Canon)) -> Item {
-        Item { id: self.id(), digest: digest(write) }
+    fn item(&self, write: impl FnOnce(&mut CanonicalHasher)) -> StateItem {
+        StateItem { id: self.id(), digest: digest(write) }
     }
 }
 
-fn digest(write: impl FnOnce(&mut Canon)) -> Digest {
-    let mut canon = Canon::new("roost 2026 item of an account");
+fn digest(write: impl FnOnce(&mut CanonicalHasher)) -> Digest {
+    let mut canon = CanonicalHasher::new("roost 2026 item of an account");
     write(&mut canon);
     let mut digest = Digest::default();
     digest.copy_from_slice(&canon.finish()[..size_of::<Digest>()]);
@@ -183,7 +183,7 @@ fn digest(write: impl FnOnce(&mut Canon)) -> Digest {
 
 impl AccountState {
     /// Drops every item for which `is_kept` is false.
-    pub(super) fn keep(&mut self, is_kept: impl Fn(&ItemId) -> bool) {
+    pub(super) fn retain_items(&mut self, is_kept: impl Fn(&ItemId) -> bool) {
         let facts = &mut self.facts;
         facts.entries.retain(|id| is_kept(id.as_bytes()));
         facts.removed.retain(|_, removed| is_kept(removed.entry.as_bytes()));
@@ -194,14 +194,14 @@ impl AccountState {
         facts.metadata.retain(|key, _| is_kept(&Register::Metadata(key).id()));
         facts.deliveries.retain(|delivery| is_kept(&Register::Delivery(delivery).id()));
         if !is_kept(&Register::Scripts.id()) {
-            facts.scripts = Scripts::default();
+            facts.scripts = ScriptRegisters::default();
         }
-        self.index = Index::of(&self.facts.entries);
+        self.index = EntryIndex::of(&self.facts.entries);
     }
 
     /// Returns all items of the state. The counters and the home site are not items, because they are small
     /// and always sent.
-    pub(super) fn items(&self) -> Vec<Item> {
+    pub(super) fn items(&self) -> Vec<StateItem> {
         let facts = &self.facts;
         let mut removed: BTreeMap<EntryId, Vec<Dot>> = BTreeMap::new();
         for (dot, one) in &facts.removed {
@@ -210,13 +210,13 @@ impl AccountState {
         let mut items = Vec::with_capacity(facts.entries.len());
         items.extend(facts.entries.iter().map(|(id, entry)| {
             let removed = removed.get(&id).map_or(&[][..], Vec::as_slice);
-            let write = |canon: &mut Canon| {
+            let write = |canon: &mut CanonicalHasher| {
                 self.digest_tagged(id, &entry, entry.tags().iter().collect(), canon);
                 canon.dot(entry.creation().1).dots(removed);
             };
-            Item { id: *id.as_bytes(), digest: digest(write) }
+            StateItem { id: *id.as_bytes(), digest: digest(write) }
         }));
-        items.extend(facts.mailboxes.iter().map(|(id, mailbox)| Item {
+        items.extend(facts.mailboxes.iter().map(|(id, mailbox)| StateItem {
             id: *id.as_bytes(),
             digest: digest(|canon| mailbox.digest_into(canon)),
         }));
@@ -224,12 +224,14 @@ impl AccountState {
             Register::Left(path).item(|canon| left.iter().for_each(|id| _ = canon.bytes(id.as_bytes())))
         }));
         items.extend(facts.subscriptions.iter().map(|(name, on)| {
-            let write = |canon: &mut Canon| _ = canon.number(on.stamp().get()).number(u64::from(*on.get()));
+            let write =
+                |canon: &mut CanonicalHasher| _ = canon.number(on.stamp().get()).number(u64::from(*on.get()));
             Register::Subscription(name).item(write)
         }));
         items.extend(facts.metadata.iter().map(|(key, value)| {
-            let write =
-                |canon: &mut Canon| _ = canon.number(value.stamp().get()).optional(value.get().as_deref());
+            let write = |canon: &mut CanonicalHasher| {
+                _ = canon.number(value.stamp().get()).optional(value.get().as_deref())
+            };
             Register::Metadata(key).item(write)
         }));
         items.extend(facts.deliveries.iter().map(|delivery| Register::Delivery(delivery).item(|_| {})));

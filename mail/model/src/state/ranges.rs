@@ -6,7 +6,7 @@
 //! Invariants:
 //! - The initiator works from one fixed state and sends parts of that state, so the version that it sends
 //!   also covers the equal ranges.
-//! - The responder's state may advance before the merge, but must not roll back. [`Parts`] records the
+//! - The responder's state may advance before the merge, but must not roll back. [`PartialState`] records the
 //!   version that was compared.
 //! - A differing range is only queried again in smaller pieces, so the exchange ends whatever the replies
 //!   are.
@@ -17,8 +17,8 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::AccountState;
-use super::merge::Unmerged;
-use super::parts::{Digest, Item, Parts, Range, joined};
+use super::merge::StateMergeError;
+use super::parts::{Digest, ItemIdRange, PartialState, StateItem, coalesce};
 use crate::VersionVector;
 
 /// The number of subranges into which a differing range is split.
@@ -30,27 +30,27 @@ const RANGES_MAX: usize = 16_384;
 
 /// Ranges with the initiator's fingerprint of each.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Question(Vec<(Range, Digest)>);
+pub struct RangeQuery(Vec<(ItemIdRange, Digest)>);
 
 /// Which of the queried ranges differ, and the responder's version.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Answer {
+pub struct RangeReply {
     differs: Vec<bool>,
     seen: VersionVector,
 }
 
 /// The ranges of a peer's state that a site requests.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Wanted(Vec<Range>);
+pub struct WantedRanges(Vec<ItemIdRange>);
 
-impl Wanted {
-    pub fn of(self, state: AccountState) -> Parts {
-        Parts::of(state, self.0, VersionVector::default())
+impl WantedRanges {
+    pub fn extract(self, state: AccountState) -> PartialState {
+        PartialState::of(state, self.0, VersionVector::default())
     }
 }
 
 /// An account's local state, its state at the peer, and the result of merging the two.
-pub struct Both {
+pub struct MergePreview {
     pub here: AccountState,
     pub there: AccountState,
     pub merged: AccountState,
@@ -58,61 +58,61 @@ pub struct Both {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("invalid message while comparing the account between two sites")]
-pub struct Garbled;
+pub struct InvalidRangeMessage;
 
 /// The item digests and the version of a state.
-pub struct Summary {
+pub struct StateSummary {
     /// Sorted by id.
-    items: Vec<Item>,
+    items: Vec<StateItem>,
     seen: VersionVector,
 }
 
-impl Summary {
+impl StateSummary {
     pub fn of(state: &AccountState) -> Self {
         let mut items = state.items();
         items.sort_unstable();
         Self { items, seen: state.version().clone() }
     }
 
-    pub fn answer(&self, question: &Question) -> Result<Answer, Garbled> {
-        let mut after = Range::ALL.from;
-        for (Range { from, to }, _) in &question.0 {
+    pub fn answer(&self, question: &RangeQuery) -> Result<RangeReply, InvalidRangeMessage> {
+        let mut after = ItemIdRange::ALL.from;
+        for (ItemIdRange { from, to }, _) in &question.0 {
             if *from < after || to.is_some_and(|to| to <= *from) {
-                return Err(Garbled);
+                return Err(InvalidRangeMessage);
             }
             after = to.unwrap_or([u8::MAX; 16]);
         }
         let differs = question.0.iter().map(|(range, theirs)| fingerprint(self.within(range)) != *theirs);
-        Ok(Answer { differs: differs.collect(), seen: self.seen.clone() })
+        Ok(RangeReply { differs: differs.collect(), seen: self.seen.clone() })
     }
 
-    fn within(&self, range: &Range) -> &[Item] {
+    fn within(&self, range: &ItemIdRange) -> &[StateItem] {
         let before = |id| self.items.partition_point(|item| item.id < id);
         self.items.get(before(range.from)..range.to.map_or(self.items.len(), before)).unwrap_or_default()
     }
 
     /// Partitions a range into subranges. Returns none if it has at most `ITEMS_MIN` items.
-    fn split(&self, range: &Range) -> Vec<Range> {
+    fn split(&self, range: &ItemIdRange) -> Vec<ItemIdRange> {
         let items = self.within(range);
         if items.len() <= ITEMS_MIN {
             return Vec::new();
         }
         let inner = items.chunks(items.len().div_ceil(SPLIT)).skip(1).filter_map(|chunk| chunk.first());
         let mut ranges = vec![*range];
-        for Item { id, .. } in inner {
+        for StateItem { id, .. } in inner {
             if let Some(last) = ranges.last_mut() {
                 last.to = Some(*id);
             }
-            ranges.push(Range { from: *id, to: range.to });
+            ranges.push(ItemIdRange { from: *id, to: range.to });
         }
         ranges
     }
 }
 
 /// Hashes the items of one range.
-fn fingerprint(items: &[Item]) -> Digest {
+fn fingerprint(items: &[StateItem]) -> Digest {
     let mut hasher = blake3::Hasher::new();
-    for Item { id, digest } in items {
+    for StateItem { id, digest } in items {
         hasher.update(id).update(digest);
     }
     let mut short = Digest::default();
@@ -121,51 +121,51 @@ fn fingerprint(items: &[Item]) -> Digest {
 }
 
 /// The initiator's side of a reconciliation. It queries the peer and then sends the differing parts.
-pub struct Comparison {
+pub struct RangeComparison {
     state: AccountState,
-    ours: Summary,
+    ours: StateSummary,
     /// The ranges that still have to be queried, in ascending order.
-    open: Vec<Range>,
-    differing: Vec<Range>,
+    open: Vec<ItemIdRange>,
+    differing: Vec<ItemIdRange>,
     /// The peer's version, as reported in its replies.
     theirs: VersionVector,
 }
 
-impl Comparison {
+impl RangeComparison {
     /// Walks the whole state.
     pub fn new(state: AccountState) -> Self {
-        let ours = Summary::of(&state);
+        let ours = StateSummary::of(&state);
         let mut comparison =
             Self { state, ours, open: Vec::new(), differing: Vec::new(), theirs: VersionVector::default() };
-        comparison.open = comparison.look_into(&[Range::ALL]);
+        comparison.open = comparison.refine(&[ItemIdRange::ALL]);
         comparison
     }
 
     /// Returns the next query, or `None` when all differing ranges are known.
-    pub fn question(&self) -> Option<Question> {
+    pub fn next_query(&self) -> Option<RangeQuery> {
         let asked = self.open.iter().take(RANGES_MAX);
         let asked: Vec<_> = asked.map(|range| (*range, fingerprint(self.ours.within(range)))).collect();
-        (!asked.is_empty()).then_some(Question(asked))
+        (!asked.is_empty()).then_some(RangeQuery(asked))
     }
 
     /// Handles the reply to the last query.
-    pub fn hear(&mut self, answer: &Answer) -> Result<(), Garbled> {
+    pub fn handle_reply(&mut self, answer: &RangeReply) -> Result<(), InvalidRangeMessage> {
         let asked = self.open.len().min(RANGES_MAX);
         if answer.differs.len() != asked {
-            return Err(Garbled);
+            return Err(InvalidRangeMessage);
         }
         self.theirs.join(&answer.seen);
         let later = self.open.split_off(asked);
         let differing = self.open.iter().zip(&answer.differs).filter(|(_, differs)| **differs);
         let differing: Vec<_> = differing.map(|(range, _)| *range).collect();
-        self.open = self.look_into(&differing);
+        self.open = self.refine(&differing);
         self.open.extend(later);
         Ok(())
     }
 
     /// Returns the subranges to query for these differing ranges. Ranges too small to split are added to
     /// `differing`.
-    fn look_into(&mut self, ranges: &[Range]) -> Vec<Range> {
+    fn refine(&mut self, ranges: &[ItemIdRange]) -> Vec<ItemIdRange> {
         let mut open = Vec::new();
         for range in ranges {
             let smaller = self.ours.split(range);
@@ -178,29 +178,29 @@ impl Comparison {
     }
 
     /// Returns the parts for the peer to merge. Call it when no queries remain.
-    pub fn into_parts(self) -> Parts {
+    pub fn into_parts(self) -> PartialState {
         let ranges = self.wanted().0;
-        Parts::of(self.state, ranges, self.theirs)
+        PartialState::of(self.state, ranges, self.theirs)
     }
 
     /// Returns the ranges to request from the peer in order to preview a merge.
-    pub fn wanted(&self) -> Wanted {
+    pub fn wanted(&self) -> WantedRanges {
         // Ranges that have not been queried yet may differ.
-        Wanted(joined(self.differing.iter().chain(&self.open).copied().collect()))
+        WantedRanges(coalesce(self.differing.iter().chain(&self.open).copied().collect()))
     }
 
     /// Computes what a merge would produce, from the parts that the peer sent.
     ///
     /// # Errors
     /// Fails if they are not the parts that were requested.
-    pub fn both(self, shown: &Parts) -> Result<Both, Unmerged> {
-        if !shown.answer(&self.wanted().0, self.state.account()) {
-            return Err(Unmerged::Unwanted);
+    pub fn preview(self, shown: &PartialState) -> Result<MergePreview, StateMergeError> {
+        if !shown.matches_request(&self.wanted().0, self.state.account()) {
+            return Err(StateMergeError::Unwanted);
         }
         let there = shown.completed(&self.state)?;
         let here = self.state;
         let mut merged = here.clone();
         merged.merge(shown, here.version(), &mut |_, header| Arc::clone(&header.base))?;
-        Ok(Both { here, there, merged })
+        Ok(MergePreview { here, there, merged })
     }
 }

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::digest::Canon;
-use super::merge::Sight;
+use super::digest::CanonicalHasher;
+use super::merge::MergeVersions;
 use crate::{Dot, SiteId, Stamp};
 
 /// A last-writer-wins register. The greatest stamp wins, and on equal stamps the greater value.
@@ -86,7 +86,7 @@ impl Acl {
     }
 
     /// Merges a peer's ACL. See [`AccountState::merge`](super::AccountState::merge).
-    pub(super) fn merge(&mut self, theirs: &Self, sight: Sight<'_>) {
+    pub(super) fn merge(&mut self, theirs: &Self, sight: MergeVersions<'_>) {
         for (identifier, values) in &mut self.0 {
             let others = theirs.0.get(identifier);
             let is_there = |dot: &Dot| others.is_some_and(|others| others.contains_key(dot));
@@ -109,7 +109,12 @@ impl Acl {
     ///
     /// Returns `None` if an observed value is still present. The peer is then replacing either the local
     /// value or an earlier one of its own that already conflicted with it.
-    pub(super) fn unseen(&self, identifier: &str, observed: &[Dot], site: SiteId) -> Option<Option<&str>> {
+    pub(super) fn concurrent_value(
+        &self,
+        identifier: &str,
+        observed: &[Dot],
+        site: SiteId,
+    ) -> Option<Option<&str>> {
         let values = self.0.get(identifier)?;
         if values.keys().any(|dot| observed.contains(dot)) {
             return None;
@@ -140,7 +145,7 @@ impl Acl {
         })
     }
 
-    pub(super) fn digest_into(&self, canon: &mut Canon) {
+    pub(super) fn digest_into(&self, canon: &mut CanonicalHasher) {
         canon.count(self.0.len());
         for (identifier, values) in &self.0 {
             canon.text(identifier).count(values.len());
@@ -153,14 +158,14 @@ impl Acl {
 
 /// Sieve scripts: for each name, the versions that no edit or deletion has replaced, by stamp.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(super) struct Scripts {
-    versions: BTreeMap<String, BTreeMap<Stamp, Version>>,
+pub(super) struct ScriptRegisters {
+    versions: BTreeMap<String, BTreeMap<Stamp, ScriptVersion>>,
     active: Option<Lww<Option<String>>>,
 }
 
 /// A script's text, and the operation that wrote it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-struct Version {
+struct ScriptVersion {
     text: Arc<[u8]>,
     dot: Dot,
 }
@@ -178,7 +183,7 @@ pub struct ShownScript {
     pub copy_of: Option<String>,
 }
 
-impl Scripts {
+impl ScriptRegisters {
     pub(super) fn put(
         &mut self,
         name: &str,
@@ -186,13 +191,13 @@ impl Scripts {
         observed: Option<Stamp>,
         (stamp, dot): (Stamp, Dot),
     ) {
-        self.take_off(name, observed);
-        self.add(name, stamp, Version { text: text.into(), dot });
+        self.remove_observed(name, observed);
+        self.add(name, stamp, ScriptVersion { text: text.into(), dot });
     }
 
     /// Adds a version. One command writes a name only once. If a peer writes it twice with one stamp, the
     /// greater text wins.
-    fn add(&mut self, name: &str, stamp: Stamp, new: Version) {
+    fn add(&mut self, name: &str, stamp: Stamp, new: ScriptVersion) {
         let versions = self.versions.entry(name.to_owned()).or_default();
         let version = versions.entry(stamp).or_insert_with(|| new.clone());
         if *version < new {
@@ -201,7 +206,7 @@ impl Scripts {
     }
 
     /// Merges a peer's scripts. See [`AccountState::merge`](super::AccountState::merge).
-    pub(super) fn merge(&mut self, theirs: &Self, sight: Sight<'_>) {
+    pub(super) fn merge(&mut self, theirs: &Self, sight: MergeVersions<'_>) {
         for (name, versions) in &mut self.versions {
             let others = theirs.versions.get(name);
             let is_there = |stamp: &Stamp| others.is_some_and(|others| others.contains_key(stamp));
@@ -220,7 +225,7 @@ impl Scripts {
     }
 
     pub(super) fn delete(&mut self, name: &str, observed: Option<Stamp>) {
-        self.take_off(name, observed);
+        self.remove_observed(name, observed);
     }
 
     pub(super) fn activate(&mut self, name: Option<String>, stamp: Stamp) {
@@ -240,8 +245,13 @@ impl Scripts {
     }
 
     /// Returns the stamp of the version that `site` wrote, if it is concurrent with a peer's change that
-    /// replaces `observed`. Compare [`Acl::unseen`].
-    pub(super) fn unseen(&self, name: &str, observed: Option<Stamp>, site: SiteId) -> Option<Stamp> {
+    /// replaces `observed`. Compare [`Acl::concurrent_value`].
+    pub(super) fn concurrent_version(
+        &self,
+        name: &str,
+        observed: Option<Stamp>,
+        site: SiteId,
+    ) -> Option<Stamp> {
         let versions = self.versions.get(name)?;
         if observed.is_some_and(|observed| versions.contains_key(&observed)) {
             return None;
@@ -251,7 +261,7 @@ impl Scripts {
     }
 
     /// Removes the version that was observed under this shown name, which may be that of a conflict copy.
-    fn take_off(&mut self, shown: &str, observed: Option<Stamp>) {
+    fn remove_observed(&mut self, shown: &str, observed: Option<Stamp>) {
         let Some(observed) = observed else { return };
         let origin = shown.strip_suffix(&conflict_suffix(observed));
         for name in [Some(shown), origin].into_iter().flatten() {
@@ -279,7 +289,7 @@ impl Scripts {
         shown
     }
 
-    pub(super) fn digest_into(&self, canon: &mut Canon) {
+    pub(super) fn digest_into(&self, canon: &mut CanonicalHasher) {
         canon.count(self.versions.len());
         for (name, versions) in &self.versions {
             canon.text(name).count(versions.len());

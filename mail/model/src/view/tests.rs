@@ -2,7 +2,7 @@
 //! tests.
 
 use super::*;
-use crate::op::{Claim, Path};
+use crate::op::{MailboxClaim, MailboxPath};
 use crate::{AccountId, Dot, Op, Record, ReplicaId, SiteId, Stamp};
 
 /// An account whose mailboxes are claimed one after the other.
@@ -34,9 +34,9 @@ impl Account {
     }
 
     fn claim_id(&mut self, mailbox: MailboxId, parent: Option<MailboxId>, level: &str) {
-        self.apply(Op::MailboxCreate(Claim {
+        self.apply(Op::MailboxCreate(MailboxClaim {
             mailbox,
-            path: Path { parent, level: level.to_owned() },
+            path: MailboxPath { parent, level: level.to_owned() },
             left: None,
             observed: vec![],
             seen_deletes: vec![],
@@ -58,7 +58,7 @@ impl Account {
 }
 
 #[test]
-fn inbox_is_there_before_anything_happened() {
+fn inbox_exists_in_an_empty_account() {
     let account = empty();
     let shown = mailboxes(&account.state);
     assert_eq!(shown.len(), 1);
@@ -67,7 +67,7 @@ fn inbox_is_there_before_anything_happened() {
 }
 
 #[test]
-fn nobody_takes_the_name_of_inbox() {
+fn no_other_mailbox_can_take_the_name_inbox() {
     // RFC 9051 §5.1: the name INBOX is case-insensitive.
     let mut account = empty();
     account.claim(1, None, "inbox");
@@ -79,7 +79,7 @@ fn nobody_takes_the_name_of_inbox() {
 }
 
 #[test]
-fn a_suffix_is_as_long_as_makes_it_unique() {
+fn a_suffix_grows_until_the_name_is_unique() {
     // V5.
     let mut account = empty();
     let first = account.claim(0x11, None, "P");
@@ -91,7 +91,7 @@ fn a_suffix_is_as_long_as_makes_it_unique() {
 }
 
 #[test]
-fn a_mailbox_that_has_no_name_where_it_was_put_is_shown_at_the_top() {
+fn a_mailbox_without_a_valid_path_is_shown_at_the_top() {
     let mut account = empty();
     let bad = account.claim(1, None, "../etc");
     account.claim(2, Some(bad), "Child");
@@ -108,7 +108,7 @@ fn a_mailbox_that_has_no_name_where_it_was_put_is_shown_at_the_top() {
 }
 
 #[test]
-fn a_mailbox_below_itself_is_shown() {
+fn a_mailbox_that_is_its_own_parent_is_shown() {
     let mut account = empty();
     let own = account.claim(1, None, "P");
     account.claim_id(MailboxId::from_bytes([7; 16]), Some(MailboxId::from_bytes([7; 16])), "Loop");
@@ -132,7 +132,7 @@ fn a_deleted_mailbox_is_shown_as_long_as_it_has_children() {
 }
 
 #[test]
-fn subscriptions_name_mailboxes_that_are_not_there() {
+fn subscriptions_to_nonexistent_mailboxes_are_listed() {
     let mut account = empty();
     account.claim(1, None, "P");
     for (name, on) in [("P", true), ("Gone", true), ("Never", false)] {

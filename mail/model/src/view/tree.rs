@@ -10,7 +10,7 @@ use crate::state::{AccountState, Mailbox};
 use crate::{MailboxId, MailboxName, Stamp};
 
 /// The top-level name of a mailbox whose own name is invalid.
-const NAMELESS: &str = "Mailbox";
+const FALLBACK_NAME: &str = "Mailbox";
 /// Minimum number of hex digits of the mailbox id in the suffix that resolves a name clash.
 const SUFFIX_DIGITS: usize = 4;
 
@@ -40,7 +40,7 @@ struct Rank {
 }
 
 /// A mailbox and its visible name. A deleted mailbox can have the same name as another.
-pub(super) struct Named {
+pub(super) struct NamedNode {
     pub(super) id: MailboxId,
     pub(super) name: MailboxName,
     pub(super) exists: bool,
@@ -56,13 +56,13 @@ impl Tree {
             }
         }
         let mut tree = Self { nodes };
-        tree.add_gone_ancestors(state);
+        tree.add_deleted_ancestors(state);
         tree.break_cycles();
         tree
     }
 
     /// Adds the deleted mailboxes that still have descendants (conflict table row 29).
-    fn add_gone_ancestors(&mut self, state: &AccountState) {
+    fn add_deleted_ancestors(&mut self, state: &AccountState) {
         let mut wanted: Vec<_> = self.nodes.values().filter_map(|node| node.parent).collect();
         while let Some(id) = wanted.pop() {
             if let Some(mailbox) = state.mailbox(id).filter(|_| !self.nodes.contains_key(&id)) {
@@ -96,7 +96,7 @@ impl Tree {
         }
     }
 
-    pub(super) fn names(&self) -> Vec<Named> {
+    pub(super) fn names(&self) -> Vec<NamedNode> {
         let mut children: BTreeMap<MailboxId, Vec<MailboxId>> = BTreeMap::new();
         let mut top = Vec::new();
         for (id, node) in &self.nodes {
@@ -106,7 +106,7 @@ impl Tree {
                 None => top.push(*id),
             }
         }
-        let mut naming = Naming { nodes: &self.nodes, names: BTreeMap::new(), taken: BTreeSet::new() };
+        let mut naming = NameAssigner { nodes: &self.nodes, names: BTreeMap::new(), taken: BTreeSet::new() };
         let mut astray = naming.descend(top, &children);
         while let Some(id) = astray.pop() {
             naming.name_at_top(id);
@@ -115,7 +115,7 @@ impl Tree {
         }
         let named = |(id, name)| {
             let exists = self.nodes.get(&id).is_some_and(|node| node.exists);
-            Named { id, name, exists }
+            NamedNode { id, name, exists }
         };
         naming.names.into_iter().map(named).collect()
     }
@@ -146,14 +146,14 @@ impl Node {
     }
 }
 
-struct Naming<'a> {
+struct NameAssigner<'a> {
     nodes: &'a BTreeMap<MailboxId, Node>,
     names: BTreeMap<MailboxId, MailboxName>,
     /// Names of mailboxes that exist.
     taken: BTreeSet<MailboxName>,
 }
 
-impl Naming<'_> {
+impl NameAssigner<'_> {
     /// Names these mailboxes and their descendants, one depth at a time. Returns those that have no valid
     /// name in their position.
     fn descend(
@@ -191,7 +191,7 @@ impl Naming<'_> {
         }
         for (id, name) in without {
             match self.suffixed(id, name.as_str()) {
-                Some(name) => self.give(id, name),
+                Some(name) => self.assign(id, name),
                 None => _ = lost.insert(id),
             }
         }
@@ -220,19 +220,20 @@ impl Naming<'_> {
         !self.taken.contains(name) && !self.names.values().any(|used| used == name)
     }
 
-    fn give(&mut self, id: MailboxId, name: MailboxName) {
+    fn assign(&mut self, id: MailboxId, name: MailboxName) {
         self.taken.insert(name.clone());
         self.names.insert(id, name);
     }
 
     fn name_at_top(&mut self, id: MailboxId) {
         let level = self.nodes.get(&id).and_then(Node::level);
-        let own = level.and_then(|level| self.suffixed(id, level)).or_else(|| self.suffixed(id, NAMELESS));
+        let own =
+            level.and_then(|level| self.suffixed(id, level)).or_else(|| self.suffixed(id, FALLBACK_NAME));
         // The name with all 32 digits is only taken if a user chose it. In that case, add a counter until a
         // name is free.
-        let numbered = || (0u64..).find_map(|n| self.suffixed(id, &format!("{NAMELESS}~{n}")));
+        let numbered = || (0u64..).find_map(|n| self.suffixed(id, &format!("{FALLBACK_NAME}~{n}")));
         if let Some(name) = own.or_else(numbered) {
-            self.give(id, name);
+            self.assign(id, name);
         }
     }
 }

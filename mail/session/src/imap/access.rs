@@ -6,27 +6,27 @@
 //!   does not learn that it exists (RFC 4314 §6).
 
 use account::Request;
-use account::access::{Change, Grant};
+use account::access::{Grant, RightsUpdate};
 use codec::imap::access::{AclEntry, SetAcl};
 use codec::imap::{Code, Encoder, Tag, WireMailbox};
-use model::rights::{Identifier, Right, Rights, Whom};
+use model::rights::{AclSubject, Identifier, Right, Rights};
 use model::{MailboxId, MailboxName};
 
-use super::sync::Moment;
-use super::{Begun, Ending, Imap, Then, bad, no, ok};
-use crate::Question;
+use super::sync::UpdateMode;
+use super::{Imap, OnReply, StartResult, TaggedReply, bad, no, ok};
+use crate::BackendRequest;
 
 /// MYRIGHTS requires any one of these rights (RFC 4314 §4).
 const SHOW_RIGHTS: [Right; 6] =
     [Right::Lookup, Right::Read, Right::Insert, Right::Create, Right::Delete, Right::Administer];
 
 /// An ACL query that is waiting for a fresh snapshot.
-pub(super) struct Wanted {
+pub(super) struct AclQuery {
     name: MailboxName,
-    what: What,
+    what: AclQueryKind,
 }
 
-enum What {
+enum AclQueryKind {
     List,
     /// LISTRIGHTS. The identifier is echoed as the client wrote it.
     Grantable {
@@ -37,37 +37,39 @@ enum What {
 }
 
 impl Imap {
-    pub(super) fn get_acl(&mut self, mailbox: &WireMailbox) -> Begun {
-        self.look_at_rights(mailbox, What::List)
+    pub(super) fn get_acl(&mut self, mailbox: &WireMailbox) -> StartResult {
+        self.query_rights(mailbox, AclQueryKind::List)
     }
 
-    pub(super) fn list_rights(&mut self, mailbox: &WireMailbox, identifier: String) -> Begun {
+    pub(super) fn list_rights(&mut self, mailbox: &WireMailbox, identifier: String) -> StartResult {
         let always = match self.identifier(&identifier)?.whom {
-            Whom::Owner => Rights::ALL,
-            Whom::Anyone | Whom::Authenticated | Whom::Group(_) | Whom::User(_) => Rights::NONE,
+            AclSubject::Owner => Rights::ALL,
+            AclSubject::Anyone | AclSubject::Authenticated | AclSubject::Group(_) | AclSubject::User(_) => {
+                Rights::NONE
+            }
         };
-        self.look_at_rights(mailbox, What::Grantable { identifier, always })
+        self.query_rights(mailbox, AclQueryKind::Grantable { identifier, always })
     }
 
-    pub(super) fn my_rights(&mut self, mailbox: &WireMailbox) -> Begun {
-        self.look_at_rights(mailbox, What::Mine)
+    pub(super) fn my_rights(&mut self, mailbox: &WireMailbox) -> StartResult {
+        self.query_rights(mailbox, AclQueryKind::Mine)
     }
 
-    fn look_at_rights(&mut self, mailbox: &WireMailbox, what: What) -> Begun {
+    fn query_rights(&mut self, mailbox: &WireMailbox, what: AclQueryKind) -> StartResult {
         let name = self.name(mailbox)?;
         // An empty change returns a snapshot that includes the changes of all sessions.
         let look = Request::Grant { mailbox: name.clone(), grants: Vec::new() };
-        self.ask_account(look, Then::Rights(Box::new(Wanted { name, what })))
+        self.request_account(look, OnReply::Rights(Box::new(AclQuery { name, what })))
     }
 
-    pub(super) fn rights_answered(&mut self, tag: &Tag, wanted: Wanted) {
-        let ending = self.tell_rights(wanted).map_or_else(|refused| refused, ok);
-        self.finish(tag, ending, Moment::Any);
+    pub(super) fn rights_answered(&mut self, tag: &Tag, wanted: AclQuery) {
+        let ending = self.send_rights(wanted).map_or_else(|refused| refused, ok);
+        self.finish(tag, ending, UpdateMode::Any);
     }
 
-    fn tell_rights(&mut self, Wanted { name, what }: Wanted) -> Result<&'static str, Ending> {
+    fn send_rights(&mut self, AclQuery { name, what }: AclQuery) -> Result<&'static str, TaggedReply> {
         match what {
-            What::List => {
+            AclQueryKind::List => {
                 let mailbox = self.permitted(&name, Right::Administer.into())?;
                 let entries = self.entries(mailbox);
                 let (last, names) = (entries.len().saturating_sub(1), self.options.names);
@@ -81,12 +83,12 @@ impl Imap {
                 );
                 Ok("Getacl completed")
             }
-            What::Grantable { identifier, always } => {
+            AclQueryKind::Grantable { identifier, always } => {
                 self.permitted(&name, Right::Administer.into())?;
                 self.encoder().list_rights(&name, &identifier, always);
                 Ok("Listrights completed")
             }
-            What::Mine => {
+            AclQueryKind::Mine => {
                 let mailbox = self.permitted(&name, Rights::of(&SHOW_RIGHTS))?;
                 let rights = self.rights_in(mailbox);
                 self.encoder().my_rights(&name, rights);
@@ -103,40 +105,40 @@ impl Imap {
         std::iter::once((self.owner().to_owned(), Rights::ALL)).chain(listed).collect()
     }
 
-    pub(super) fn set_acl(&mut self, set: &SetAcl) -> Begun {
+    pub(super) fn set_acl(&mut self, set: &SetAcl) -> StartResult {
         self.grant(&set.mailbox, &set.identifier, (set.change, set.rights), "Setacl completed")
     }
 
-    pub(super) fn delete_acl(&mut self, mailbox: &WireMailbox, identifier: &str) -> Begun {
-        self.grant(mailbox, identifier, (Change::Replace, Rights::NONE), "Deleteacl completed")
+    pub(super) fn delete_acl(&mut self, mailbox: &WireMailbox, identifier: &str) -> StartResult {
+        self.grant(mailbox, identifier, (RightsUpdate::Replace, Rights::NONE), "Deleteacl completed")
     }
 
     fn grant(
         &mut self,
         mailbox: &WireMailbox,
         identifier: &str,
-        (change, rights): (Change, Rights),
+        (change, rights): (RightsUpdate, Rights),
         done: &'static str,
-    ) -> Begun {
+    ) -> StartResult {
         let (mailbox, identifier) = (self.name(mailbox)?, self.identifier(identifier)?);
         self.permitted(&mailbox, Right::Administer.into())?;
-        if identifier.whom == Whom::Owner {
+        if identifier.whom == AclSubject::Owner {
             return Err(no(Code::Cannot, "The owner of a mailbox always has all rights in it"));
         }
         let grants = vec![Grant { identifier: identifier.to_string(), change, rights }];
         let request = Request::Grant { mailbox: mailbox.clone(), grants };
-        self.ask_account(request, Then::Granted { mailbox, identifier, done })
+        self.request_account(request, OnReply::Granted { mailbox, identifier, done })
     }
 
     /// Completes SETACL or DELETEACL, and announces to the affected user whether the mailbox is now visible.
     pub(super) fn granted(&mut self, tag: &Tag, mailbox: MailboxName, to: Identifier, done: &'static str) {
         let view = self.view_of(&mailbox);
         let user = self.user.as_ref().filter(|user| user.guest.is_none());
-        if let (Some(view), Some(user), Whom::User(to)) = (view, user, to.whom) {
-            let on = user.snapshot.access.shows(view.id, &to);
-            self.out.ask(Question::Announce { mailbox, to, on });
+        if let (Some(view), Some(user), AclSubject::User(to)) = (view, user, to.whom) {
+            let on = user.snapshot.access.is_visible_to(view.id, &to);
+            self.out.request(BackendRequest::Announce { mailbox, to, on });
         }
-        self.finish(tag, ok(done), Moment::Any);
+        self.finish(tag, ok(done), UpdateMode::Any);
     }
 
     /// Canonical name of the user who owns this account.
@@ -146,12 +148,12 @@ impl Imap {
 
     /// Parses an identifier. "If the preparation of the identifier fails or results in an empty string, the
     /// server MUST refuse to perform the command with a BAD response" (RFC 4314 §3).
-    fn identifier(&self, text: &str) -> Result<Identifier, Ending> {
+    fn identifier(&self, text: &str) -> Result<Identifier, TaggedReply> {
         Identifier::of_client(text, self.owner()).map_err(|error| bad(error.to_string()))
     }
 
     /// Returns the ID of the named mailbox if the user has at least one of `rights` on it.
-    fn permitted(&self, name: &MailboxName, rights: Rights) -> Result<MailboxId, Ending> {
+    fn permitted(&self, name: &MailboxName, rights: Rights) -> Result<MailboxId, TaggedReply> {
         let missing = || no(Code::Nonexistent, "Mailbox does not exist");
         let mailbox = self.id_of(name).ok_or_else(missing)?;
         let own = self.rights_in(mailbox);

@@ -4,7 +4,7 @@
 //! Invariants:
 //! - Prefetched data is either the exact message or empty. A message that could not be prefetched is read
 //!   separately, which reports the error.
-//! - A session holds at most [`AHEAD_BYTES_MAX`] bytes of prefetched messages.
+//! - A session holds at most [`PREFETCH_BYTES_MAX`] bytes of prefetched messages.
 
 use std::collections::VecDeque;
 
@@ -14,21 +14,21 @@ use bytes::Bytes;
 use super::fetch::Message;
 
 /// Maximum total size of the messages in one prefetch.
-const AHEAD_BYTES_MAX: u64 = 256 * 1024;
+const PREFETCH_BYTES_MAX: u64 = 256 * 1024;
 
 /// Returns the next messages that fit into one prefetch, or `None` if fewer than two do.
 pub(super) fn next(batch: &VecDeque<Message>) -> Option<Vec<MessageView>> {
     let mut octets = 0;
     let fits = |message: &&Message| {
         octets += message.view.wire_size;
-        message.ahead.is_none() && octets <= AHEAD_BYTES_MAX
+        message.ahead.is_none() && octets <= PREFETCH_BYTES_MAX
     };
     let views: Vec<_> = batch.iter().take_while(fits).map(|message| message.view.clone()).collect();
     (views.len() > 1).then_some(views)
 }
 
 /// Splits the concatenated `octets` among the first `count` messages.
-pub(super) fn came(batch: &mut VecDeque<Message>, count: usize, mut octets: Bytes) {
+pub(super) fn distribute(batch: &mut VecDeque<Message>, count: usize, mut octets: Bytes) {
     for message in batch.iter_mut().take(count) {
         let length = usize::try_from(message.view.wire_size).unwrap_or(usize::MAX);
         message.ahead = Some(octets.split_to(length.min(octets.len())));
@@ -37,7 +37,7 @@ pub(super) fn came(batch: &mut VecDeque<Message>, count: usize, mut octets: Byte
 
 impl Message {
     /// Returns the given byte range if it was prefetched.
-    pub(super) fn read_ahead(&self, offset: u64, length: u64) -> Option<Bytes> {
+    pub(super) fn prefetched(&self, offset: u64, length: u64) -> Option<Bytes> {
         let whole = self.ahead.as_ref()?;
         let (from, to) = (usize::try_from(offset).ok()?, usize::try_from(offset.checked_add(length)?).ok()?);
         (from < to && to <= whole.len()).then(|| whole.slice(from..to))

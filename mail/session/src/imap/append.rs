@@ -16,37 +16,37 @@
 use std::sync::Arc;
 
 use account::Request;
-use account::door::{self, NewMessage, Numbered, Reply};
+use account::door::{self, MailboxRef, NewMessage, Reply};
 use codec::imap::command::{AppendCommand, AppendLiteral, AppendMessage, BadCommand, ReplaceCommand};
-use codec::imap::{Body, Code, Command, Decision, Frame, SequenceSet, Status, Tag, WireMailbox};
+use codec::imap::{AppendDecision, Body, Code, Command, Frame, SequenceSet, Status, Tag, WireMailbox};
 use model::rights::Right;
 use model::{Flag, MailboxName, Uid};
 use store::spool::Spooled;
 
-use super::copy::moment;
+use super::copy::sync_mode;
 use super::dispatch::name_of;
 use super::selected::{ranks, uids};
-use super::sync::Moment;
-use super::{Closing, Ending, Imap, Then, What, bad, no, ok};
+use super::sync::UpdateMode;
+use super::{CloseReason, CommandState, Imap, OnReply, TaggedReply, bad, no, ok};
 use crate::refused::NO_SPACE;
-use crate::{Answer, Question, SpoolFailed, Ticket};
+use crate::{BackendReply, BackendRequest, SpoolFailed, Ticket};
 
 /// Maximum messages per APPEND. The owner commits them in one batch and does nothing else meanwhile.
 const MESSAGES_MAX: usize = 1000;
 /// Maximum total size of an APPEND, as a multiple of the message size limit. Spooled messages occupy the
 /// volume before the quota is checked.
-const LARGEST_MAX: u64 = 16;
+const TOTAL_SIZE_FACTOR: u64 = 16;
 
 /// The number and total size of the messages received so far in one APPEND.
-pub(super) struct Together {
+pub(super) struct AppendTotals {
     pub(super) messages: usize,
     pub(super) octets: u64,
 }
 
-impl Together {
+impl AppendTotals {
     /// Checks that another message of `size` bytes fits. `most` is the size limit for a single message.
-    pub(super) fn may_grow(&self, size: u64, most: u64) -> Result<(), Ending> {
-        let (room, together) = (most.saturating_mul(LARGEST_MAX), self.octets.saturating_add(size));
+    pub(super) fn check_limits(&self, size: u64, most: u64) -> Result<(), TaggedReply> {
+        let (room, together) = (most.saturating_mul(TOTAL_SIZE_FACTOR), self.octets.saturating_add(size));
         if self.messages >= MESSAGES_MAX {
             let text = format!("At most {MESSAGES_MAX} messages in one APPEND, send fewer");
             return Err(no(Code::Limit, text));
@@ -63,7 +63,7 @@ const IN_MEMORY_MAX: u64 = 1 << 20;
 /// An APPEND that is receiving a message.
 pub(super) struct Append {
     to: Target,
-    whole: Whole,
+    whole: SpooledMessages,
     flags: Vec<Flag>,
     internal_date: Option<i64>,
     spool: Ticket,
@@ -79,7 +79,7 @@ struct Target {
 
 /// The message that a REPLACE removes.
 struct Replaced {
-    from: Numbered,
+    from: MailboxRef,
     uid: Uid,
     /// True for UID REPLACE.
     by_uid: bool,
@@ -87,30 +87,30 @@ struct Replaced {
 
 /// The messages of an APPEND that are fully received.
 #[derive(Default)]
-struct Whole {
+struct SpooledMessages {
     messages: Vec<NewMessage>,
     octets: u64,
     in_memory: u64,
 }
 
-impl Whole {
+impl SpooledMessages {
     fn add(&mut self, message: NewMessage) {
         let body = &message.body;
         self.octets += body.size;
-        if !body.is_stable() {
+        if !body.is_durable() {
             self.in_memory += body.size;
         }
         self.messages.push(message);
     }
 
     /// Returns the messages to spill to the volume if the memory limit is exceeded.
-    fn surplus(&mut self) -> Vec<Arc<Spooled>> {
+    fn take_spill(&mut self) -> Vec<Arc<Spooled>> {
         if self.in_memory <= IN_MEMORY_MAX {
             return Vec::new();
         }
         self.in_memory = 0;
         let bodies = self.messages.iter().map(|message| &message.body);
-        bodies.filter(|body| !body.is_stable()).map(Arc::clone).collect()
+        bodies.filter(|body| !body.is_durable()).map(Arc::clone).collect()
     }
 }
 
@@ -118,11 +118,11 @@ impl Imap {
     pub(super) fn append_start(&mut self, command: Command) {
         let Command { tag, body } = command;
         let name = name_of(&body);
-        match self.taker(&body) {
+        match self.route_append(&body) {
             Ok(Some(host)) => {
                 self.bad_commands = 0;
                 self.tally.begin(name);
-                return self.append_out(tag, host, body);
+                return self.forward_append(tag, host, body);
             }
             Ok(None) => {}
             Err(ending) => return self.refuse_message(&tag, ending),
@@ -141,13 +141,13 @@ impl Imap {
             Ok(Target { mailbox, replaced })
         });
         match target {
-            Ok(to) => self.append_message(tag, name, to, Whole::default(), message),
+            Ok(to) => self.append_message(tag, name, to, SpooledMessages::default(), message),
             Err(ending) => self.refuse_message(&tag, ending),
         }
     }
 
     /// Resolves the message that a REPLACE names and checks that it can be removed.
-    fn replaceable(&mut self, by_uid: bool, set: &SequenceSet) -> Result<Replaced, Ending> {
+    fn replaceable(&mut self, by_uid: bool, set: &SequenceSet) -> Result<Replaced, TaggedReply> {
         let Some(selected) = self.selected() else { return Err(super::client_bug("Select a mailbox first")) };
         if selected.read_only {
             return Err(no(Code::ReadOnly, "Mailbox is read-only"));
@@ -165,7 +165,7 @@ impl Imap {
     }
 
     /// Checks the destination early, so that the client does not upload a message only to have it refused.
-    fn may_append(&self, mailbox: &WireMailbox) -> Result<MailboxName, Ending> {
+    fn may_append(&self, mailbox: &WireMailbox) -> Result<MailboxName, TaggedReply> {
         if self.user.is_none() {
             return Err(super::client_bug("Log in first"));
         }
@@ -176,7 +176,7 @@ impl Imap {
         Ok(name)
     }
 
-    fn has_room(&self, whole: &Whole, literal: AppendLiteral) -> Result<(), Ending> {
+    fn check_size(&self, whole: &SpooledMessages, literal: AppendLiteral) -> Result<(), TaggedReply> {
         let most = self.options.append_bytes_max;
         if literal.size > most && self.visitor.is_none() {
             return Err(no(Code::TooBig, format!("At most {most} bytes")));
@@ -189,7 +189,7 @@ impl Imap {
         if self.visitor.is_some() {
             return Ok(());
         }
-        Together { messages: whole.messages.len(), octets: whole.octets }.may_grow(literal.size, most)
+        AppendTotals { messages: whole.messages.len(), octets: whole.octets }.check_limits(literal.size, most)
     }
 
     /// Accepts or refuses a message literal that the client has announced.
@@ -198,7 +198,7 @@ impl Imap {
         tag: Tag,
         name: &'static str,
         to: Target,
-        whole: Whole,
+        whole: SpooledMessages,
         message: AppendMessage,
     ) {
         let AppendMessage { flags, date, literal } = message;
@@ -206,51 +206,51 @@ impl Imap {
         if to.replaced.is_some() && !whole.messages.is_empty() {
             return self.refuse_message(&tag, bad("One message takes the place of one"));
         }
-        if let Err(ending) = self.has_room(&whole, literal) {
+        if let Err(ending) = self.check_size(&whole, literal) {
             return self.refuse_message(&tag, ending);
         }
-        self.framer.decide(Decision::Accept);
+        self.framer.decide(AppendDecision::Accept);
         if !literal.non_sync && self.visitor.is_none() {
             self.encoder().continuation("OK");
         }
-        let spool = self.out.ask(Question::SpoolBegin);
+        let spool = self.out.request(BackendRequest::SpoolBegin);
         let internal_date = date.map(codec::imap::date::DateTime::unix_s);
         let append = Append { to, whole, flags, internal_date, spool, next: None };
-        self.keep(tag, name, What::Append(append));
+        self.suspend(tag, name, CommandState::Append(append));
     }
 
-    pub(super) fn refuse_message(&mut self, tag: &Tag, ending: Ending) {
-        self.framer.decide(Decision::Refuse);
-        self.finish(tag, ending, Moment::Any);
+    pub(super) fn refuse_message(&mut self, tag: &Tag, ending: TaggedReply) {
+        self.framer.decide(AppendDecision::Refuse);
+        self.finish(tag, ending, UpdateMode::Any);
     }
 
     /// Passes received message bytes to the spool.
     pub(super) fn append_octets(&mut self, tag: Tag, name: &'static str, mut append: Append) -> bool {
         match self.framer.next_frame() {
             None if self.hung_up => {
-                self.out.ask_on(append.spool, Question::SpoolAbandon);
-                self.end(Closing::ClientHungUp);
+                self.out.request_on(append.spool, BackendRequest::SpoolAbandon);
+                self.end(CloseReason::ClientHungUp);
                 return false;
             }
             None => {
-                self.keep(tag, name, What::Append(append));
+                self.suspend(tag, name, CommandState::Append(append));
                 return false;
             }
             Some(Frame::LiteralChunk(octets)) => {
-                self.out.ask_on(append.spool, Question::SpoolWrite(octets));
-                self.keep(tag, name, What::Append(append));
+                self.out.request_on(append.spool, BackendRequest::SpoolWrite(octets));
+                self.suspend(tag, name, CommandState::Append(append));
             }
             Some(Frame::AppendNext(next)) => {
                 append.next = Some(next);
-                self.append_whole(tag, name, append);
+                self.finish_spool(tag, name, append);
             }
-            Some(Frame::LiteralEnd(Ok(()))) => self.append_whole(tag, name, append),
+            Some(Frame::LiteralEnd(Ok(()))) => self.finish_spool(tag, name, append),
             Some(Frame::LiteralEnd(Err(error)) | Frame::Command(Err(error))) => {
-                self.out.ask_on(append.spool, Question::SpoolAbandon);
+                self.out.request_on(append.spool, BackendRequest::SpoolAbandon);
                 self.bad_command(&BadCommand { tag: Some(tag), ..error });
             }
             Some(Frame::Fatal(error)) => {
-                self.out.ask_on(append.spool, Question::SpoolAbandon);
+                self.out.request_on(append.spool, BackendRequest::SpoolAbandon);
                 self.frame(Frame::Fatal(BadCommand { tag: Some(tag), ..error }));
             }
             Some(
@@ -263,16 +263,22 @@ impl Imap {
     }
 
     /// Finishes spooling a fully received message.
-    fn append_whole(&mut self, tag: Tag, name: &'static str, mut append: Append) {
-        let earlier = append.whole.surplus();
-        self.out.ask_on(append.spool, Question::SpoolFinish { earlier });
+    fn finish_spool(&mut self, tag: Tag, name: &'static str, mut append: Append) {
+        let earlier = append.whole.take_spill();
+        self.out.request_on(append.spool, BackendRequest::SpoolFinish { earlier });
         self.waiting = Some(append.spool);
-        self.keep(tag, name, What::Append(append));
+        self.suspend(tag, name, CommandState::Append(append));
     }
 
-    pub(super) fn append_answered(&mut self, tag: Tag, name: &'static str, append: Append, answer: Answer) {
+    pub(super) fn append_answered(
+        &mut self,
+        tag: Tag,
+        name: &'static str,
+        append: Append,
+        answer: BackendReply,
+    ) {
         match answer {
-            Answer::Spooled(Ok(body)) => {
+            BackendReply::Spooled(Ok(body)) => {
                 let Append { to, mut whole, flags, internal_date, spool: _, next } = append;
                 whole.add(NewMessage { body, flags, internal_date });
                 if let Some(next) = next {
@@ -281,53 +287,52 @@ impl Imap {
                 let (Target { mailbox, replaced }, messages) = (to, whole.messages);
                 let append = door::Append { mailbox, create: false, messages, delivery: None };
                 let (request, then) = match replaced {
-                    None => (Request::Append(append), Then::Append),
+                    None => (Request::Append(append), OnReply::Append),
                     Some(Replaced { from, uid, by_uid }) => {
-                        (Request::Replace { from, uid, append }, Then::Replace { uid: by_uid })
+                        (Request::Replace { from, uid, append }, OnReply::Replace { uid: by_uid })
                     }
                 };
-                match self.ask_account(request, then) {
-                    Ok(what) => self.keep(tag, name, what),
-                    Err(ending) => self.finish(&tag, ending, Moment::Any),
+                match self.request_account(request, then) {
+                    Ok(what) => self.suspend(tag, name, what),
+                    Err(ending) => self.finish(&tag, ending, UpdateMode::Any),
                 }
             }
-            Answer::Spooled(Err(why)) if append.next.is_some() => {
+            BackendReply::Spooled(Err(why)) if append.next.is_some() => {
                 self.refuse_message(&tag, spool_failed(&why));
             }
-            Answer::Spooled(Err(why)) => self.finish(&tag, spool_failed(&why), Moment::Any),
-            Answer::Sasl(_)
-            | Answer::LoggedIn(_)
-            | Answer::Elsewhere(_)
-            | Answer::Delivered(_)
-            | Answer::LoginFailed(_)
-            | Answer::Account(_)
-            | Answer::Described(_)
-            | Answer::Octets(_)
-            | Answer::Found(_)
-            | Answer::Placed(_)
-            | Answer::Arranged(_)
-            | Answer::Heard(_)
-            | Answer::Checked(_)
-            | Answer::Locked(_)
-            | Answer::Recipient(_) => self.fail("unexpected backend reply to APPEND".to_owned()),
+            BackendReply::Spooled(Err(why)) => self.finish(&tag, spool_failed(&why), UpdateMode::Any),
+            BackendReply::Sasl(_)
+            | BackendReply::LoggedIn(_)
+            | BackendReply::Elsewhere(_)
+            | BackendReply::Delivered(_)
+            | BackendReply::LoginFailed(_)
+            | BackendReply::Account(_)
+            | BackendReply::Described(_)
+            | BackendReply::Octets(_)
+            | BackendReply::Found(_)
+            | BackendReply::Placed(_)
+            | BackendReply::Arranged(_)
+            | BackendReply::Heard(_)
+            | BackendReply::Checked(_)
+            | BackendReply::Locked(_)
+            | BackendReply::Recipient(_) => self.fail("unexpected backend reply to APPEND".to_owned()),
         }
     }
 
     /// Handles a reply that is not awaited: an early spool failure, or a late reply for a finished command.
-    pub(super) fn answered_early(&mut self, ticket: Ticket, answer: &Answer) {
-        let Answer::Spooled(Err(why)) = answer else { return };
-        let Some(running) = self
-            .running
-            .take_if(|running| matches!(&running.what, What::Append(append) if append.spool == ticket))
-        else {
+    pub(super) fn unsolicited_reply(&mut self, ticket: Ticket, answer: &BackendReply) {
+        let BackendReply::Spooled(Err(why)) = answer else { return };
+        let Some(running) = self.running.take_if(
+            |running| matches!(&running.what, CommandState::Append(append) if append.spool == ticket),
+        ) else {
             return;
         };
         self.framer.abandon_message();
-        self.finish(&running.tag, spool_failed(why), Moment::Any);
+        self.finish(&running.tag, spool_failed(why), UpdateMode::Any);
     }
 
     pub(super) fn appended(&mut self, tag: &Tag, reply: &Reply) {
-        self.finish(tag, ok("Append completed").with(self.append_uid(reply)), Moment::Any);
+        self.finish(tag, ok("Append completed").with(self.append_uid(reply)), UpdateMode::Any);
     }
 
     /// Completes REPLACE. APPENDUID is sent before the expunge of the old message (RFC 8508 §4.3).
@@ -335,9 +340,9 @@ impl Imap {
         if let Some(code) = self.append_uid(reply) {
             self.untagged(Status::Ok, Some(&code), "Replacement is there");
         }
-        self.sync(moment(uid));
+        self.sync(sync_mode(uid));
         let highest = self.highest_modseq();
-        self.finish(tag, ok("Replace completed").with(highest), Moment::Nothing);
+        self.finish(tag, ok("Replace completed").with(highest), UpdateMode::Nothing);
     }
 
     /// Builds APPENDUID. It is withheld from a user who may not read the mailbox, because UIDs reveal how
@@ -349,7 +354,7 @@ impl Imap {
     }
 }
 
-fn spool_failed(why: &SpoolFailed) -> Ending {
+fn spool_failed(why: &SpoolFailed) -> TaggedReply {
     match why {
         SpoolFailed::NoSpace => no(Code::OverQuota, NO_SPACE),
         SpoolFailed::Failed(_) => no(Code::Unavailable, "Storage failed, nothing was stored"),

@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use account::arrange::{Arranged, Arrangement, By, Forest, Place, SortKey};
+use account::arrange::{Forest, SortField, SortKey, SortOutput, SortSpec, SortValues};
 use account::{MailboxView, MessageView};
 use bytes::BytesMut;
 use codec::imap::command::{SearchCommand, SortBy, SortCommand, ThreadAlgorithm, ThreadCommand};
@@ -16,22 +16,22 @@ use model::{ModSeq, Uid};
 
 use super::out::STEP;
 use super::progress::Progress;
-use super::search::{ending, modseq_of};
-use super::sync::Moment;
-use super::{Begun, Imap, What};
-use crate::{Question, Read, ReadFailed};
+use super::search::{modseq_of, search_reply};
+use super::sync::UpdateMode;
+use super::{CommandState, Imap, StartResult};
+use crate::{BackendRequest, Read, ReadFailed};
 
 /// Messages per request for sort values.
 const BATCH: usize = 2000;
 
-pub(super) struct Arrange {
+pub(super) struct SortState {
     pub(super) uid: bool,
-    pub(super) arrangement: Arc<Arrangement>,
+    pub(super) arrangement: Arc<SortSpec>,
     pub(super) held: Arc<MailboxView>,
     pub(super) latest: Arc<MailboxView>,
     /// Matches whose sort values have not been requested yet.
     pub(super) found: std::vec::IntoIter<Uid>,
-    pub(super) places: Vec<Place>,
+    pub(super) places: Vec<SortValues>,
     pub(super) modseq: Option<ModSeq>,
     /// The response code for the tagged NO if some messages could not be read.
     pub(super) unreadable: Option<Code>,
@@ -39,47 +39,54 @@ pub(super) struct Arrange {
 }
 
 impl Imap {
-    pub(super) fn sort(&mut self, sort: SortCommand) -> Begun {
+    pub(super) fn sort(&mut self, sort: SortCommand) -> StartResult {
         let SortCommand { uid, criteria, charset, key } = sort;
-        let keys =
-            criteria.iter().map(|criterion| SortKey { by: by(criterion.by), reverse: criterion.reverse });
-        let arrangement = Arrangement::Sorted(keys.collect());
-        self.find(SearchCommand { uid, returns: None, charset: Some(charset), key }, Some(arrangement))
+        let keys = criteria
+            .iter()
+            .map(|criterion| SortKey { by: sort_field(criterion.by), reverse: criterion.reverse });
+        let arrangement = SortSpec::Sorted(keys.collect());
+        self.begin_search(
+            SearchCommand { uid, returns: None, charset: Some(charset), key },
+            Some(arrangement),
+        )
     }
 
-    pub(super) fn thread(&mut self, thread: ThreadCommand) -> Begun {
+    pub(super) fn thread(&mut self, thread: ThreadCommand) -> StartResult {
         let ThreadCommand { uid, algorithm, charset, key } = thread;
         let arrangement = match algorithm {
-            ThreadAlgorithm::OrderedSubject => Arrangement::BySubject,
-            ThreadAlgorithm::References => Arrangement::ByReferences,
+            ThreadAlgorithm::OrderedSubject => SortSpec::BySubject,
+            ThreadAlgorithm::References => SortSpec::ByReferences,
         };
-        self.find(SearchCommand { uid, returns: None, charset: Some(charset), key }, Some(arrangement))
+        self.begin_search(
+            SearchCommand { uid, returns: None, charset: Some(charset), key },
+            Some(arrangement),
+        )
     }
 
     /// Requests the next batch of sort values, or the final order once all are known.
-    pub(super) fn arrange_step(&mut self, tag: Tag, name: &'static str, mut arrange: Box<Arrange>) -> bool {
+    pub(super) fn sort_step(&mut self, tag: Tag, name: &'static str, mut arrange: Box<SortState>) -> bool {
         let (held, latest) = (Arc::clone(&arrange.held), Arc::clone(&arrange.latest));
         let done = arrange.places.len();
-        self.tell_progress(&tag, &mut arrange.progress, done, done + arrange.found.len());
+        self.send_progress(&tag, &mut arrange.progress, done, done + arrange.found.len());
         let mut find = latest.finder();
         let view = |uid: Uid| find(uid).or_else(|| held.by_uid(uid));
         let messages: Vec<MessageView> = arrange.found.by_ref().filter_map(view).take(BATCH).collect();
         let arrangement = Arc::clone(&arrange.arrangement);
-        self.ask(Question::Read(if messages.is_empty() {
+        self.request(BackendRequest::Read(if messages.is_empty() {
             Read::Arrange { places: std::mem::take(&mut arrange.places), arrangement }
         } else {
             Read::Place { mailbox: held.id, messages, arrangement }
         }));
-        self.keep(tag, name, What::Arrange(arrange));
+        self.suspend(tag, name, CommandState::Arrange(arrange));
         true
     }
 
-    pub(super) fn placed(
+    pub(super) fn on_sort_values(
         &mut self,
         tag: Tag,
         name: &'static str,
-        mut arrange: Box<Arrange>,
-        places: Vec<Result<Place, ReadFailed>>,
+        mut arrange: Box<SortState>,
+        places: Vec<Result<SortValues, ReadFailed>>,
     ) {
         for place in places {
             match place {
@@ -94,72 +101,81 @@ impl Imap {
                 }
             }
         }
-        self.keep(tag, name, What::Arrange(arrange));
+        self.suspend(tag, name, CommandState::Arrange(arrange));
     }
 
-    pub(super) fn arranged(&mut self, tag: &Tag, arrange: &Arrange, arranged: Result<Arranged, ReadFailed>) {
+    pub(super) fn on_sorted(
+        &mut self,
+        tag: &Tag,
+        arrange: &SortState,
+        arranged: Result<SortOutput, ReadFailed>,
+    ) {
         let arranged = match arranged {
             Ok(arranged) => arranged,
             Err(why) => return self.fail(format!("cannot sort messages: {why:?}")),
         };
-        let Arrange { uid, modseq, .. } = *arrange;
+        let SortState { uid, modseq, .. } = *arrange;
         let held = Arc::clone(&arrange.held);
         // The held view is fixed while a command runs, so every match has a sequence number.
         let told =
             move |found: Uid| if uid { found.get() } else { held.rank_of(found).map_or(0, |rank| rank + 1) };
         match arranged {
-            Arranged::Sorted(uids) => {
+            SortOutput::Sorted(uids) => {
                 let numbers: Vec<u32> = uids.into_iter().map(told).collect();
-                self.tell_found("SORT", numbers, modseq);
+                self.send_matches("SORT", numbers, modseq);
             }
-            Arranged::Threads(forest) => {
+            SortOutput::Threads(forest) => {
                 let begin: &[u8] = if forest.roots.is_empty() { b"* THREAD" } else { b"* THREAD " };
                 self.out.text().extend_from_slice(begin);
-                let mut writing = Writing::new(forest);
+                let mut writing = ThreadWriter::new(forest);
                 self.out.lazy(Box::new(move |out| writing.write(out, &told)));
             }
         }
-        let command = if matches!(*arrange.arrangement, Arrangement::Sorted(_)) { "Sort" } else { "Thread" };
-        self.finish(tag, ending(command, arrange.unreadable.clone()), Moment::of_message_command(uid));
+        let command = if matches!(*arrange.arrangement, SortSpec::Sorted(_)) { "Sort" } else { "Thread" };
+        self.finish(
+            tag,
+            search_reply(command, arrange.unreadable.clone()),
+            UpdateMode::of_message_command(uid),
+        );
     }
 }
 
-pub(super) fn arrange(
+pub(super) fn begin_sort(
     uid: bool,
-    arrangement: Arc<Arrangement>,
+    arrangement: Arc<SortSpec>,
     (held, latest): (Arc<MailboxView>, Arc<MailboxView>),
     found: Vec<Uid>,
     (tells_modseq, unreadable): (bool, Option<Code>),
     progress: Progress,
-) -> Arrange {
+) -> SortState {
     let modseq = if tells_modseq { modseq_of(&latest, &found, None) } else { None };
     let (found, places) = (found.into_iter(), Vec::new());
-    Arrange { uid, arrangement, held, latest, found, places, modseq, unreadable, progress }
+    SortState { uid, arrangement, held, latest, found, places, modseq, unreadable, progress }
 }
 
-fn by(by: SortBy) -> By {
+fn sort_field(by: SortBy) -> SortField {
     match by {
-        SortBy::Arrival => By::Arrival,
-        SortBy::Cc => By::Cc,
-        SortBy::Date => By::Date,
-        SortBy::DisplayFrom => By::DisplayFrom,
-        SortBy::DisplayTo => By::DisplayTo,
-        SortBy::From => By::From,
-        SortBy::Size => By::Size,
-        SortBy::Subject => By::Subject,
-        SortBy::To => By::To,
+        SortBy::Arrival => SortField::Arrival,
+        SortBy::Cc => SortField::Cc,
+        SortBy::Date => SortField::Date,
+        SortBy::DisplayFrom => SortField::DisplayFrom,
+        SortBy::DisplayTo => SortField::DisplayTo,
+        SortBy::From => SortField::From,
+        SortBy::Size => SortField::Size,
+        SortBy::Subject => SortField::Subject,
+        SortBy::To => SortField::To,
     }
 }
 
 /// Incremental writer for a THREAD response such as `(2)(3 6 (4 23)(44 7 96))` (RFC 5256 §4).
-struct Writing {
+struct ThreadWriter {
     forest: Forest,
     /// Stack of tokens still to write.
-    todo: Vec<Mark>,
+    todo: Vec<ThreadToken>,
 }
 
 #[derive(Clone, Copy)]
-enum Mark {
+enum ThreadToken {
     Open(u32),
     /// The only child of the message written last.
     On(u32),
@@ -167,10 +183,10 @@ enum Mark {
     End,
 }
 
-impl Writing {
+impl ThreadWriter {
     fn new(forest: Forest) -> Self {
-        let mut todo = vec![Mark::End];
-        todo.extend(forest.roots.iter().rev().map(|root| Mark::Open(*root)));
+        let mut todo = vec![ThreadToken::End];
+        todo.extend(forest.roots.iter().rev().map(|root| ThreadToken::Open(*root)));
         Self { forest, todo }
     }
 
@@ -179,13 +195,13 @@ impl Writing {
         while out.len() < STEP {
             let Some(mark) = self.todo.pop() else { return false };
             match mark {
-                Mark::End => out.extend_from_slice(b"\r\n"),
-                Mark::Close => out.extend_from_slice(b")"),
-                Mark::Open(at) => {
+                ThreadToken::End => out.extend_from_slice(b"\r\n"),
+                ThreadToken::Close => out.extend_from_slice(b")"),
+                ThreadToken::Open(at) => {
                     out.extend_from_slice(b"(");
                     self.message(at, out, told);
                 }
-                Mark::On(at) => {
+                ThreadToken::On(at) => {
                     out.extend_from_slice(b" ");
                     self.message(at, out, told);
                 }
@@ -202,14 +218,14 @@ impl Writing {
             number(out, told(uid).into());
         }
         match children.as_slice() {
-            [] => self.todo.push(Mark::Close),
-            [only] => self.todo.push(Mark::On(*only)),
+            [] => self.todo.push(ThreadToken::Close),
+            [only] => self.todo.push(ThreadToken::On(*only)),
             several => {
                 if node.uid.is_some() {
                     out.extend_from_slice(b" ");
                 }
-                self.todo.push(Mark::Close);
-                self.todo.extend(several.iter().rev().map(|child| Mark::Open(*child)));
+                self.todo.push(ThreadToken::Close);
+                self.todo.extend(several.iter().rev().map(|child| ThreadToken::Open(*child)));
             }
         }
     }

@@ -41,12 +41,12 @@ impl Boundary {
             }
             let end = memchr(b'\n', rest);
             let line = rest.get(..end.map_or(rest.len(), |end| end + 1)).unwrap_or_default();
-            self.keep(line);
+            self.update_tail(line);
             self.within = true;
             taken += line.len();
             if end.is_some() {
-                self.literal = announced(&self.tail).unwrap_or(0);
-                self.within = announced(&self.tail).is_some();
+                self.literal = literal_len(&self.tail).unwrap_or(0);
+                self.within = literal_len(&self.tail).is_some();
                 self.tail.clear();
                 if !self.within {
                     break;
@@ -62,7 +62,7 @@ impl Boundary {
     }
 
     /// Remembers the last octets of the line.
-    fn keep(&mut self, line: &[u8]) {
+    fn update_tail(&mut self, line: &[u8]) {
         let from = line.len().saturating_sub(TAIL_BYTES_MAX);
         self.tail.extend_from_slice(line.get(from..).unwrap_or_default());
         let surplus = self.tail.len().saturating_sub(TAIL_BYTES_MAX);
@@ -71,7 +71,7 @@ impl Boundary {
 }
 
 /// The length in `{123}` at the end of a line (RFC 3501 §4.3).
-fn announced(line: &[u8]) -> Option<u64> {
+fn literal_len(line: &[u8]) -> Option<u64> {
     let line = line.strip_suffix(b"}\r\n")?;
     let open = line.iter().rposition(|byte| *byte == b'{')?;
     let digits = std::str::from_utf8(line.get(open + 1..)?).ok()?;
@@ -114,13 +114,13 @@ mod tests {
     }
 
     #[test]
-    fn braces_that_announce_nothing_are_text() {
+    fn braces_without_a_valid_length_are_not_literals() {
         assert_eq!(boundaries("* OK {x}\r\n* OK {}\r\n* OK }\r\n").len(), 3);
         assert_eq!(boundaries("* OK {99999999999999999999999}\r\n").len(), 1);
     }
 
     #[test]
-    fn nothing_said_is_a_boundary() {
+    fn the_start_of_the_stream_is_a_boundary() {
         assert!(Boundary::default().is_between_responses());
     }
 }

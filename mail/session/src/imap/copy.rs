@@ -8,17 +8,23 @@ use codec::imap::{Code, SequenceSet, Status, Tag, WireMailbox};
 use model::Uid;
 
 use super::selected::{ranks, uids};
-use super::sync::Moment;
-use super::{Begun, Imap, Then, bad, no, ok};
+use super::sync::UpdateMode;
+use super::{Imap, OnReply, StartResult, bad, no, ok};
 
 /// The updates allowed when these commands complete. Unlike FETCH, they may report expunges (RFC 3501
 /// §7.4.1).
-pub(super) fn moment(uid: bool) -> Moment {
-    if uid { Moment::ByUid } else { Moment::Any }
+pub(super) fn sync_mode(uid: bool) -> UpdateMode {
+    if uid { UpdateMode::ByUid } else { UpdateMode::Any }
 }
 
 impl Imap {
-    pub(super) fn copy(&mut self, uid: bool, set: &SequenceSet, mailbox: &WireMailbox, moves: bool) -> Begun {
+    pub(super) fn copy(
+        &mut self,
+        uid: bool,
+        set: &SequenceSet,
+        mailbox: &WireMailbox,
+        moves: bool,
+    ) -> StartResult {
         let Some(selected) = self.selected() else { return Err(super::client_bug("Select a mailbox first")) };
         let (held, read_only) = (Arc::clone(&selected.held), selected.read_only);
         let from = (&*held).into();
@@ -43,14 +49,14 @@ impl Imap {
             return self.transfer(host, mailbox, (from, messages), (uid, moves));
         }
         if moves {
-            self.ask_account(Request::Move { from, uids, to }, Then::Move { uid })
+            self.request_account(Request::Move { from, uids, to }, OnReply::Move { uid })
         } else {
-            self.ask_account(Request::Copy { from, uids, to }, Then::Copy { uid })
+            self.request_account(Request::Copy { from, uids, to }, OnReply::Copy { uid })
         }
     }
 
     pub(super) fn copied(&mut self, tag: &Tag, uid: bool, code: Option<Code>) {
-        self.finish(tag, ok("Copy completed").with(code), moment(uid));
+        self.finish(tag, ok("Copy completed").with(code), sync_mode(uid));
     }
 
     /// COPYUID comes before the EXPUNGEs, so that the client knows where the messages went (RFC 6851 §4.3).
@@ -58,13 +64,13 @@ impl Imap {
         if code.is_some() {
             self.untagged(Status::Ok, code.as_ref(), "Moved");
         }
-        self.sync(moment(uid));
+        self.sync(sync_mode(uid));
         let highest = if code.is_some() { self.highest_modseq() } else { None };
-        self.finish(tag, ok("Move completed").with(highest), Moment::Nothing);
+        self.finish(tag, ok("Move completed").with(highest), UpdateMode::Nothing);
     }
 
     /// Starts EXPUNGE, or UID EXPUNGE if `set` restricts it to certain UIDs.
-    pub(super) fn expunge(&mut self, set: Option<&SequenceSet>) -> Begun {
+    pub(super) fn expunge(&mut self, set: Option<&SequenceSet>) -> StartResult {
         let Some(selected) = self.selected() else { return Err(super::client_bug("Select a mailbox first")) };
         if selected.read_only {
             return Err(no(Code::ReadOnly, "Mailbox is read-only"));
@@ -77,14 +83,14 @@ impl Imap {
             }
         };
         let mailbox = (&*selected.held).into();
-        self.ask_account(Request::Expunge { mailbox, which }, Then::Expunge { uid: set.is_some() })
+        self.request_account(Request::Expunge { mailbox, which }, OnReply::Expunge { uid: set.is_some() })
     }
 
     pub(super) fn expunged(&mut self, tag: &Tag, uid: bool, reply: &Reply) {
         let some = matches!(reply, Reply::Expunged { uids } if !uids.is_empty());
-        self.sync(moment(uid));
+        self.sync(sync_mode(uid));
         let highest = if some { self.highest_modseq() } else { None };
-        self.finish(tag, ok("Expunge completed").with(highest), Moment::Nothing);
+        self.finish(tag, ok("Expunge completed").with(highest), UpdateMode::Nothing);
     }
 }
 

@@ -7,13 +7,13 @@ use codec::imap::{SearchKey, SequenceSet};
 use model::{Flag, MessageId, SiteId, SystemFlag, Uid};
 
 use super::selected::existing_ranks;
-use super::since::{Since, Translated};
+use super::since::{ClientModSeq, TranslatedModSeq};
 
 const DAY_S: i64 = 86_400;
 
 /// Why search keys cannot be converted to a query.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum NoQuery {
+pub enum CriteriaError {
     #[error("the search text is not UTF-8")]
     Charset,
 }
@@ -29,13 +29,13 @@ pub struct Criteria<'a> {
     /// This site's ID, if accounts are replicated to other sites.
     pub site: Option<SiteId>,
     /// The local equivalent of a mod-sequence that the caller received from another site.
-    pub translated: Option<Translated>,
+    pub translated: Option<TranslatedModSeq>,
 }
 
 impl Criteria<'_> {
     /// Builds a query that does not depend on sequence numbers or on the caller. The parser bounds the
     /// recursion depth (`SEARCH_DEPTH_MAX`).
-    pub fn query(&self, key: &SearchKey) -> Result<Query, NoQuery> {
+    pub fn query(&self, key: &SearchKey) -> Result<Query, CriteriaError> {
         let all = |keys: &[SearchKey]| keys.iter().map(|key| self.query(key)).collect::<Result<Vec<_>, _>>();
         let query = match key {
             SearchKey::And(keys) => Query::And(all(keys)?),
@@ -65,16 +65,16 @@ impl Criteria<'_> {
             SearchKey::Header { name, value } => header(&text(name)?, value)?,
             SearchKey::Body(value) => Query::Body(text(value)?),
             SearchKey::Text(value) => Query::Text(text(value)?),
-            SearchKey::Before(date) => Query::ReceivedBefore(start(*date)),
-            SearchKey::Since(date) => Query::ReceivedFrom(start(*date)),
+            SearchKey::Before(date) => Query::ReceivedBefore(day_start(*date)),
+            SearchKey::Since(date) => Query::ReceivedFrom(day_start(*date)),
             SearchKey::On(date) => {
-                let from = start(*date);
+                let from = day_start(*date);
                 Query::And(vec![Query::ReceivedFrom(from), Query::ReceivedBefore(from.saturating_add(DAY_S))])
             }
-            SearchKey::SavedBefore(date) => Query::SavedBefore(start(*date)),
-            SearchKey::SavedSince(date) => Query::SavedFrom(start(*date)),
+            SearchKey::SavedBefore(date) => Query::SavedBefore(day_start(*date)),
+            SearchKey::SavedSince(date) => Query::SavedFrom(day_start(*date)),
             SearchKey::SavedOn(date) => {
-                let from = start(*date);
+                let from = day_start(*date);
                 Query::And(vec![Query::SavedFrom(from), Query::SavedBefore(from.saturating_add(DAY_S))])
             }
             SearchKey::SentBefore(date) => Query::SentBefore(date.days()),
@@ -89,7 +89,7 @@ impl Criteria<'_> {
             SearchKey::Larger(size) => Query::LargerThan(*size),
             SearchKey::Smaller(size) => Query::SmallerThan(*size),
             SearchKey::ModSeq(from) => {
-                Query::ModSeqFrom(Since::of(self.site, self.translated, *from).modseq())
+                Query::ModSeqFrom(ClientModSeq::of(self.site, self.translated, *from).modseq())
             }
             SearchKey::EmailId(id) => MessageId::parse_hex(id).map_or(Query::None, Query::Message),
             // Roost assigns no thread IDs (RFC 8474 §5.2).
@@ -131,15 +131,15 @@ fn not(query: Query) -> Query {
     Query::Not(Box::new(query))
 }
 
-fn header(name: &str, value: &[u8]) -> Result<Query, NoQuery> {
+fn header(name: &str, value: &[u8]) -> Result<Query, CriteriaError> {
     Ok(Query::Header { name: name.to_owned(), contains: text(value)? })
 }
 
-fn text(bytes: &[u8]) -> Result<String, NoQuery> {
-    std::str::from_utf8(bytes).map(str::to_owned).map_err(|_| NoQuery::Charset)
+fn text(bytes: &[u8]) -> Result<String, CriteriaError> {
+    std::str::from_utf8(bytes).map(str::to_owned).map_err(|_| CriteriaError::Charset)
 }
 
 /// The Unix time at which the day starts in UTC, the zone in which INTERNALDATE is reported.
-fn start(date: Date) -> i64 {
+fn day_start(date: Date) -> i64 {
     date.days().saturating_mul(DAY_S)
 }

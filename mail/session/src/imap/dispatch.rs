@@ -3,11 +3,11 @@
 use codec::imap::Body;
 
 use super::quota::set_quota;
-use super::sync::Moment;
-use super::{Begun, Imap, bad, client_bug, ok};
+use super::sync::UpdateMode;
+use super::{Imap, StartResult, bad, client_bug, ok};
 
 impl Imap {
-    pub(super) fn dispatch(&mut self, body: Body) -> Begun {
+    pub(super) fn dispatch(&mut self, body: Body) -> StartResult {
         if self.user.is_none() {
             return self.dispatch_before_login(body);
         }
@@ -58,7 +58,7 @@ impl Imap {
         }
     }
 
-    fn dispatch_before_login(&mut self, body: Body) -> Begun {
+    fn dispatch_before_login(&mut self, body: Body) -> StartResult {
         match body {
             Body::Capability => self.capability(),
             Body::Id(_) => self.id(),
@@ -107,7 +107,7 @@ impl Imap {
         }
     }
 
-    pub(super) fn dispatch_selected(&mut self, body: Body) -> Begun {
+    pub(super) fn dispatch_selected(&mut self, body: Body) -> StartResult {
         if self.selected().is_none() {
             return Err(client_bug("Select a mailbox first"));
         }
@@ -117,7 +117,7 @@ impl Imap {
             Body::Check => self.noop(),
             Body::Expunge => self.expunge(None),
             Body::UidExpunge(set) => self.expunge(Some(&set)),
-            Body::Search(search) => self.find(search, None),
+            Body::Search(search) => self.begin_search(search, None),
             Body::Sort(sort) => self.sort(sort),
             Body::Thread(thread) => self.thread(thread),
             Body::Fetch(fetch) => self.fetch(fetch),
@@ -219,15 +219,17 @@ pub(super) fn name_of(body: &Body) -> &'static str {
 }
 
 /// The mailbox updates that may be sent if the command completes immediately.
-pub(super) fn moment_of(body: &Body) -> Moment {
+pub(super) fn sync_mode_of(body: &Body) -> UpdateMode {
     match body {
-        Body::Search(search) => Moment::of_message_command(search.uid),
-        Body::Sort(sort) => Moment::of_message_command(sort.uid),
-        Body::Thread(thread) => Moment::of_message_command(thread.uid),
-        Body::Fetch(fetch) => Moment::of_message_command(fetch.uid),
-        Body::Store(store) => Moment::of_message_command(store.uid),
-        Body::Copy { uid: true, .. } | Body::Move { uid: true, .. } | Body::UidExpunge(_) => Moment::ByUid,
-        Body::Logout => Moment::Nothing,
+        Body::Search(search) => UpdateMode::of_message_command(search.uid),
+        Body::Sort(sort) => UpdateMode::of_message_command(sort.uid),
+        Body::Thread(thread) => UpdateMode::of_message_command(thread.uid),
+        Body::Fetch(fetch) => UpdateMode::of_message_command(fetch.uid),
+        Body::Store(store) => UpdateMode::of_message_command(store.uid),
+        Body::Copy { uid: true, .. } | Body::Move { uid: true, .. } | Body::UidExpunge(_) => {
+            UpdateMode::ByUid
+        }
+        Body::Logout => UpdateMode::Nothing,
         Body::Capability
         | Body::Noop
         | Body::Id(_)
@@ -264,6 +266,6 @@ pub(super) fn moment_of(body: &Body) -> Moment {
         | Body::Check
         | Body::Expunge
         | Body::Copy { uid: false, .. }
-        | Body::Move { uid: false, .. } => Moment::Any,
+        | Body::Move { uid: false, .. } => UpdateMode::Any,
     }
 }

@@ -13,22 +13,22 @@ pub(super) fn result_of(status: Status) -> &'static str {
 }
 
 /// A command's tagged response, and the action that follows it.
-pub(super) struct Ending {
+pub(super) struct TaggedReply {
     pub(super) status: Status,
     pub(super) code: Option<Code>,
     pub(super) text: String,
-    pub(super) after: After,
+    pub(super) after: AfterReply,
 }
 
-pub(super) enum After {
+pub(super) enum AfterReply {
     NextCommand,
     StartTls,
     LogOut,
 }
 
-impl Ending {
+impl TaggedReply {
     pub(super) fn new(status: Status, code: Option<Code>, text: impl Into<String>) -> Self {
-        Self { status, code, text: text.into(), after: After::NextCommand }
+        Self { status, code, text: text.into(), after: AfterReply::NextCommand }
     }
 
     pub(super) fn with(mut self, code: Option<Code>) -> Self {
@@ -37,18 +37,18 @@ impl Ending {
     }
 }
 
-pub(super) fn ok(text: impl Into<String>) -> Ending {
-    Ending::new(Status::Ok, None, text)
+pub(super) fn ok(text: impl Into<String>) -> TaggedReply {
+    TaggedReply::new(Status::Ok, None, text)
 }
 
-pub(super) fn no(code: Code, text: impl Into<String>) -> Ending {
-    Ending::new(Status::No, Some(code), text)
+pub(super) fn no(code: Code, text: impl Into<String>) -> TaggedReply {
+    TaggedReply::new(Status::No, Some(code), text)
 }
 
-pub(super) fn bad(text: impl Into<String>) -> Ending {
-    Ending::new(Status::Bad, None, text)
+pub(super) fn bad(text: impl Into<String>) -> TaggedReply {
+    TaggedReply::new(Status::Bad, None, text)
 }
 
-pub(super) fn client_bug(text: &str) -> Ending {
+pub(super) fn client_bug(text: &str) -> TaggedReply {
     bad(text).with(Some(Code::ClientBug))
 }

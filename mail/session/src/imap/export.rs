@@ -13,12 +13,12 @@ use model::{MailboxName, ModSeq, Uid};
 
 use super::idle::Idle;
 use super::selected::{Recent, Selected};
-use super::{Imap, Options, User, What, login};
-use crate::blob::{Blob, BlobRefused, Protocol, Reader, UNREAD_BYTES_MAX, Writer};
+use super::{CommandState, Imap, Options, User, login};
+use crate::blob::{Protocol, Reader, ResumeError, SessionExport, UNREAD_BYTES_MAX, Writer};
 use crate::{Connection, LoggedIn, picture};
 
 /// The name that `dispatch` gives to IDLE.
-const NAME: &str = "idle";
+const IDLE_NAME: &str = "idle";
 
 const CONDSTORE: u8 = 1;
 const QRESYNC: u8 = 2;
@@ -33,14 +33,14 @@ impl Imap {
     pub(super) fn is_at_boundary(&self) -> bool {
         let between = match self.running.as_ref().map(|running| &running.what) {
             None => self.framer.is_between_commands(),
-            Some(What::Idle(_)) => self.framer.expects_line(),
+            Some(CommandState::Idle(_)) => self.framer.expects_line(),
             Some(_) => false,
         };
-        between && self.user.is_some() && !self.ended && self.waiting.is_none() && self.out.is_said()
+        between && self.user.is_some() && !self.ended && self.waiting.is_none() && self.out.is_empty()
     }
 
     /// Serializes the session if it is at a command boundary.
-    pub(super) fn packed(&self, now: Instant) -> Option<Blob> {
+    pub(super) fn encode_export(&self, now: Instant) -> Option<SessionExport> {
         let user = self.user.as_ref().filter(|_| self.is_at_boundary() && self.visitor.is_none())?;
         // A session that has a shared mailbox selected cannot be moved.
         if user.abroad.is_some() {
@@ -48,7 +48,7 @@ impl Imap {
         }
         let running = self.running.as_deref();
         let idle = running.and_then(|running| {
-            if let What::Idle(idle) = &running.what { Some((&running.tag, idle)) } else { None }
+            if let CommandState::Idle(idle) = &running.what { Some((&running.tag, idle)) } else { None }
         });
         let mut out = Writer::begin(Protocol::Imap);
         let selected = user.selected.as_deref();
@@ -85,28 +85,28 @@ impl Imap {
         now: Instant,
         now_unix_s: i64,
         logged_in: LoggedIn,
-        blob: &Blob,
-    ) -> Result<Self, BlobRefused> {
+        blob: &SessionExport,
+    ) -> Result<Self, ResumeError> {
         let mut from = blob.reader(Protocol::Imap)?;
-        let mut imap = Self::silent(connection, options, now, now_unix_s);
+        let mut imap = Self::without_greeting(connection, options, now, now_unix_s);
         imap.framer.set_limits(login::limits(&imap.options));
         let flags = from.byte()?;
         if flags & !KNOWN != 0 {
-            return Err(BlobRefused::Garbled("unknown session flags"));
+            return Err(ResumeError::Garbled("unknown session flags"));
         }
         let has = |flag: u8| flags & flag != 0;
         let LoggedIn { user: name, snapshot, final_data: _ } = logged_in;
         if from.text()? != name {
-            return Err(BlobRefused::Garbled("wrong user"));
+            return Err(ResumeError::Garbled("wrong user"));
         }
         imap.bad_commands = from.number_32()?;
-        imap.heard = back(now, from.number()?);
+        imap.heard = millis_before(now, from.number()?);
         if has(IDLING) {
-            let tag = Tag::new(from.text()?.as_bytes()).ok_or(BlobRefused::Garbled("invalid tag"))?;
+            let tag = Tag::new(from.text()?.as_bytes()).ok_or(ResumeError::Garbled("invalid tag"))?;
             let keepalive_at = now + Duration::from_millis(from.number()?).min(super::KEEPALIVE);
             imap.framer.expect_line();
-            imap.tally.begin(NAME);
-            imap.keep(tag, NAME, What::Idle(Idle { keepalive_at }));
+            imap.tally.begin(IDLE_NAME);
+            imap.suspend(tag, IDLE_NAME, CommandState::Idle(Idle { keepalive_at }));
         }
         let mut user = User::new(name, snapshot);
         (user.condstore, user.qresync) = (has(CONDSTORE), has(QRESYNC));
@@ -129,7 +129,7 @@ impl Selected {
             self.recent.runs().map(|(first, last)| (first.get(), last.get())).collect();
         picture::write_runs(out, &runs);
         // The held view already covers flags reported up to its highest mod-sequence.
-        let told: Vec<(Uid, ModSeq)> = self.told_since(self.held.highest_modseq).collect();
+        let told: Vec<(Uid, ModSeq)> = self.reported_since(self.held.highest_modseq).collect();
         out.count(told.len());
         for (uid, modseq) in told {
             out.number(uid.get());
@@ -139,18 +139,18 @@ impl Selected {
         self.keywords().for_each(|keyword| out.text(keyword.as_str()));
     }
 
-    fn read(from: &mut Reader<'_>, user: &User, read_only: bool, idling: bool) -> Result<Self, BlobRefused> {
+    fn read(from: &mut Reader<'_>, user: &User, read_only: bool, idling: bool) -> Result<Self, ResumeError> {
         let name = MailboxName::new(from.text()?);
-        let name = name.map_err(|_| BlobRefused::Garbled("invalid mailbox name"))?;
+        let name = name.map_err(|_| ResumeError::Garbled("invalid mailbox name"))?;
         let find = |id| user.snapshot.by_id(id).and_then(|(_, entry)| entry.view.clone());
         let picture = picture::read(from, find)?;
         // Only the flags of these expunged messages are known. An idling client learns of the expunges
         // immediately, but any other client could still fetch the messages.
         if picture.unknown > 0 && !idling {
-            return Err(BlobRefused::Changed("messages were expunged during the move"));
+            return Err(ResumeError::Changed("messages were expunged during the move"));
         }
         let recent = Recent::from_runs(picture::read_runs(from)?);
-        let recent = recent.ok_or(BlobRefused::Garbled("too many ranges of recent messages"))?;
+        let recent = recent.ok_or(ResumeError::Garbled("too many ranges of recent messages"))?;
         let told = from.list(|from| Ok((picture::read_uid(from)?, ModSeq(from.number()?))))?;
         let keywords = from.list(picture::read_keyword)?;
         if !read_only {
@@ -158,7 +158,7 @@ impl Selected {
             picture.view.claim_recent();
         }
         let told: BTreeMap<Uid, ModSeq> = told.into_iter().collect();
-        Ok(Self::known(
+        Ok(Self::restored(
             name,
             Arc::clone(&picture.view),
             read_only,
@@ -174,6 +174,6 @@ fn millis(time: Duration) -> u64 {
 }
 
 /// The instant `millis` before `now`, or `now` if that cannot be represented.
-pub(crate) fn back(now: Instant, millis: u64) -> Instant {
+pub(crate) fn millis_before(now: Instant, millis: u64) -> Instant {
     now.checked_sub(Duration::from_millis(millis)).unwrap_or(now)
 }

@@ -26,12 +26,12 @@ use model::rights::Right;
 use model::{Flag, ModSeq, SystemFlag, Uid};
 
 use super::ahead;
-use super::fetch_line::{Line, Need, Shape};
+use super::fetch_line::{FetchLine, FetchNeed, FetchPlan};
 use super::selected::{Selected, ranks};
-use super::since::Since;
-use super::sync::Moment;
-use super::{Begun, Closing, Ending, Imap, What, bad, no, ok};
-use crate::{Answer, Description, Question, Read, ReadFailed};
+use super::since::ClientModSeq;
+use super::sync::UpdateMode;
+use super::{CloseReason, CommandState, Imap, StartResult, TaggedReply, bad, no, ok};
+use crate::{BackendReply, BackendRequest, Description, Read, ReadFailed};
 
 /// Messages per batch. Large enough to amortize the thread switch of a backend request.
 const BATCH: usize = 1024;
@@ -44,7 +44,7 @@ const CHUNK: u32 = 64 * 1024;
 
 pub(super) struct Fetch {
     uid: bool,
-    shape: Shape,
+    shape: FetchPlan,
     changed_since: Option<ModSeq>,
     sets_seen: bool,
     held: Arc<MailboxView>,
@@ -52,8 +52,8 @@ pub(super) struct Fetch {
     todo: VecDeque<Range<u32>>,
     /// Messages that are ready to be written.
     batch: VecDeque<Message>,
-    asked: Asked,
-    line: Option<Box<Line>>,
+    asked: FetchWait,
+    line: Option<Box<FetchLine>>,
     /// Buffer reused for each response.
     buffer: BytesMut,
     some_gone: bool,
@@ -66,7 +66,7 @@ pub(super) struct Fetch {
 
 /// The backend request that a FETCH is waiting for.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Asked {
+enum FetchWait {
     Nothing,
     Seen,
     Descriptions,
@@ -89,12 +89,12 @@ pub(super) struct Message {
 }
 
 impl Fetch {
-    pub(super) fn is_amid_line(&self) -> bool {
+    pub(super) fn is_mid_response(&self) -> bool {
         self.line.as_ref().is_some_and(|line| line.is_begun())
     }
 
-    fn moment(&self) -> Moment {
-        Moment::of_message_command(self.uid)
+    fn sync_mode(&self) -> UpdateMode {
+        UpdateMode::of_message_command(self.uid)
     }
 
     /// Fills the batch from the latest view, falling back to the held view for expunged messages.
@@ -113,7 +113,7 @@ impl Fetch {
                 if self.changed_since.is_some_and(|since| is_gone || view.modseq <= since) {
                     continue;
                 }
-                if is_gone && self.shape.tells_state() && selected.is_ahead(view.uid, held_modseq) {
+                if is_gone && self.shape.sends_state() && selected.is_ahead(view.uid, held_modseq) {
                     self.some_gone |= !self.uid;
                     continue;
                 }
@@ -143,7 +143,7 @@ impl Fetch {
         self.batch.iter().filter(unseen).map(|message| message.view.uid).collect()
     }
 
-    fn ending(&self) -> Ending {
+    fn tagged_reply(&self) -> TaggedReply {
         if let Some(code) = &self.unreadable {
             no(code.clone(), "Some of the messages could not be read")
         } else if self.some_gone {
@@ -168,7 +168,7 @@ impl Fetch {
 }
 
 impl Imap {
-    pub(super) fn fetch(&mut self, fetch: FetchCommand) -> Begun {
+    pub(super) fn fetch(&mut self, fetch: FetchCommand) -> StartResult {
         let FetchCommand { uid, set, items, changed_since, vanished } = fetch;
         let Some(selected) = self.selected() else { return Err(super::client_bug("Select a mailbox first")) };
         let (held, read_only) = (Arc::clone(&selected.held), selected.read_only);
@@ -179,25 +179,25 @@ impl Imap {
         if changed_since.is_some() || items.contains(&FetchItem::ModSeq) {
             self.enable_condstore();
         }
-        let changed_since = changed_since.map(|since| self.since(since));
+        let changed_since = changed_since.map(|since| self.client_modseq(since));
         if let Some(since) = changed_since.filter(|_| vanished) {
             // `*` is the last message that the client knows, which may be one that vanished.
             let runs: Vec<_> = set.resolve(u32::MAX).iter().map(|run| (*run.start(), *run.end())).collect();
             let gone = super::select::vanished_among(&held, since, &runs);
-            self.tell_vanished(gone, true);
+            self.send_vanished(gone, true);
         }
         let condstore = self.user.as_ref().is_some_and(|user| user.condstore);
         let may_set_seen = !read_only && self.rights_in(held.id).contains(Right::Seen);
         let sets_seen = may_set_seen && items.iter().any(FetchItem::sets_seen);
-        Ok(What::Fetch(Box::new(Fetch {
+        Ok(CommandState::Fetch(Box::new(Fetch {
             uid,
-            shape: Shape::new(items, uid, changed_since.is_some(), condstore),
-            changed_since: changed_since.map(Since::modseq),
+            shape: FetchPlan::new(items, uid, changed_since.is_some(), condstore),
+            changed_since: changed_since.map(ClientModSeq::modseq),
             sets_seen,
             held,
             todo: todo.into(),
             batch: VecDeque::new(),
-            asked: Asked::Nothing,
+            asked: FetchWait::Nothing,
             line: None,
             buffer: BytesMut::new(),
             some_gone: false,
@@ -208,24 +208,24 @@ impl Imap {
 
     pub(super) fn fetch_step(&mut self, tag: Tag, name: &'static str, mut fetch: Box<Fetch>) -> bool {
         while self.waiting.is_none() {
-            if !self.out.has_room(CHUNK as usize) {
-                self.keep(tag, name, What::Fetch(fetch));
+            if !self.out.has_capacity(CHUNK as usize) {
+                self.suspend(tag, name, CommandState::Fetch(fetch));
                 return false;
             }
             if let Some(line) = fetch.line.take() {
                 self.write_line(&mut fetch, *line);
-            } else if fetch.shape.tells_whole()
+            } else if fetch.shape.sends_whole()
                 && let Some(messages) = ahead::next(&fetch.batch)
             {
-                fetch.asked = Asked::Ahead(messages.len());
-                self.ask(Question::Read(Read::Whole { mailbox: fetch.held.id, messages }));
+                fetch.asked = FetchWait::Ahead(messages.len());
+                self.request(BackendRequest::Read(Read::Whole { mailbox: fetch.held.id, messages }));
             } else if let Some(message) = fetch.batch.pop_front() {
                 let recent =
                     self.selected().is_some_and(|selected| selected.recent.contains(message.view.uid));
-                let line = Line::begin(message, recent, std::mem::take(&mut fetch.buffer));
+                let line = FetchLine::begin(message, recent, std::mem::take(&mut fetch.buffer));
                 self.write_line(&mut fetch, line);
             } else if fetch.todo.is_empty() {
-                let (ending, moment) = (fetch.ending(), fetch.moment());
+                let (ending, moment) = (fetch.tagged_reply(), fetch.sync_mode());
                 self.finish(&tag, ending, moment);
                 return true;
             } else if fetch.shape.marks.is_some() {
@@ -234,7 +234,7 @@ impl Imap {
                 self.next_batch(&mut fetch);
             }
         }
-        self.keep(tag, name, What::Fetch(fetch));
+        self.suspend(tag, name, CommandState::Fetch(fetch));
         true
     }
 
@@ -247,11 +247,11 @@ impl Imap {
         else {
             return todo.clear();
         };
-        let (tells_flags, tells_state) = (shape.tells_flags(false), shape.tells_state());
-        for known in held.marks_from(range.start).take((range.end - range.start) as usize) {
+        let (tells_flags, tells_state) = (shape.sends_flags(false), shape.sends_state());
+        for known in held.flags_from(range.start).take((range.end - range.start) as usize) {
             let rank = range.start;
             range.start += 1;
-            let current = latest.as_ref().map(|latest| latest.marks_of(known.uid));
+            let current = latest.as_ref().map(|latest| latest.flags_of(known.uid));
             let marks = current.as_ref().and_then(Option::as_ref).unwrap_or(&known);
             if changed_since.is_some_and(|since| current == Some(None) || marks.modseq <= since) {
                 continue;
@@ -262,25 +262,25 @@ impl Imap {
             }
             items.write(buffer, rank, marks, selected.recent.contains(marks.uid));
             if tells_flags && marks.modseq != known.modseq {
-                selected.tell(marks.uid, marks.modseq);
+                selected.mark_reported(marks.uid, marks.modseq);
             } else if tells_state && marks.modseq != known.modseq {
-                selected.tell_in_part(marks.uid, marks.modseq);
+                selected.mark_partly_reported(marks.uid, marks.modseq);
             }
             if buffer.len() >= CHUNK as usize {
                 break;
             }
         }
         todo.pop_front_if(|range| range.start >= range.end);
-        self.out.take(buffer);
+        self.out.append(buffer);
     }
 
     /// Sends FLAGS for new keywords before a FETCH response uses them (RFC 3501 §7.2.6). Call this whenever
     /// flags are taken from the latest view.
     fn announce_keywords(&mut self, fetch: &Fetch) {
         let latest = self.latest().filter(|latest| !Arc::ptr_eq(latest, &fetch.held));
-        let Some(latest) = latest.filter(|_| fetch.shape.tells_flags(fetch.sets_seen)) else { return };
+        let Some(latest) = latest.filter(|_| fetch.shape.sends_flags(fetch.sets_seen)) else { return };
         if self.selected().is_some_and(|selected| selected.learn_keywords(latest.keywords.iter())) {
-            self.tell_flags();
+            self.send_flags();
         }
     }
 
@@ -293,8 +293,8 @@ impl Imap {
         if unseen.is_empty() {
             return self.describe_batch(fetch);
         }
-        fetch.asked = Asked::Seen;
-        self.ask(Question::Account(Request::EditFlags(EditFlags {
+        fetch.asked = FetchWait::Seen;
+        self.request(BackendRequest::Account(Request::EditFlags(EditFlags {
             mailbox: (&*fetch.held).into(),
             uids: unseen,
             edit: FlagEdit::Add,
@@ -304,53 +304,58 @@ impl Imap {
     }
 
     fn describe_batch(&mut self, fetch: &mut Fetch) {
-        fetch.asked = Asked::Nothing;
+        fetch.asked = FetchWait::Nothing;
         if fetch.shape.fields != Fields::NONE && !fetch.batch.is_empty() {
-            fetch.asked = Asked::Descriptions;
+            fetch.asked = FetchWait::Descriptions;
             let messages = fetch.batch.iter().map(|message| message.view.clone()).collect();
             let (mailbox, fields) = (fetch.held.id, fetch.shape.fields);
-            self.ask(Question::Read(Read::Describe { mailbox, messages, fields }));
+            self.request(BackendRequest::Read(Read::Describe { mailbox, messages, fields }));
         }
     }
 
     /// Writes as much of a response as the available bytes allow, then requests more.
-    fn write_line(&mut self, fetch: &mut Fetch, mut line: Line) {
+    fn write_line(&mut self, fetch: &mut Fetch, mut line: FetchLine) {
         let mut need = line.advance(&fetch.shape);
-        while let Need::Octets { offset, length } = need
-            && let Some(octets) = line.message().read_ahead(offset, length)
+        while let FetchNeed::Octets { offset, length } = need
+            && let Some(octets) = line.message().prefetched(offset, length)
         {
-            line.take_octets(&octets);
+            line.push_octets(&octets);
             need = line.advance(&fetch.shape);
         }
         match need {
-            Need::Nothing => {
-                self.out.take(line.text());
-                self.told(fetch, &line);
+            FetchNeed::Nothing => {
+                self.out.append(line.text());
+                self.record_fetched(fetch, &line);
                 fetch.buffer = std::mem::take(line.text());
             }
-            Need::Octets { offset, length } => {
+            FetchNeed::Octets { offset, length } => {
                 if line.is_begun() {
-                    self.out.take(line.text());
+                    self.out.append(line.text());
                 }
-                fetch.asked = Asked::Octets;
+                fetch.asked = FetchWait::Octets;
                 let message = line.message().view.clone();
                 let length = u32::try_from(length).map_or(CHUNK, |length| length.min(CHUNK));
-                self.ask(Question::Read(Read::Octets { mailbox: fetch.held.id, message, offset, length }));
+                self.request(BackendRequest::Read(Read::Octets {
+                    mailbox: fetch.held.id,
+                    message,
+                    offset,
+                    length,
+                }));
                 fetch.line = Some(Box::new(line));
             }
         }
     }
 
     /// Records that flags newer than the held view were sent, so that `sync` does not repeat them.
-    fn told(&mut self, fetch: &Fetch, line: &Line) {
+    fn record_fetched(&mut self, fetch: &Fetch, line: &FetchLine) {
         let message = line.message();
         let (uid, modseq) = (message.view.uid, message.view.modseq);
         let is_news = message.held_modseq != modseq;
         let Some(selected) = self.selected().filter(|_| is_news) else { return };
-        if fetch.shape.tells_flags(message.seen_now) {
-            selected.tell(uid, modseq);
-        } else if fetch.shape.tells_state() {
-            selected.tell_in_part(uid, modseq);
+        if fetch.shape.sends_flags(message.seen_now) {
+            selected.mark_reported(uid, modseq);
+        } else if fetch.shape.sends_state() {
+            selected.mark_partly_reported(uid, modseq);
         }
     }
 
@@ -359,22 +364,24 @@ impl Imap {
         tag: Tag,
         name: &'static str,
         mut fetch: Box<Fetch>,
-        answer: Answer,
+        answer: BackendReply,
     ) {
-        let asked = std::mem::replace(&mut fetch.asked, Asked::Nothing);
+        let asked = std::mem::replace(&mut fetch.asked, FetchWait::Nothing);
         match (asked, answer) {
-            (Asked::Seen, Answer::Account(Ok(done))) => {
-                self.see(done.snapshot);
+            (FetchWait::Seen, BackendReply::Account(Ok(done))) => {
+                self.update_snapshot(done.snapshot);
                 self.refresh_batch(&mut fetch);
                 self.describe_batch(&mut fetch);
             }
-            (Asked::Seen, Answer::Account(Err(account::Refused::Unknown))) => return self.unknown_fate(),
+            (FetchWait::Seen, BackendReply::Account(Err(account::Refused::Unknown))) => {
+                return self.unknown_outcome();
+            }
             // Mail stays readable when flags cannot be stored, for example on a full volume.
-            (Asked::Seen, Answer::Account(Err(refused))) => {
+            (FetchWait::Seen, BackendReply::Account(Err(refused))) => {
                 tracing::info!(%refused, "cannot set the Seen flag; fetched messages stay unseen");
                 self.describe_batch(&mut fetch);
             }
-            (Asked::Descriptions, Answer::Described(answers)) => {
+            (FetchWait::Descriptions, BackendReply::Described(answers)) => {
                 let batch = std::mem::take(&mut fetch.batch);
                 if answers.len() != batch.len() {
                     return self.fail("wrong number of message descriptions in backend reply".to_owned());
@@ -389,13 +396,15 @@ impl Imap {
                     }
                 }
             }
-            (Asked::Ahead(count), Answer::Octets(octets)) => {
-                ahead::came(&mut fetch.batch, count, octets.unwrap_or_default());
+            (FetchWait::Ahead(count), BackendReply::Octets(octets)) => {
+                ahead::distribute(&mut fetch.batch, count, octets.unwrap_or_default());
             }
-            (Asked::Octets, Answer::Octets(result)) => return self.octets_came(tag, name, fetch, result),
+            (FetchWait::Octets, BackendReply::Octets(result)) => {
+                return self.on_fetch_octets(tag, name, fetch, result);
+            }
             _ => return self.fail("unexpected backend reply to FETCH".to_owned()),
         }
-        self.keep(tag, name, What::Fetch(fetch));
+        self.suspend(tag, name, CommandState::Fetch(fetch));
     }
 
     /// Reloads the batch from the latest view after `\Seen` was set.
@@ -410,7 +419,7 @@ impl Imap {
         }
     }
 
-    fn octets_came(
+    fn on_fetch_octets(
         &mut self,
         tag: Tag,
         name: &'static str,
@@ -422,12 +431,12 @@ impl Imap {
         };
         let why = match result {
             Ok(octets) if !octets.is_empty() => {
-                line.take_octets(&octets);
-                if !line.is_picking() {
-                    self.out.take(line.text());
+                line.push_octets(&octets);
+                if !line.is_filtering() {
+                    self.out.append(line.text());
                 }
                 fetch.line = Some(line);
-                return self.keep(tag, name, What::Fetch(fetch));
+                return self.suspend(tag, name, CommandState::Fetch(fetch));
             }
             Ok(_) => ReadFailed::Failed("the message is shorter than its recorded size".to_owned()),
             Err(why) => why,
@@ -435,9 +444,10 @@ impl Imap {
         if line.is_begun() {
             // The literal's size is already sent. Disconnect, or the client would take later output for
             // message data.
-            return self.end(Closing::Failed(format!("cannot read all of message {}", line.message().view.uid)));
+            return self
+                .end(CloseReason::Failed(format!("cannot read all of message {}", line.message().view.uid)));
         }
         fetch.failed(&why);
-        self.keep(tag, name, What::Fetch(fetch));
+        self.suspend(tag, name, CommandState::Fetch(fetch));
     }
 }

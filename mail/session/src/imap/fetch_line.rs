@@ -5,23 +5,23 @@ use account::Fields;
 use bytes::{Bytes, BytesMut};
 use codec::imap::date::DateTime;
 use codec::imap::{FetchItem, FetchWriter, Partial, Section, SectionText};
-use message::{Kind, Span, section};
+use message::{SectionKind, Span, section};
 
 use super::fetch::Message;
-use super::fetch_marks::OfMarks;
+use super::fetch_marks::MarksPlan;
 use super::sync::flag_names;
 
 /// Maximum bytes of an uncached header to read for HEADER.FIELDS and HEADER.FIELDS.NOT. The rest is ignored.
-const PICKED_HEADER_MAX: u64 = 4 << 20;
+const FILTERED_HEADER_MAX: u64 = 4 << 20;
 
 /// The items in every response of one FETCH command.
-pub(super) struct Shape {
+pub(super) struct FetchPlan {
     items: Vec<Item>,
     condstore: bool,
     /// The parsed fields needed for each message.
     pub(super) fields: Fields,
     /// The fast path, if only UID, FLAGS and MODSEQ are requested.
-    pub(super) marks: Option<OfMarks>,
+    pub(super) marks: Option<MarksPlan>,
 }
 
 struct Item {
@@ -31,7 +31,7 @@ struct Item {
     fields: Fields,
 }
 
-impl Shape {
+impl FetchPlan {
     /// Adds the implicit items: UID for UID FETCH (RFC 3501 §6.4.8) and MODSEQ for CHANGEDSINCE (RFC 7162
     /// §3.1.4.1).
     pub(super) fn new(mut items: Vec<FetchItem>, uid: bool, changed_since: bool, condstore: bool) -> Self {
@@ -41,7 +41,7 @@ impl Shape {
         if changed_since && !items.contains(&FetchItem::ModSeq) {
             items.push(FetchItem::ModSeq);
         }
-        let marks = OfMarks::new(&items, condstore);
+        let marks = MarksPlan::new(&items, condstore);
         let item = |asked: FetchItem| Item { octets: asked.octets(), fields: fields_of(&asked), asked };
         let items: Vec<Item> = items.into_iter().map(item).collect();
         let fields = items.iter().fold(Fields::NONE, |all, item| all | item.fields);
@@ -49,17 +49,17 @@ impl Shape {
     }
 
     /// Whether an item requests the entire message.
-    pub(super) fn tells_whole(&self) -> bool {
+    pub(super) fn sends_whole(&self) -> bool {
         let octets = self.items.iter().filter_map(|item| item.octets.as_ref());
         octets.into_iter().any(|(section, partial)| partial.is_none() && is_whole(section))
     }
 
     /// Whether FLAGS or MODSEQ is requested.
-    pub(super) fn tells_state(&self) -> bool {
+    pub(super) fn sends_state(&self) -> bool {
         self.items.iter().any(|item| matches!(item.asked, FetchItem::Flags | FetchItem::ModSeq))
     }
 
-    pub(super) fn tells_flags(&self, seen_now: bool) -> bool {
+    pub(super) fn sends_flags(&self, seen_now: bool) -> bool {
         seen_now || self.items.iter().any(|item| item.asked == FetchItem::Flags)
     }
 }
@@ -110,7 +110,7 @@ fn is_header(section: &Section) -> bool {
 }
 
 /// The data that a response needs in order to continue.
-pub(super) enum Need {
+pub(super) enum FetchNeed {
     /// The response is complete.
     Nothing,
     Octets {
@@ -119,7 +119,7 @@ pub(super) enum Need {
     },
 }
 
-pub(super) struct Line {
+pub(super) struct FetchLine {
     message: Message,
     recent: bool,
     writer: Option<FetchWriter>,
@@ -128,13 +128,13 @@ pub(super) struct Line {
     begun: bool,
     /// Index of the next item to write.
     next: usize,
-    reading: Option<Reading>,
+    reading: Option<SectionRead>,
     flags_told: bool,
     modseq_told: bool,
 }
 
 /// A byte range that is being read.
-struct Reading {
+struct SectionRead {
     next: u64,
     left: u64,
     /// The item's index and the bytes collected so far, if this is a header to filter. Otherwise bytes are
@@ -151,7 +151,7 @@ enum Source {
     PickFrom(Span),
 }
 
-impl Line {
+impl FetchLine {
     /// Starts a response in `text`, which must be empty.
     pub(super) fn begin(message: Message, recent: bool, mut text: BytesMut) -> Self {
         Self {
@@ -176,7 +176,7 @@ impl Line {
     }
 
     /// Whether a header is being collected for filtering. Its literal has not been announced yet.
-    pub(super) fn is_picking(&self) -> bool {
+    pub(super) fn is_filtering(&self) -> bool {
         self.reading.as_ref().is_some_and(|reading| reading.picking.is_some())
     }
 
@@ -187,7 +187,7 @@ impl Line {
     }
 
     /// Supplies bytes that `advance` requested.
-    pub(super) fn take_octets(&mut self, octets: &[u8]) {
+    pub(super) fn push_octets(&mut self, octets: &[u8]) {
         let Some(reading) = &mut self.reading else { return };
         let count = usize::try_from(reading.left).map_or(octets.len(), |left| left.min(octets.len()));
         let octets = octets.get(..count).unwrap_or_default();
@@ -201,33 +201,33 @@ impl Line {
     }
 
     /// Writes items until the response is complete or an item needs bytes that have not been read.
-    pub(super) fn advance(&mut self, shape: &Shape) -> Need {
+    pub(super) fn advance(&mut self, shape: &FetchPlan) -> FetchNeed {
         loop {
             let done = self.reading.take_if(|reading| reading.left == 0);
             if let Some((place, header)) = done.and_then(|reading| reading.picking)
                 && let Some(item) = shape.items.get(place)
             {
-                self.write_picked(item, &header);
+                self.write_filtered(item, &header);
             }
             if let Some(reading) = &self.reading {
-                return Need::Octets { offset: reading.next, length: reading.left };
+                return FetchNeed::Octets { offset: reading.next, length: reading.left };
             }
             let place = self.next;
             let Some(item) = shape.items.get(place) else {
                 self.end(shape);
-                return Need::Nothing;
+                return FetchNeed::Nothing;
             };
             self.next += 1;
             self.item(place, item);
         }
     }
 
-    fn end(&mut self, shape: &Shape) {
+    fn end(&mut self, shape: &FetchPlan) {
         let Some(mut writer) = self.writer.take() else { return };
         // "The \Seen flag is implicitly set; if this causes the flags to change, they SHOULD be included as part of the
         // FETCH responses" (RFC 3501 §6.4.5).
         if self.message.seen_now && !self.flags_told {
-            writer.flags(&mut self.text, flag_names(&self.message.view.marks()), self.recent);
+            writer.flags(&mut self.text, flag_names(&self.message.view.flag_state()), self.recent);
             self.flags_told = true;
         }
         if shape.condstore && self.flags_told && !self.modseq_told {
@@ -243,7 +243,7 @@ impl Line {
         match &item.asked {
             FetchItem::Uid => writer.uid(out, view.uid),
             FetchItem::Flags => {
-                writer.flags(out, flag_names(&view.marks()), self.recent);
+                writer.flags(out, flag_names(&view.flag_state()), self.recent);
                 self.flags_told = true;
             }
             FetchItem::InternalDate => writer.internal_date(out, DateTime::utc(view.internal_date)),
@@ -287,18 +287,18 @@ impl Line {
                     writer.octets_nil(&mut self.text, &item.asked);
                 }
             }
-            Source::Here(octets) => self.write_here(item, *partial, &octets),
+            Source::Here(octets) => self.write_literal(item, *partial, &octets),
             Source::At(span) => {
                 let span = clip(span, *partial);
                 if let Some(writer) = &mut self.writer {
                     writer.octets_begin(&mut self.text, &item.asked, span.len);
-                    self.reading = Some(Reading { next: span.offset, left: span.len, picking: None });
+                    self.reading = Some(SectionRead { next: span.offset, left: span.len, picking: None });
                 }
             }
             Source::PickFrom(span) => {
-                let left = span.len.min(PICKED_HEADER_MAX);
+                let left = span.len.min(FILTERED_HEADER_MAX);
                 let picking = Some((place, BytesMut::new()));
-                self.reading = Some(Reading { next: span.offset, left, picking });
+                self.reading = Some(SectionRead { next: span.offset, left, picking });
             }
         }
     }
@@ -311,15 +311,15 @@ impl Line {
         if is_header(wanted)
             && let Some(header) = description.header(fields)
         {
-            return Source::Here(if is_picked(wanted) { picked(wanted, &header) } else { header });
+            return Source::Here(if is_filtered(wanted) { filter_header(wanted, &header) } else { header });
         }
         let kind = match wanted.text {
-            SectionText::Whole => Kind::Whole,
+            SectionText::Whole => SectionKind::Whole,
             SectionText::Header | SectionText::HeaderFields(_) | SectionText::HeaderFieldsNot(_) => {
-                Kind::Header
+                SectionKind::Header
             }
-            SectionText::Text => Kind::Text,
-            SectionText::Mime => Kind::Mime,
+            SectionText::Text => SectionKind::Text,
+            SectionText::Mime => SectionKind::Mime,
         };
         let span = match &description.parts {
             _ if is_header(wanted) => Some(description.header_span()),
@@ -327,20 +327,20 @@ impl Line {
             None => None,
         };
         match span {
-            Some(span) if is_picked(wanted) => Source::PickFrom(span),
+            Some(span) if is_filtered(wanted) => Source::PickFrom(span),
             Some(span) => Source::At(span),
             None => Source::Missing,
         }
     }
 
-    fn write_picked(&mut self, item: &Item, header: &[u8]) {
+    fn write_filtered(&mut self, item: &Item, header: &[u8]) {
         if let Some((section, partial)) = &item.octets {
-            let octets = picked(section, header);
-            self.write_here(item, *partial, &octets);
+            let octets = filter_header(section, header);
+            self.write_literal(item, *partial, &octets);
         }
     }
 
-    fn write_here(&mut self, item: &Item, partial: Option<Partial>, octets: &[u8]) {
+    fn write_literal(&mut self, item: &Item, partial: Option<Partial>, octets: &[u8]) {
         let span = clip(Span { offset: 0, len: octets.len() as u64 }, partial);
         if let Some(writer) = &mut self.writer {
             writer.octets_begin(&mut self.text, &item.asked, span.len);
@@ -349,11 +349,11 @@ impl Line {
     }
 }
 
-fn is_picked(section: &Section) -> bool {
+fn is_filtered(section: &Section) -> bool {
     matches!(section.text, SectionText::HeaderFields(_) | SectionText::HeaderFieldsNot(_))
 }
 
-fn picked(section: &Section, header: &[u8]) -> Bytes {
+fn filter_header(section: &Section, header: &[u8]) -> Bytes {
     match &section.text {
         SectionText::HeaderFields(names) => section::header_fields(header, names, false).into(),
         SectionText::HeaderFieldsNot(names) => section::header_fields(header, names, true).into(),

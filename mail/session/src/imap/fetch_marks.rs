@@ -3,7 +3,7 @@
 //!
 //! The output must be identical to that of `fetch_line`.
 
-use account::Marks;
+use account::MessageFlags;
 use bytes::BytesMut;
 use codec::imap::{FetchItem, FetchWriter};
 
@@ -17,9 +17,9 @@ enum Item {
 }
 
 /// The items in each response, in order.
-pub(super) struct OfMarks(Vec<Item>);
+pub(super) struct MarksPlan(Vec<Item>);
 
-impl OfMarks {
+impl MarksPlan {
     /// Returns `None` if any other item is requested. With `condstore`, FLAGS implies MODSEQ (RFC 7162 §3.1).
     pub(super) fn new(asked: &[FetchItem], condstore: bool) -> Option<Self> {
         let known =
@@ -32,7 +32,7 @@ impl OfMarks {
         Some(Self(items))
     }
 
-    pub(super) fn write(&self, out: &mut BytesMut, rank: u32, marks: &Marks, recent: bool) {
+    pub(super) fn write(&self, out: &mut BytesMut, rank: u32, marks: &MessageFlags, recent: bool) {
         let mut writer = FetchWriter::begin(out, rank + 1);
         for item in &self.0 {
             match item {

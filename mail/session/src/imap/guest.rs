@@ -3,7 +3,7 @@
 //! Invariants:
 //! - The session works on filtered snapshots, so no command can reveal data that the guest may not see. If
 //!   access to the selected mailbox is revoked, the mailbox appears deleted.
-//! - Forbidden changes never reach the account. They are checked by [`Guest::allowed`], except that FETCH
+//! - Forbidden changes never reach the account. They are checked by [`Guest::authorize`], except that FETCH
 //!   checks the right to set `\Seen` itself, when it starts.
 //! - Mailbox names are those that the guest's client uses, below `root`.
 
@@ -16,12 +16,12 @@ use account::snapshot::MailboxEntry;
 use account::{Request, Snapshot};
 use codec::imap::Code;
 use model::name::SEPARATOR;
-use model::rights::{Right, Rights, Who};
+use model::rights::{AclPrincipal, Right, Rights};
 use model::{Flag, MailboxId, MailboxName};
 
-use super::abroad::Host;
-use super::{Ending, Imap, no};
-use crate::Visitor;
+use super::abroad::SharedAccount;
+use super::{Imap, TaggedReply, no};
+use crate::GuestLogin;
 
 /// Maximum mailboxes that one user can add to another's subscriptions. Others must be accessed by name.
 const ANNOUNCED_MAX: usize = 200;
@@ -31,7 +31,7 @@ const FLAG_RIGHTS: [Right; 3] = [Right::Seen, Right::Write, Right::Trash];
 
 /// A user who is accessing another user's account.
 pub(super) struct Guest {
-    who: Who,
+    who: AclPrincipal,
     /// The prefix under which the guest sees this account's mailboxes, such as `shared/bob@example.org`.
     root: MailboxName,
     /// Number of this account's subscriptions that name the guest's mailboxes.
@@ -44,8 +44,8 @@ pub(super) struct Guest {
 impl Guest {
     /// Returns `None` if the account's own user arrives through another account. That user sees every
     /// mailbox, without a prefix.
-    pub(super) fn new(visitor: Visitor) -> Option<Self> {
-        let Visitor { who, root, subscribed, condstore: _, qresync: _ } = visitor;
+    pub(super) fn new(visitor: GuestLogin) -> Option<Self> {
+        let GuestLogin { who, root, subscribed, condstore: _, qresync: _ } = visitor;
         root.map(|root| Self {
             who,
             root,
@@ -61,13 +61,13 @@ impl Guest {
     }
 
     /// Whether the name is `root` or below it.
-    pub(super) fn has(&self, name: &MailboxName) -> bool {
+    pub(super) fn contains(&self, name: &MailboxName) -> bool {
         name.is_below(&self.root) || *name == self.root
     }
 
     /// This account as the guest's own session addresses it.
-    pub(super) fn host(&self) -> Host {
-        Host { user: self.root.leaf().into(), root: Some(self.root.clone()) }
+    pub(super) fn host(&self) -> SharedAccount {
+        SharedAccount { user: self.root.leaf().into(), root: Some(self.root.clone()) }
     }
 
     fn rights(&self, seen: &Snapshot, mailbox: MailboxId) -> Rights {
@@ -75,7 +75,7 @@ impl Guest {
     }
 
     /// Builds the snapshot that the guest may see, and refreshes the cached rights.
-    pub(super) fn seen(&mut self, whole: &Snapshot) -> Arc<Snapshot> {
+    pub(super) fn restrict(&mut self, whole: &Snapshot) -> Arc<Snapshot> {
         let mut mailboxes: BTreeMap<MailboxName, MailboxEntry> = BTreeMap::new();
         let mut metadata = Vec::new();
         self.known.clear();
@@ -103,7 +103,7 @@ impl Guest {
             let entry = MailboxEntry { view: readable.then(|| Arc::clone(view)), special_use: None };
             mailboxes.insert(name, entry);
         }
-        self.announced = whole.subscriptions.iter().filter(|name| self.is_own(name)).count();
+        self.announced = whole.subscriptions.iter().filter(|name| self.is_guest_mailbox(name)).count();
         Arc::new(Snapshot {
             account: whole.account,
             epoch: whole.epoch,
@@ -124,7 +124,7 @@ impl Guest {
     }
 
     /// Whether the name denotes one of the guest's mailboxes in this account's shared namespace.
-    fn is_own(&self, name: &MailboxName) -> bool {
+    fn is_guest_mailbox(&self, name: &MailboxName) -> bool {
         let prefix = self.root.parent();
         let rest =
             prefix.and_then(|prefix| name.as_str().strip_prefix(prefix.as_str())?.strip_prefix(SEPARATOR));
@@ -133,14 +133,14 @@ impl Guest {
     }
 
     /// Strips `root` to get the mailbox's name within the account.
-    pub(super) fn inward(&self, name: &MailboxName) -> Result<MailboxName, Ending> {
+    pub(super) fn local_name(&self, name: &MailboxName) -> Result<MailboxName, TaggedReply> {
         let rest =
             name.as_str().strip_prefix(self.root.as_str()).and_then(|rest| rest.strip_prefix(SEPARATOR));
-        rest.and_then(|rest| MailboxName::new(rest).ok()).ok_or_else(not_there)
+        rest.and_then(|rest| MailboxName::new(rest).ok()).ok_or_else(nonexistent)
     }
 
     /// Returns the mailbox's ID and the guest's rights, if the guest has any.
-    pub(super) fn known(&self, name: &MailboxName) -> Option<(MailboxId, Rights)> {
+    pub(super) fn lookup(&self, name: &MailboxName) -> Option<(MailboxId, Rights)> {
         self.known.get(&self.spelling(name)).copied().filter(|(_, rights)| !rights.is_empty())
     }
 
@@ -150,57 +150,57 @@ impl Guest {
     }
 
     /// The guest's rights on the named mailbox. Fails with NONEXISTENT if there are none.
-    fn rights_named(&self, name: &MailboxName) -> Result<Rights, Ending> {
-        self.known(name).map(|(_, rights)| rights).ok_or_else(not_there)
+    fn rights_named(&self, name: &MailboxName) -> Result<Rights, TaggedReply> {
+        self.lookup(name).map(|(_, rights)| rights).ok_or_else(nonexistent)
     }
 
     /// Checks the create right on the nearest existing ancestor, even if the guest cannot see that ancestor.
-    fn may_create(&self, name: &MailboxName) -> Result<(), Ending> {
+    fn may_create(&self, name: &MailboxName) -> Result<(), TaggedReply> {
         let mut parents = std::iter::successors(name.parent(), MailboxName::parent);
         let above =
             parents.find_map(|parent| self.known.get(&self.spelling(&parent))).map(|(_, rights)| *rights);
-        let above = above.filter(|rights| !rights.is_empty()).ok_or_else(not_there)?;
-        permit(above, Right::Create)
+        let above = above.filter(|rights| !rights.is_empty()).ok_or_else(nonexistent)?;
+        require(above, Right::Create)
     }
 
     /// Checks the guest's rights and rewrites the request for the account, or returns the NO response.
-    fn allowed(&self, seen: &Snapshot, request: Request) -> Result<Request, Ending> {
+    fn authorize(&self, seen: &Snapshot, request: Request) -> Result<Request, TaggedReply> {
         Ok(match request {
             Request::Append(append) => Request::Append(self.append(append)?),
             Request::Replace { from, uid, append } => {
                 let source = self.rights(seen, from.mailbox);
-                permit(source, Right::Trash)?;
-                permit(source, Right::Expunge)?;
+                require(source, Right::Trash)?;
+                require(source, Right::Expunge)?;
                 Request::Replace { from, uid, append: self.append(append)? }
             }
             Request::Copy { from, uids, to } => {
-                permit(self.rights_named(&to)?, Right::Insert)?;
-                Request::Copy { from, uids, to: self.inward(&to)? }
+                require(self.rights_named(&to)?, Right::Insert)?;
+                Request::Copy { from, uids, to: self.local_name(&to)? }
             }
             Request::Move { from, uids, to } => {
-                permit(self.rights_named(&to)?, Right::Insert)?;
+                require(self.rights_named(&to)?, Right::Insert)?;
                 let source = self.rights(seen, from.mailbox);
-                permit(source, Right::Trash)?;
-                permit(source, Right::Expunge)?;
-                Request::Move { from, uids, to: self.inward(&to)? }
+                require(source, Right::Trash)?;
+                require(source, Right::Expunge)?;
+                Request::Move { from, uids, to: self.local_name(&to)? }
             }
             Request::EditFlags(edit) => self.edit_flags(seen, edit)?,
             Request::Expunge { mailbox, which } => {
-                permit(self.rights(seen, mailbox.mailbox), Right::Expunge)?;
+                require(self.rights(seen, mailbox.mailbox), Right::Expunge)?;
                 Request::Expunge { mailbox, which }
             }
             Request::Create { name, special_use: _ } => {
                 self.may_create(&name)?;
-                Request::Create { name: self.inward(&name)?, special_use: None }
+                Request::Create { name: self.local_name(&name)?, special_use: None }
             }
             Request::Delete { name } => {
-                permit(self.rights_named(&name)?, Right::Delete)?;
-                Request::Delete { name: self.inward(&name)? }
+                require(self.rights_named(&name)?, Right::Delete)?;
+                Request::Delete { name: self.local_name(&name)? }
             }
             Request::Rename { from, to } => {
-                permit(self.rights_named(&from)?, Right::Delete)?;
+                require(self.rights_named(&from)?, Right::Delete)?;
                 self.may_create(&to)?;
-                Request::Rename { from: self.inward(&from)?, to: self.inward(&to)? }
+                Request::Rename { from: self.local_name(&from)?, to: self.local_name(&to)? }
             }
             Request::Subscribe { name, on } => self.announce(name, on)?,
             Request::Annotate { mailbox: Some(name), changes } => {
@@ -210,7 +210,7 @@ impl Guest {
                     Annotation::SpecialUse(_) => false,
                 };
                 if !changes.is_empty() {
-                    permit(rights, Right::Write)?;
+                    require(rights, Right::Write)?;
                 }
                 if !changes.iter().all(is_shared) {
                     return Err(no(
@@ -218,7 +218,7 @@ impl Guest {
                         "In others' mailboxes only metadata below /shared can be set",
                     ));
                 }
-                Request::Annotate { mailbox: Some(self.inward(&name)?), changes }
+                Request::Annotate { mailbox: Some(self.local_name(&name)?), changes }
             }
             Request::Annotate { mailbox: None, changes } if changes.is_empty() => {
                 Request::Annotate { mailbox: None, changes }
@@ -227,9 +227,9 @@ impl Guest {
                 let rights = self.rights_named(&mailbox)?;
                 // An empty grant only refreshes the snapshot, which MYRIGHTS also needs.
                 if !grants.is_empty() {
-                    permit(rights, Right::Administer)?;
+                    require(rights, Right::Administer)?;
                 }
-                Request::Grant { mailbox: self.inward(&mailbox)?, grants }
+                Request::Grant { mailbox: self.local_name(&mailbox)?, grants }
             }
             look @ (Request::Discover | Request::Observe { .. } | Request::Translate { .. }) => look,
             Request::Annotate { mailbox: None, .. }
@@ -248,20 +248,20 @@ impl Guest {
     }
 
     /// Authorizes an APPEND, and drops flags that the guest could not set with STORE (RFC 4314 §4).
-    fn append(&self, append: Append) -> Result<Append, Ending> {
+    fn append(&self, append: Append) -> Result<Append, TaggedReply> {
         let rights = self.rights_named(&append.mailbox)?;
-        permit(rights, Right::Insert)?;
+        require(rights, Right::Insert)?;
         let may_set = |flag: &Flag| rights.contains(Right::to_change(flag));
         let message = |mut message: NewMessage| {
             message.flags.retain(may_set);
             message
         };
         let messages = append.messages.into_iter().map(message).collect();
-        Ok(Append { mailbox: self.inward(&append.mailbox)?, messages, ..append })
+        Ok(Append { mailbox: self.local_name(&append.mailbox)?, messages, ..append })
     }
 
     /// "STORE operation SHOULD NOT fail if the user has rights to modify at least one flag specified" (RFC 4314 §4).
-    fn edit_flags(&self, seen: &Snapshot, mut edit: EditFlags) -> Result<Request, Ending> {
+    fn edit_flags(&self, seen: &Snapshot, mut edit: EditFlags) -> Result<Request, TaggedReply> {
         let rights = self.rights(seen, edit.mailbox.mailbox);
         match edit.edit {
             FlagEdit::Replace | FlagEdit::ReplaceWithin(_) => {
@@ -282,8 +282,8 @@ impl Guest {
 
     /// Lets the guest subscribe this account to one of the guest's mailboxes, so that clients show a newly
     /// shared mailbox.
-    fn announce(&self, name: MailboxName, on: bool) -> Result<Request, Ending> {
-        if !self.is_own(&name) {
+    fn announce(&self, name: MailboxName, on: bool) -> Result<Request, TaggedReply> {
+        if !self.is_guest_mailbox(&name) {
             return Err(denied());
         }
         if on && self.announced >= ANNOUNCED_MAX {
@@ -296,16 +296,16 @@ impl Guest {
     }
 }
 
-fn permit(rights: Rights, right: Right) -> Result<(), Ending> {
+fn require(rights: Rights, right: Right) -> Result<(), TaggedReply> {
     if rights.contains(right) { Ok(()) } else { Err(denied()) }
 }
 
-fn denied() -> Ending {
+fn denied() -> TaggedReply {
     no(Code::NoPerm, "Permission denied")
 }
 
 /// Hides the existence of a mailbox from a user who may not see it (RFC 4314 §6).
-fn not_there() -> Ending {
+fn nonexistent() -> TaggedReply {
     no(Code::Nonexistent, "Mailbox does not exist")
 }
 
@@ -323,9 +323,9 @@ impl Imap {
     }
 
     /// Checks and rewrites a guest's request. Requests of the account's own user pass unchanged.
-    pub(super) fn allowed(&self, request: Request) -> Result<Request, Ending> {
+    pub(super) fn authorize(&self, request: Request) -> Result<Request, TaggedReply> {
         match self.user.as_ref().and_then(|user| Some((user.guest.as_ref()?, &user.snapshot))) {
-            Some((guest, seen)) => guest.allowed(seen, request),
+            Some((guest, seen)) => guest.authorize(seen, request),
             None => Ok(request),
         }
     }

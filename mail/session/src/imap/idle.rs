@@ -5,8 +5,8 @@ use std::time::Instant;
 
 use codec::imap::{Code, Frame, Status, Tag};
 
-use super::sync::Moment;
-use super::{Begun, Closing, Imap, KEEPALIVE, What, bad, ok};
+use super::sync::UpdateMode;
+use super::{CloseReason, CommandState, Imap, KEEPALIVE, StartResult, bad, ok};
 
 /// An IDLE that waits for DONE.
 pub(super) struct Idle {
@@ -14,49 +14,53 @@ pub(super) struct Idle {
 }
 
 impl Imap {
-    pub(super) fn idle(&mut self) -> Begun {
+    pub(super) fn idle(&mut self) -> StartResult {
         self.encoder().continuation("idling");
         self.framer.expect_line();
         // Send the updates that were deferred until now.
-        self.sync(Moment::Any);
-        Ok(What::Idle(Idle { keepalive_at: self.now + KEEPALIVE }))
+        self.sync(UpdateMode::Any);
+        Ok(CommandState::Idle(Idle { keepalive_at: self.now + KEEPALIVE }))
     }
 
     pub(super) fn is_idling(&self) -> bool {
-        self.running.as_ref().is_some_and(|running| matches!(running.what, What::Idle(_)))
+        self.running.as_ref().is_some_and(|running| matches!(running.what, CommandState::Idle(_)))
     }
 
     /// Sends pending updates to an idling client. They are deferred while the client is not reading.
     pub(super) fn push_to_idle(&mut self) {
-        if self.out.has_room(super::COMMAND_ROOM) {
-            self.sync(Moment::Any);
+        if self.out.has_capacity(super::COMMAND_RESERVE) {
+            self.sync(UpdateMode::Any);
         }
     }
 
     pub(super) fn idle_line(&mut self, tag: Tag, name: &'static str, idle: Idle) -> bool {
-        if self.is_held_back() && !self.stopping {
-            self.keep(tag, name, What::Idle(idle));
+        if self.is_paused() && !self.stopping {
+            self.suspend(tag, name, CommandState::Idle(idle));
             return false;
         }
         let frame = self.framer.next_frame();
         match frame {
-            None if self.stopping => self.say_stopping(),
-            None if self.hung_up => self.end(Closing::ClientHungUp),
+            None if self.stopping => self.close_for_shutdown(),
+            None if self.hung_up => self.end(CloseReason::ClientHungUp),
             None => {
-                self.keep(tag, name, What::Idle(idle));
+                self.suspend(tag, name, CommandState::Idle(idle));
                 self.push_to_idle();
                 return false;
             }
             Some(Frame::Line(Ok(line))) if line.trim_ascii().eq_ignore_ascii_case(b"DONE") => {
-                self.finish(&tag, ok("Idle completed"), Moment::Any);
+                self.finish(&tag, ok("Idle completed"), UpdateMode::Any);
             }
-            Some(_) => self.finish(&tag, bad("Expected DONE"), Moment::Any),
+            Some(_) => self.finish(&tag, bad("Expected DONE"), UpdateMode::Any),
         }
         true
     }
 
-    pub(super) fn say_stopping(&mut self) {
-        self.bye(Some(&Code::Unavailable), "Server is going down, please connect again", Closing::Stopping);
+    pub(super) fn close_for_shutdown(&mut self) {
+        self.bye(
+            Some(&Code::Unavailable),
+            "Server is going down, please connect again",
+            CloseReason::Stopping,
+        );
     }
 
     /// The time of the next timeout or keepalive.
@@ -66,58 +70,58 @@ impl Imap {
         }
         // The client cannot time out while the session is waiting for the backend.
         if self.waiting.is_some() {
-            return self.lists_until();
+            return self.list_deadline();
         }
-        let silent = self.silent_until();
+        let silent = self.timeout_at();
         match self.running.as_ref().map(|running| &running.what) {
-            Some(What::Idle(idle)) => Some(silent.min(idle.keepalive_at)),
+            Some(CommandState::Idle(idle)) => Some(silent.min(idle.keepalive_at)),
             _ => Some(silent),
         }
     }
 
     /// When the session times out. This is measured from the last activity, or from connecting if the client
     /// has not logged in.
-    fn silent_until(&self) -> Instant {
+    fn timeout_at(&self) -> Instant {
         let timeouts = self.options.timeouts;
         if self.user.is_some() { self.heard + timeouts.idle } else { self.started.0 + timeouts.before_login }
     }
 
     pub(super) fn expired(&mut self) {
         if self.waiting.is_some() {
-            if self.lists_until().is_some_and(|until| self.now >= until) {
+            if self.list_deadline().is_some_and(|until| self.now >= until) {
                 self.end_list();
             }
             return;
         }
-        if self.now >= self.silent_until() {
+        if self.now >= self.timeout_at() {
             let why = if self.user.is_some() { "idle for too long" } else { "no login" };
-            if self.is_amid_line() || self.out.is_blocked() {
+            if self.is_mid_response() || self.out.is_blocked() {
                 // Skip the BYE, because the client is not reading.
                 self.out.discard();
-                return self.end(Closing::TimedOut("the client stopped reading"));
+                return self.end(CloseReason::TimedOut("the client stopped reading"));
             }
-            return self.bye(None, "Disconnected for inactivity", Closing::TimedOut(why));
+            return self.bye(None, "Disconnected for inactivity", CloseReason::TimedOut(why));
         }
         let now = self.now;
         let due = match self.running.as_mut().map(|running| &mut running.what) {
-            Some(What::Idle(idle)) if now >= idle.keepalive_at => {
+            Some(CommandState::Idle(idle)) if now >= idle.keepalive_at => {
                 idle.keepalive_at = now + KEEPALIVE;
                 true
             }
             _ => false,
         };
-        if due && self.out.has_room(super::COMMAND_ROOM) {
+        if due && self.out.has_capacity(super::COMMAND_RESERVE) {
             self.untagged(Status::Ok, None, "Still here");
         }
     }
 
     /// Closes the session immediately. Sends BYE unless a response is partly written.
     pub(super) fn kicked(&mut self, reason: &'static str) {
-        if self.is_amid_line() {
+        if self.is_mid_response() {
             self.out.discard();
-            return self.end(Closing::Kicked(reason));
+            return self.end(CloseReason::Kicked(reason));
         }
-        self.bye(Some(&Code::Unavailable), reason, Closing::Kicked(reason));
+        self.bye(Some(&Code::Unavailable), reason, CloseReason::Kicked(reason));
     }
 
     /// Handles loss of quorum by putting a read-only alert ahead of all unsent output. If a response is
@@ -126,9 +130,9 @@ impl Imap {
         if self.user.is_none() {
             return;
         }
-        if !self.out.may_begin() {
+        if !self.out.can_prepend() {
             self.out.discard();
-            return self.end(Closing::Kicked("the site became read-only mid-response"));
+            return self.end(CloseReason::Kicked("the site became read-only mid-response"));
         }
         let mut mark = bytes::BytesMut::new();
         codec::imap::Encoder::new(&mut mark, self.options.names).untagged(
@@ -136,14 +140,14 @@ impl Imap {
             Some(&Code::Alert),
             super::FROZEN,
         );
-        self.out.begin_with(mark);
+        self.out.prepend(mark);
     }
 
     /// Whether a FETCH response or a relayed response is partly written.
-    pub(super) fn is_amid_line(&self) -> bool {
+    pub(super) fn is_mid_response(&self) -> bool {
         match self.running.as_ref().map(|running| &running.what) {
-            Some(What::Fetch(fetch)) => fetch.is_amid_line(),
-            Some(What::Errand(errand)) => errand.is_amid_response(),
+            Some(CommandState::Fetch(fetch)) => fetch.is_mid_response(),
+            Some(CommandState::Errand(errand)) => errand.is_mid_response(),
             _ => false,
         }
     }

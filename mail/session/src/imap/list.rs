@@ -7,21 +7,21 @@ use account::snapshot::MailboxEntry;
 use account::{MailboxView, Request, Snapshot};
 use codec::imap::command::{ListCommand, ListReturn, ListSelection, StatusItem};
 use codec::imap::response::{ListAttribute, ListEntry};
-use codec::imap::{Code, Encoder, ListPattern, MailboxError, NameEncoding, Names, Tag, WireMailbox};
+use codec::imap::{Code, Encoder, ListPattern, MailboxError, MailboxNaming, NameEncoding, Tag, WireMailbox};
 use model::MailboxName;
 use model::name::{NAME_BYTES_MAX, SEPARATOR, composed};
 use model::rights::{Right, Rights};
 
-use super::abroad::Host;
+use super::abroad::SharedAccount;
 use super::mailbox::status_values;
 use super::metadata::write_listed;
-use super::{Begun, Imap, Then, User, no, ok};
+use super::{Imap, OnReply, StartResult, User, no, ok};
 
 /// Maximum patterns in one LIST.
 const PATTERNS_MAX: usize = 64;
 
 /// A LIST that is waiting for a fresh snapshot.
-pub(super) struct Listing {
+pub(super) struct PendingList {
     patterns: Vec<Pattern>,
     selection: ListSelection,
     returns: ListReturn,
@@ -31,9 +31,9 @@ pub(super) struct Listing {
 }
 
 impl Imap {
-    pub(super) fn list(&mut self, list: &ListCommand) -> Begun {
+    pub(super) fn list(&mut self, list: &ListCommand) -> StartResult {
         let names = self.options.names;
-        let reference = lenient(names, |names| list.reference.text(names));
+        let reference = decode_lenient(names, |names| list.reference.text(names));
         if list.patterns.len() > PATTERNS_MAX {
             return Err(no(Code::Limit, format!("At most {PATTERNS_MAX} patterns")));
         }
@@ -54,7 +54,7 @@ impl Imap {
         }
         let (selection, returns) = (list.selection, list.returns.clone());
         let listing =
-            Listing { patterns, selection, returns, extended: list.extended, command: list.clone() };
+            PendingList { patterns, selection, returns, extended: list.extended, command: list.clone() };
         // Other programs can create mailboxes and deliver to unselected ones. Scan messages only if STATUS
         // counts are requested.
         let request = if listing.returns.status.is_some() {
@@ -62,16 +62,16 @@ impl Imap {
         } else {
             Request::Discover
         };
-        self.ask_account(request, Then::List(Box::new(listing)))
+        self.request_account(request, OnReply::List(Box::new(listing)))
     }
 
-    pub(super) fn listed(&mut self, tag: &Tag, listing: Box<Listing>) {
+    pub(super) fn listed(&mut self, tag: &Tag, listing: Box<PendingList>) {
         let Some(user) = &self.user else { return };
         let returns = &listing.returns;
         let unseen = |name: &MailboxName| match self.id_of(name) {
-            Some(_) => Unseen::Unreadable,
-            None if self.host_of(name).is_some() => Unseen::OfOthers,
-            None => Unseen::Nothing,
+            Some(_) => MissingView::Unreadable,
+            None if self.host_of(name).is_some() => MissingView::OfOthers,
+            None => MissingView::Nothing,
         };
         let mut rows = rows(&user.snapshot, &listing, self.options.names, unseen);
         if returns.my_rights {
@@ -97,16 +97,16 @@ impl Imap {
                 write_listed(&mut encoder, &snapshot, &row.entry.name, entries);
             }
         });
-        let mut hosts = if listing.is_plain() { self.hosts() } else { Vec::new() };
+        let mut hosts = if listing.includes_shared() { self.hosts() } else { Vec::new() };
         if !hosts.is_empty() {
             self.list_prefix(&listing);
         }
         hosts.retain(|host| host.root.as_ref().is_some_and(|root| listing.may_match_from(root)));
-        self.list_others(tag, hosts, listing);
+        self.list_shared(tag, hosts, listing);
     }
 
     /// Lists the prefix of the shared namespace, if it matches.
-    fn list_prefix(&mut self, listing: &Listing) {
+    fn list_prefix(&mut self, listing: &PendingList) {
         let Some(prefix) = self.options.sharing.as_ref().map(|sharing| sharing.prefix.clone()) else {
             return;
         };
@@ -126,7 +126,7 @@ impl Imap {
 
     /// Lists the subscribed mailboxes of accounts that were not queried or did not respond, because clients
     /// forget mailboxes that are not listed. Ancestors are included for clients that descend with `%`.
-    pub(super) fn list_known(&mut self, hosts: &[Host], listing: &Listing) {
+    pub(super) fn list_known(&mut self, hosts: &[SharedAccount], listing: &PendingList) {
         let Some(user) = &self.user else { return };
         let subscriptions = &user.snapshot.subscriptions;
         let roots: BTreeSet<&MailboxName> = hosts.iter().filter_map(|host| host.root.as_ref()).collect();
@@ -152,9 +152,9 @@ impl Imap {
         self.out.lines(entries, move |out, entry: ListEntry| Encoder::new(out, names).list(&entry));
     }
 
-    pub(super) fn lsub(&mut self, reference: &WireMailbox, pattern: &ListPattern) -> Begun {
+    pub(super) fn lsub(&mut self, reference: &WireMailbox, pattern: &ListPattern) -> StartResult {
         let names = self.options.names;
-        let reference = lenient(names, |names| reference.text(names));
+        let reference = decode_lenient(names, |names| reference.text(names));
         let pattern = Pattern::new(&reference, pattern, names);
         let Some(user) = &self.user else { return Err(super::client_bug("Log in first")) };
         let rows = subscribed_rows(user, &pattern);
@@ -165,7 +165,7 @@ impl Imap {
     }
 }
 
-impl Listing {
+impl PendingList {
     fn matches(&self, name: &MailboxName) -> bool {
         self.patterns.iter().any(|pattern| pattern.matches(name.as_str()))
     }
@@ -173,12 +173,12 @@ impl Listing {
     /// Whether `root` or a name below it can match.
     fn may_match_from(&self, root: &MailboxName) -> bool {
         let start = format!("{root}{SEPARATOR}");
-        self.matches(root) || self.patterns.iter().any(|pattern| pattern.follow(&start, true))
+        self.matches(root) || self.patterns.iter().any(|pattern| pattern.match_name(&start, true))
     }
 
     /// Whether other accounts must be queried. SUBSCRIBED can be answered locally, and SPECIAL-USE applies
     /// only to the user's own mailboxes.
-    fn is_plain(&self) -> bool {
+    fn includes_shared(&self) -> bool {
         !self.selection.subscribed && !self.selection.special_use
     }
 }
@@ -186,9 +186,12 @@ impl Listing {
 /// Decodes a pattern or reference, which need not be a valid name (RFC 3501 §6.3.8). Invalid modified UTF-7
 /// is read as UTF-8, as in Dovecot. If that fails too, the result is a control character, which matches no
 /// name.
-fn lenient(names: Names, text: impl Fn(Names) -> Result<String, MailboxError>) -> String {
+fn decode_lenient(
+    names: MailboxNaming,
+    text: impl Fn(MailboxNaming) -> Result<String, MailboxError>,
+) -> String {
     text(names)
-        .or_else(|_| text(Names { encoding: NameEncoding::Utf8, ..names }))
+        .or_else(|_| text(MailboxNaming { encoding: NameEncoding::Utf8, ..names }))
         .unwrap_or_else(|_| "\0".into())
 }
 
@@ -202,7 +205,7 @@ struct Row {
 
 /// Why a listed name has no mailbox view.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Unseen {
+enum MissingView {
     Nothing,
     /// A mailbox that this user may not read.
     Unreadable,
@@ -212,11 +215,11 @@ enum Unseen {
 
 fn rows(
     snapshot: &Snapshot,
-    listing: &Listing,
-    names: Names,
-    unseen: impl Fn(&MailboxName) -> Unseen,
+    listing: &PendingList,
+    names: MailboxNaming,
+    unseen: impl Fn(&MailboxName) -> MissingView,
 ) -> Vec<Row> {
-    let Listing { selection, returns, extended, .. } = listing;
+    let PendingList { selection, returns, extended, .. } = listing;
     let recursive = || snapshot.subscriptions.iter().filter(|_| selection.recursive_match);
     let above_subscribed = ancestors(recursive());
     // An unsubscribed name is listed only if it has a subscribed descendant that is not listed (RFC 5258
@@ -235,10 +238,10 @@ fn rows(
         }
         let view = entry.and_then(|entry| entry.view.clone());
         let mut attributes = Vec::new();
-        let unseen = if view.is_none() { unseen(&name) } else { Unseen::OfOthers };
-        if unseen != Unseen::OfOthers {
+        let unseen = if view.is_none() { unseen(&name) } else { MissingView::OfOthers };
+        if unseen != MissingView::OfOthers {
             // `\NonExistent` implies `\Noselect` (RFC 5258 §3.4), but old clients only know the latter.
-            if *extended && unseen == Unseen::Nothing {
+            if *extended && unseen == MissingView::Nothing {
                 attributes.push(ListAttribute::NonExistent);
             }
             attributes.push(ListAttribute::NoSelect);
@@ -261,7 +264,10 @@ fn rows(
 
 /// The matching names in order: mailboxes and their parents, or for SUBSCRIBED the subscriptions, which need
 /// not exist.
-fn candidates<'a>(snapshot: &'a Snapshot, listing: &Listing) -> Vec<(MailboxName, Option<&'a MailboxEntry>)> {
+fn candidates<'a>(
+    snapshot: &'a Snapshot,
+    listing: &PendingList,
+) -> Vec<(MailboxName, Option<&'a MailboxEntry>)> {
     let selection = listing.selection;
     let mut names: BTreeSet<MailboxName> = BTreeSet::new();
     if selection.subscribed {
@@ -329,7 +335,7 @@ fn subscribed_rows(user: &User, pattern: &Pattern) -> Vec<(MailboxName, Vec<List
 struct Pattern {
     items: Vec<Item>,
     /// How names are presented to the client. The pattern is matched against that form.
-    names: Names,
+    names: MailboxNaming,
     has_percent: bool,
     /// True if the pattern has more literal bytes than the longest possible name.
     matches_nothing: bool,
@@ -345,8 +351,8 @@ enum Item {
 }
 
 impl Pattern {
-    fn new(reference: &str, pattern: &ListPattern, names: Names) -> Self {
-        let text = lenient(names, |names| pattern.text(names));
+    fn new(reference: &str, pattern: &ListPattern, names: MailboxNaming) -> Self {
+        let text = decode_lenient(names, |names| pattern.text(names));
         let mut items: Vec<Item> = composed(reference).bytes().map(Item::Byte).collect();
         for byte in composed(&text).bytes() {
             let item = match byte {
@@ -363,7 +369,7 @@ impl Pattern {
         }
         let letters = items.iter().filter(|item| matches!(item, Item::Byte(_))).count();
         let has_percent = text.contains('%');
-        let matches_nothing = letters > names.shown("").len() + NAME_BYTES_MAX;
+        let matches_nothing = letters > names.with_prefix("").len() + NAME_BYTES_MAX;
         Self { has_percent, matches_nothing, items, names }
     }
 
@@ -379,16 +385,16 @@ impl Pattern {
     }
 
     fn matches(&self, name: &str) -> bool {
-        self.follow(name, false)
+        self.match_name(name, false)
     }
 
     /// Matches without backtracking: `reached[n]` is true if the pattern so far can match the first n bytes.
     /// With `is_start`, returns whether any name that starts with `name` can match.
-    fn follow(&self, name: &str, is_start: bool) -> bool {
+    fn match_name(&self, name: &str, is_start: bool) -> bool {
         if self.matches_nothing {
             return false;
         }
-        let name = self.names.shown(name);
+        let name = self.names.with_prefix(name);
         // Equivalent Unicode spellings match, as they do in every other command.
         let name = composed(&name);
         let name = name.as_bytes();
@@ -456,15 +462,19 @@ mod tests {
             ("", "*%*", "a/b", true),
             ("", "%*", "a/b", true),
         ] {
-            let matches = Pattern::new(reference, &ListPattern::new(pattern), Names::default()).matches(name);
+            let matches =
+                Pattern::new(reference, &ListPattern::new(pattern), MailboxNaming::default()).matches(name);
             assert_eq!(matches, expected, "{reference:?} {pattern:?} {name:?}");
         }
     }
 
     #[test]
     fn a_pattern_longer_than_any_name_matches_nothing_cheaply() {
-        let pattern = Pattern::new("", &ListPattern::new("a*".repeat(30_000)), Names::default());
+        let pattern = Pattern::new("", &ListPattern::new("a*".repeat(30_000)), MailboxNaming::default());
         assert!(pattern.matches_nothing);
-        assert!(Pattern::new("", &ListPattern::new("*%".repeat(30_000)), Names::default()).items.len() < 3);
+        assert!(
+            Pattern::new("", &ListPattern::new("*%".repeat(30_000)), MailboxNaming::default()).items.len()
+                < 3
+        );
     }
 }

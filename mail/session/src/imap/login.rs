@@ -11,14 +11,17 @@ use codec::imap::command::{Authenticate, Login};
 use codec::imap::framer::Limits;
 use codec::imap::{Code, Frame, Status, Tag};
 
-use super::sync::Moment;
-use super::{After, Begun, Ending, Imap, User, What, bad, no, ok};
-use crate::{Answer, Closing, HandOver, LoggedIn, LoginFailed, Password, PendingLogin, Proven, Question};
+use super::sync::UpdateMode;
+use super::{AfterReply, CommandState, Imap, StartResult, TaggedReply, User, bad, no, ok};
+use crate::{
+    AuthSuccess, BackendReply, BackendRequest, CloseReason, HandOver, LoggedIn, LoginFailed, Password,
+    PendingLogin,
+};
 
 /// Capabilities offered in every state.
-const BEFORE: [&str; 6] = ["IMAP4rev1", "SASL-IR", "LITERAL+", "ENABLE", "ID", "IDLE"];
+const BASE_CAPABILITIES: [&str; 6] = ["IMAP4rev1", "SASL-IR", "LITERAL+", "ENABLE", "ID", "IDLE"];
 /// Additional capabilities offered after login.
-const AFTER: [&str; 31] = [
+const USER_CAPABILITIES: [&str; 31] = [
     "CHILDREN",
     "NAMESPACE",
     "UNSELECT",
@@ -60,15 +63,15 @@ pub(super) enum Sasl {
     Challenged,
     /// The final server message was sent as a challenge, because IMAP's OK cannot include it. Waiting for the
     /// client's empty line.
-    Final(Proven),
+    Final(AuthSuccess),
 }
 
 impl Imap {
     /// The capabilities for the session's current state.
     pub(super) fn capabilities(&self) -> Vec<String> {
-        let mut names: Vec<String> = BEFORE.iter().map(|name| (*name).to_owned()).collect();
+        let mut names: Vec<String> = BASE_CAPABILITIES.iter().map(|name| (*name).to_owned()).collect();
         if self.user.is_some() {
-            names.extend(AFTER.iter().map(|name| (*name).to_owned()));
+            names.extend(USER_CAPABILITIES.iter().map(|name| (*name).to_owned()));
             // The same limit applies to all mailboxes (RFC 7889 §2).
             names.push(format!("APPENDLIMIT={}", self.options.append_bytes_max));
             return names;
@@ -95,36 +98,36 @@ impl Imap {
         self.tls || self.connection.plaintext_without_tls
     }
 
-    pub(super) fn capability(&mut self) -> Begun {
+    pub(super) fn capability(&mut self) -> StartResult {
         let names = self.capabilities();
         self.encoder().capability(&names);
         Err(ok("Capability completed"))
     }
 
-    pub(super) fn id(&mut self) -> Begun {
+    pub(super) fn id(&mut self) -> StartResult {
         let field = |name: &str, value: &str| (name.to_owned(), Some(value.to_owned()));
         let fields = [field("name", "Roost"), field("version", env!("CARGO_PKG_VERSION"))];
         self.encoder().id(Some(&fields));
         Err(ok("ID completed"))
     }
 
-    pub(super) fn logout(&mut self) -> Begun {
+    pub(super) fn logout(&mut self) -> StartResult {
         self.untagged(Status::Bye, None, "Logging out");
-        Err(Ending { after: After::LogOut, ..ok("Logout completed") })
+        Err(TaggedReply { after: AfterReply::LogOut, ..ok("Logout completed") })
     }
 
-    pub(super) fn starttls(&mut self) -> Begun {
+    pub(super) fn starttls(&mut self) -> StartResult {
         if !self.may_start_tls() {
             return Err(bad(if self.tls { "TLS is active already" } else { "TLS is not available" }));
         }
-        Err(Ending { after: After::StartTls, ..ok("Begin TLS negotiation now") })
+        Err(TaggedReply { after: AfterReply::StartTls, ..ok("Begin TLS negotiation now") })
     }
 
     /// Asks the driver to start the TLS handshake, after the OK to STARTTLS.
     pub(super) fn hand_over_to_tls(&mut self, tag: &Tag) {
         self.framer.discard_buffered();
         self.out.start_tls();
-        self.keep(tag.clone(), "STARTTLS", What::Handshake);
+        self.suspend(tag.clone(), "STARTTLS", CommandState::Handshake);
     }
 
     pub(super) fn tls_started(&mut self) {
@@ -134,15 +137,15 @@ impl Imap {
         self.running = None;
     }
 
-    pub(super) fn login(&mut self, login: Login) -> Begun {
+    pub(super) fn login(&mut self, login: Login) -> StartResult {
         if !self.plaintext_is_allowed() {
             return Err(privacy_required());
         }
-        self.ask(Question::Login { user: login.user, password: Password(login.password) });
-        Ok(What::Login)
+        self.request(BackendRequest::Login { user: login.user, password: Password(login.password) });
+        Ok(CommandState::Login)
     }
 
-    pub(super) fn authenticate(&mut self, authenticate: Authenticate) -> Begun {
+    pub(super) fn authenticate(&mut self, authenticate: Authenticate) -> StartResult {
         let Authenticate { mechanism, initial } = authenticate;
         if !self.mechanisms().iter().any(|offered| offered.eq_ignore_ascii_case(&mechanism)) {
             let later =
@@ -150,73 +153,75 @@ impl Imap {
             let known = later && !self.tls && self.connection.tls_available;
             return Err(if known { privacy_required() } else { no(Code::Cannot, "No such mechanism") });
         }
-        self.ask(Question::SaslStart { mechanism, initial });
-        Ok(What::Sasl(Sasl::Asked))
+        self.request(BackendRequest::SaslStart { mechanism, initial });
+        Ok(CommandState::Sasl(Sasl::Asked))
     }
 
-    pub(super) fn login_answered(&mut self, tag: Tag, name: &'static str, answer: Answer) {
+    pub(super) fn login_answered(&mut self, tag: Tag, name: &'static str, answer: BackendReply) {
         match answer {
-            Answer::LoggedIn(logged_in) => self.logged_in(&tag, logged_in),
-            Answer::Elsewhere(elsewhere) => self.hand_over(tag, name, elsewhere.user),
-            Answer::LoginFailed(failed) => self.login_failed(&tag, &failed),
-            Answer::Sasl(_)
-            | Answer::Account(_)
-            | Answer::Described(_)
-            | Answer::Octets(_)
-            | Answer::Found(_)
-            | Answer::Placed(_)
-            | Answer::Arranged(_)
-            | Answer::Heard(_)
-            | Answer::Checked(_)
-            | Answer::Locked(_)
-            | Answer::Recipient(_)
-            | Answer::Delivered(_)
-            | Answer::Spooled(_) => self.fail("unexpected backend reply to LOGIN".to_owned()),
+            BackendReply::LoggedIn(logged_in) => self.logged_in(&tag, logged_in),
+            BackendReply::Elsewhere(elsewhere) => self.hand_over(tag, name, elsewhere.user),
+            BackendReply::LoginFailed(failed) => self.login_failed(&tag, &failed),
+            BackendReply::Sasl(_)
+            | BackendReply::Account(_)
+            | BackendReply::Described(_)
+            | BackendReply::Octets(_)
+            | BackendReply::Found(_)
+            | BackendReply::Placed(_)
+            | BackendReply::Arranged(_)
+            | BackendReply::Heard(_)
+            | BackendReply::Checked(_)
+            | BackendReply::Locked(_)
+            | BackendReply::Recipient(_)
+            | BackendReply::Delivered(_)
+            | BackendReply::Spooled(_) => self.fail("unexpected backend reply to LOGIN".to_owned()),
         }
     }
 
-    pub(super) fn sasl_answered(&mut self, tag: Tag, name: &'static str, answer: Answer) {
+    pub(super) fn sasl_answered(&mut self, tag: Tag, name: &'static str, answer: BackendReply) {
         match answer {
-            Answer::Sasl(challenge) => self.challenge(tag, name, &challenge, Sasl::Challenged),
-            Answer::LoggedIn(mut logged_in) => match logged_in.final_data.take() {
-                Some(data) => self.challenge(tag, name, &data, Sasl::Final(Proven::Here(logged_in))),
+            BackendReply::Sasl(challenge) => self.challenge(tag, name, &challenge, Sasl::Challenged),
+            BackendReply::LoggedIn(mut logged_in) => match logged_in.final_data.take() {
+                Some(data) => self.challenge(tag, name, &data, Sasl::Final(AuthSuccess::Here(logged_in))),
                 None => self.logged_in(&tag, logged_in),
             },
-            Answer::Elsewhere(mut elsewhere) => match elsewhere.final_data.take() {
-                Some(data) => self.challenge(tag, name, &data, Sasl::Final(Proven::Elsewhere(elsewhere))),
+            BackendReply::Elsewhere(mut elsewhere) => match elsewhere.final_data.take() {
+                Some(data) => {
+                    self.challenge(tag, name, &data, Sasl::Final(AuthSuccess::Elsewhere(elsewhere)))
+                }
                 None => self.hand_over(tag, name, elsewhere.user),
             },
-            Answer::LoginFailed(failed) => self.login_failed(&tag, &failed),
-            Answer::Account(_)
-            | Answer::Described(_)
-            | Answer::Octets(_)
-            | Answer::Found(_)
-            | Answer::Placed(_)
-            | Answer::Arranged(_)
-            | Answer::Heard(_)
-            | Answer::Checked(_)
-            | Answer::Locked(_)
-            | Answer::Recipient(_)
-            | Answer::Delivered(_)
-            | Answer::Spooled(_) => self.fail("unexpected backend reply to AUTHENTICATE".to_owned()),
+            BackendReply::LoginFailed(failed) => self.login_failed(&tag, &failed),
+            BackendReply::Account(_)
+            | BackendReply::Described(_)
+            | BackendReply::Octets(_)
+            | BackendReply::Found(_)
+            | BackendReply::Placed(_)
+            | BackendReply::Arranged(_)
+            | BackendReply::Heard(_)
+            | BackendReply::Checked(_)
+            | BackendReply::Locked(_)
+            | BackendReply::Recipient(_)
+            | BackendReply::Delivered(_)
+            | BackendReply::Spooled(_) => self.fail("unexpected backend reply to AUTHENTICATE".to_owned()),
         }
     }
 
     fn challenge(&mut self, tag: Tag, name: &'static str, challenge: &[u8], next: Sasl) {
         self.encoder().challenge(challenge);
         self.framer.expect_line();
-        self.keep(tag, name, What::Sasl(next));
+        self.suspend(tag, name, CommandState::Sasl(next));
     }
 
     /// Processes the client's SASL response, if it has arrived.
     pub(super) fn sasl_line(&mut self, tag: Tag, name: &'static str, sasl: Sasl) -> bool {
         let Some(frame) = self.framer.next_frame() else {
             if self.hung_up {
-                self.end(Closing::ClientHungUp);
+                self.end(CloseReason::ClientHungUp);
             } else if self.stopping {
-                self.say_stopping();
+                self.close_for_shutdown();
             } else {
-                self.keep(tag, name, What::Sasl(sasl));
+                self.suspend(tag, name, CommandState::Sasl(sasl));
             }
             return false;
         };
@@ -230,14 +235,16 @@ impl Imap {
             return self.cancel_sasl(&tag, "Response is not base64");
         };
         match sasl {
-            Sasl::Final(Proven::Here(logged_in)) if response.is_empty() => self.logged_in(&tag, logged_in),
-            Sasl::Final(Proven::Elsewhere(elsewhere)) if response.is_empty() => {
+            Sasl::Final(AuthSuccess::Here(logged_in)) if response.is_empty() => {
+                self.logged_in(&tag, logged_in)
+            }
+            Sasl::Final(AuthSuccess::Elsewhere(elsewhere)) if response.is_empty() => {
                 self.hand_over(tag, name, elsewhere.user);
             }
             Sasl::Final(_) => return self.cancel_sasl(&tag, "Expected an empty response"),
             Sasl::Asked | Sasl::Challenged => {
-                self.ask(Question::SaslResponse(response));
-                self.keep(tag, name, What::Sasl(Sasl::Asked));
+                self.request(BackendRequest::SaslResponse(response));
+                self.suspend(tag, name, CommandState::Sasl(Sasl::Asked));
             }
         }
         true
@@ -247,9 +254,9 @@ impl Imap {
     /// server receives such a response, it MUST reject the AUTHENTICATE command by sending a tagged BAD response."
     fn cancel_sasl(&mut self, tag: &Tag, text: &str) -> bool {
         // Do not wait for the reply. The exchange is over either way.
-        self.out.ask(Question::SaslCancel);
+        self.out.request(BackendRequest::SaslCancel);
         self.login_failures += 1;
-        self.finish(tag, bad(text), Moment::Nothing);
+        self.finish(tag, bad(text), UpdateMode::Nothing);
         true
     }
 
@@ -257,8 +264,8 @@ impl Imap {
     fn hand_over(&mut self, tag: Tag, name: &'static str, user: String) {
         let unread = Bytes::copy_from_slice(self.framer.buffered());
         let login = PendingLogin::Imap { tag: tag.clone() };
-        self.ask(Question::HandOver(HandOver { user, login, unread }));
-        self.keep(tag, name, What::HandOver);
+        self.request(BackendRequest::HandOver(HandOver { user, login, unread }));
+        self.suspend(tag, name, CommandState::HandOver);
     }
 
     pub(super) fn logged_in(&mut self, tag: &Tag, logged_in: LoggedIn) {
@@ -267,7 +274,7 @@ impl Imap {
         self.framer.set_limits(limits(&self.options));
         self.bad_commands = 0;
         let code = Code::Capability(self.capabilities());
-        self.finish(tag, ok("Logged in").with(Some(code)), Moment::Nothing);
+        self.finish(tag, ok("Logged in").with(Some(code)), UpdateMode::Nothing);
     }
 
     pub(super) fn login_failed(&mut self, tag: &Tag, failed: &LoginFailed) {
@@ -279,12 +286,12 @@ impl Imap {
             LoginFailed::Unavailable(_) => no(Code::Unavailable, "Login is not possible now, try again"),
             LoginFailed::TooManySessions => no(Code::Limit, "Too many connections of this user"),
         };
-        self.finish(tag, ending, Moment::Nothing);
+        self.finish(tag, ending, UpdateMode::Nothing);
     }
 
     /// ENABLE (RFC 5161). The response lists only requested extensions that were not already enabled.
-    pub(super) fn enable(&mut self, names: &[String]) -> Begun {
-        if self.abroad().is_some() {
+    pub(super) fn enable(&mut self, names: &[String]) -> StartResult {
+        if self.shared_selection().is_some() {
             // A shared-mailbox session receives the enabled extensions only when it opens. Clients must send
             // ENABLE before SELECT (RFC 5161 §3.1).
             return Err(super::client_bug("Enable extensions before you select a mailbox"));
@@ -321,7 +328,7 @@ impl Imap {
     }
 }
 
-fn privacy_required() -> Ending {
+fn privacy_required() -> TaggedReply {
     no(Code::PrivacyRequired, "Plaintext passwords are not allowed without TLS")
 }
 

@@ -10,26 +10,26 @@ use codec::imap::{Code, Status, Tag, WireMailbox};
 use model::name::SEPARATOR;
 use model::{MailboxId, MailboxName, SpecialUse};
 
-use super::quota::storage;
-use super::sync::Moment;
-use super::{Begun, Ending, Imap, Options, Sharing, Then, no, ok};
+use super::quota::storage_units;
+use super::sync::UpdateMode;
+use super::{Imap, OnReply, Options, Sharing, StartResult, TaggedReply, no, ok};
 
 /// A STATUS that is waiting for a fresh snapshot.
-pub(super) struct StatusOf {
+pub(super) struct PendingStatus {
     name: MailboxName,
     items: Vec<StatusItem>,
 }
 
 impl Imap {
     /// NOOP and CHECK scan the selected mailbox for changes made by other programs.
-    pub(super) fn noop(&mut self) -> Begun {
+    pub(super) fn noop(&mut self) -> StartResult {
         match self.selected().map(|selected| selected.held.id) {
-            Some(id) => self.ask_account(Request::Observe { mailbox: Some(id) }, Then::Look),
+            Some(id) => self.request_account(Request::Observe { mailbox: Some(id) }, OnReply::Look),
             None => Err(ok("Nothing new")),
         }
     }
 
-    pub(super) fn namespace(&mut self) -> Begun {
+    pub(super) fn namespace(&mut self) -> StartResult {
         let personal = [Namespace { prefix: String::new() }];
         let of = |sharing: &Arc<Sharing>| Namespace { prefix: format!("{}{SEPARATOR}", sharing.prefix) };
         let others: Vec<Namespace> = self.options.sharing.iter().map(of).collect();
@@ -37,10 +37,10 @@ impl Imap {
         Err(ok("Namespace completed"))
     }
 
-    pub(super) fn create(&mut self, mailbox: &WireMailbox, special_use: &[SpecialUse]) -> Begun {
+    pub(super) fn create(&mut self, mailbox: &WireMailbox, special_use: &[SpecialUse]) -> StartResult {
         let name = self.name(mailbox)?;
-        if self.is_for_others(&name) {
-            return Err(for_others());
+        if self.is_shared_prefix(&name) {
+            return Err(reserved_name());
         }
         // RFC 6154 §3: "If the server cannot support the designated special-use attribute, it MUST reject".
         // `\All` and `\Flagged` denote virtual mailboxes, which Roost does not support.
@@ -52,19 +52,19 @@ impl Imap {
             [purpose] => Some(*purpose),
             [_, ..] => return Err(no(Code::UseAttr, "A mailbox has one special use at most")),
         };
-        self.ask_account(Request::Create { name, special_use }, Then::Create)
+        self.request_account(Request::Create { name, special_use }, OnReply::Create)
     }
 
     pub(super) fn created(&mut self, tag: &Tag, reply: &Reply) {
         // RFC 8474 §4.1: "A server MUST return the MAILBOXID response code [...] for a successful CREATE".
         let code =
             if let Reply::Created { mailbox } = reply { Some(Code::MailboxId(*mailbox)) } else { None };
-        self.finish(tag, ok("Mailbox created").with(code), Moment::Any);
+        self.finish(tag, ok("Mailbox created").with(code), UpdateMode::Any);
     }
 
-    pub(super) fn delete(&mut self, mailbox: &WireMailbox) -> Begun {
+    pub(super) fn delete(&mut self, mailbox: &WireMailbox) -> StartResult {
         let name = self.name(mailbox)?;
-        self.ask_account(Request::Delete { name: name.clone() }, Then::Delete(name))
+        self.request_account(Request::Delete { name: name.clone() }, OnReply::Delete(name))
     }
 
     /// Completes DELETE. A session that deletes its selected mailbox deselects it and stays connected.
@@ -72,46 +72,46 @@ impl Imap {
         if self.latest().is_none() && self.selected().is_some_and(|selected| selected.name == *name) {
             self.deselect();
         }
-        self.finish(tag, ok("Mailbox deleted"), Moment::Any);
+        self.finish(tag, ok("Mailbox deleted"), UpdateMode::Any);
     }
 
-    pub(super) fn rename(&mut self, from: &WireMailbox, to: &WireMailbox) -> Begun {
+    pub(super) fn rename(&mut self, from: &WireMailbox, to: &WireMailbox) -> StartResult {
         let (from, to) = (self.name(from)?, self.name(to)?);
-        if self.is_for_others(&to) {
-            return Err(for_others());
+        if self.is_shared_prefix(&to) {
+            return Err(reserved_name());
         }
-        self.ask_account(Request::Rename { from, to }, Then::Say("Mailbox renamed"))
+        self.request_account(Request::Rename { from, to }, OnReply::Say("Mailbox renamed"))
     }
 
-    pub(super) fn subscribe(&mut self, mailbox: &WireMailbox, on: bool) -> Begun {
+    pub(super) fn subscribe(&mut self, mailbox: &WireMailbox, on: bool) -> StartResult {
         let name = self.name(mailbox)?;
         let text = if on { "Subscribed" } else { "Unsubscribed" };
-        self.ask_account(Request::Subscribe { name, on }, Then::Say(text))
+        self.request_account(Request::Subscribe { name, on }, OnReply::Say(text))
     }
 
-    pub(super) fn status(&mut self, mailbox: &WireMailbox, items: Vec<StatusItem>) -> Begun {
+    pub(super) fn status(&mut self, mailbox: &WireMailbox, items: Vec<StatusItem>) -> StartResult {
         let name = self.name(mailbox)?;
         if items.contains(&StatusItem::HighestModSeq) {
             self.enable_condstore();
         }
         // Scan all mailboxes if the name is unknown, because another program may have created it.
         let mailbox = self.view_of(&name).map(|view| view.id);
-        self.ask_account(Request::Observe { mailbox }, Then::Status(StatusOf { name, items }))
+        self.request_account(Request::Observe { mailbox }, OnReply::Status(PendingStatus { name, items }))
     }
 
-    pub(super) fn status_answered(&mut self, tag: &Tag, status: &StatusOf) {
+    pub(super) fn status_answered(&mut self, tag: &Tag, status: &PendingStatus) {
         let Some(view) = self.view_of(&status.name) else {
-            return self.finish(tag, no(Code::Nonexistent, "Mailbox does not exist"), Moment::Any);
+            return self.finish(tag, no(Code::Nonexistent, "Mailbox does not exist"), UpdateMode::Any);
         };
         let values = status_values(&view, &status.items, &self.options);
         self.encoder().status(&status.name, &values);
-        self.finish(tag, ok("Status completed"), Moment::Any);
+        self.finish(tag, ok("Status completed"), UpdateMode::Any);
     }
 
     /// The ID of the named mailbox, if the user may know that it exists.
     pub(super) fn id_of(&self, name: &MailboxName) -> Option<MailboxId> {
         match &self.user.as_ref()?.guest {
-            Some(guest) => guest.known(name).map(|(mailbox, _)| mailbox),
+            Some(guest) => guest.lookup(name).map(|(mailbox, _)| mailbox),
             None => self.view_of(name).map(|view| view.id),
         }
     }
@@ -123,7 +123,7 @@ impl Imap {
 
     /// Deselects the mailbox and sends CLOSED, which ends the responses about it (RFC 7162 §3.2.11).
     pub(super) fn deselect(&mut self) {
-        let was_abroad = self.come_home();
+        let was_abroad = self.deselect_shared();
         let Some(user) = &mut self.user else { return };
         if user.selected.take().is_some() || was_abroad {
             self.untagged(Status::Ok, Some(&Code::Closed), "Previous mailbox closed");
@@ -131,7 +131,7 @@ impl Imap {
     }
 }
 
-fn for_others() -> Ending {
+fn reserved_name() -> TaggedReply {
     no(Code::Cannot, "Below this name are the mailboxes of other users")
 }
 
@@ -144,7 +144,7 @@ pub(super) fn status_values(view: &MailboxView, items: &[StatusItem], options: &
         StatusItem::UidValidity => Some(u64::from(view.uid_validity.get())),
         StatusItem::Unseen => Some(u64::from(view.unseen)),
         StatusItem::Deleted => Some(deleted().count() as u64),
-        StatusItem::DeletedStorage => Some(storage(deleted().map(|message| message.wire_size).sum())),
+        StatusItem::DeletedStorage => Some(storage_units(deleted().map(|message| message.wire_size).sum())),
         StatusItem::Size => Some(view.size_bytes),
         StatusItem::HighestModSeq => Some(view.highest_modseq.0),
         StatusItem::AppendLimit => Some(options.append_bytes_max),

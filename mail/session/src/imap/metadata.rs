@@ -7,39 +7,39 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
-use account::metadata::{Annotation, Key, KeyError, VALUE_BYTES_MAX};
+use account::metadata::{Annotation, KeyError, MetadataKey, VALUE_BYTES_MAX};
 use account::{Request, Snapshot};
 use codec::imap::metadata::{Depth, GetMetadata, MetadataValue, SetMetadata};
 use codec::imap::{Code, Encoder, Tag, WireMailbox};
 use model::{MailboxName, SpecialUse};
 
-use super::sync::Moment;
-use super::{Begun, Ending, Imap, Then, bad, no, ok};
+use super::sync::UpdateMode;
+use super::{Imap, OnReply, StartResult, TaggedReply, bad, no, ok};
 
 const SPECIAL_USE: &str = "/private/specialuse";
 
 /// A GETMETADATA that is waiting for a fresh snapshot.
-pub(super) struct Wanted {
+pub(super) struct MetadataQuery {
     /// The mailbox, or `None` for server metadata.
     name: Option<MailboxName>,
     get: GetMetadata,
 }
 
 /// An entry, and its value if it has one.
-type Found = (String, Option<Arc<[u8]>>);
+type EntryValue = (String, Option<Arc<[u8]>>);
 
 impl Imap {
-    pub(super) fn get_metadata(&mut self, get: GetMetadata) -> Begun {
+    pub(super) fn get_metadata(&mut self, get: GetMetadata) -> StartResult {
         let name = self.name_or_server(&get.mailbox)?;
         // An empty change returns a snapshot that includes the changes of all sessions.
         let look = Request::Annotate { mailbox: name.clone(), changes: Vec::new() };
-        self.ask_account(look, Then::Metadata(Box::new(Wanted { name, get })))
+        self.request_account(look, OnReply::Metadata(Box::new(MetadataQuery { name, get })))
     }
 
-    pub(super) fn metadata_answered(&mut self, tag: &Tag, wanted: &Wanted) {
+    pub(super) fn metadata_answered(&mut self, tag: &Tag, wanted: &MetadataQuery) {
         let Some(user) = &self.user else { return };
-        let Wanted { name, get } = wanted;
-        let mut found = below(&user.snapshot, name.as_ref(), &get.entries, get.depth);
+        let MetadataQuery { name, get } = wanted;
+        let mut found = find_entries(&user.snapshot, name.as_ref(), &get.entries, get.depth);
         let mut longest = 0;
         if let Some(max_size) = get.max_size {
             found.retain(|(_, value)| {
@@ -51,25 +51,25 @@ impl Imap {
         }
         let (name, last) = (name.clone(), found.len().saturating_sub(1));
         let (values, names) = (found.into_iter().enumerate().collect(), self.options.names);
-        self.out.lines(values, move |out, (index, (entry, value)): (usize, Found)| {
+        self.out.lines(values, move |out, (index, (entry, value)): (usize, EntryValue)| {
             let (entry, value) = (entry.as_str(), value.as_deref());
             let value = MetadataValue { entry, value, is_first: index == 0, is_last: index == last };
             Encoder::new(out, names).metadata(name.as_ref(), value);
         });
         // "the server MUST include a tagged OK response [...] with METADATA LONGENTRIES" (RFC 5464 §4.2.1).
         let code = (longest > 0).then_some(Code::MetadataLongEntries(longest));
-        self.finish(tag, ok("Getmetadata completed").with(code), Moment::Any);
+        self.finish(tag, ok("Getmetadata completed").with(code), UpdateMode::Any);
     }
 
-    pub(super) fn set_metadata(&mut self, set: SetMetadata) -> Begun {
+    pub(super) fn set_metadata(&mut self, set: SetMetadata) -> StartResult {
         let mailbox = self.name_or_server(&set.mailbox)?;
         let change = |(entry, value)| annotation(mailbox.as_ref(), entry, value);
         let changes = set.values.into_iter().map(change).collect::<Result<_, _>>()?;
-        self.ask_account(Request::Annotate { mailbox, changes }, Then::Say("Setmetadata completed"))
+        self.request_account(Request::Annotate { mailbox, changes }, OnReply::Say("Setmetadata completed"))
     }
 
     /// "An empty mailbox name means the server" (RFC 5464 §4.1).
-    fn name_or_server(&self, mailbox: &WireMailbox) -> Result<Option<MailboxName>, Ending> {
+    fn name_or_server(&self, mailbox: &WireMailbox) -> Result<Option<MailboxName>, TaggedReply> {
         if mailbox.as_bytes().is_empty() { Ok(None) } else { self.name(mailbox).map(Some) }
     }
 }
@@ -81,7 +81,7 @@ pub(super) fn write_listed(
     name: &MailboxName,
     entries: &[String],
 ) {
-    let found = below(snapshot, Some(name), entries, Depth::Zero);
+    let found = find_entries(snapshot, Some(name), entries, Depth::Zero);
     let last = found.len().saturating_sub(1);
     for (index, (entry, value)) in found.iter().enumerate() {
         let value = value.as_deref();
@@ -92,7 +92,12 @@ pub(super) fn write_listed(
 
 /// At depth 0, returns each named entry with or without a value. At other depths, returns the matching
 /// entries that have values, without duplicates.
-fn below(snapshot: &Snapshot, name: Option<&MailboxName>, entries: &[String], depth: Depth) -> Vec<Found> {
+fn find_entries(
+    snapshot: &Snapshot,
+    name: Option<&MailboxName>,
+    entries: &[String],
+    depth: Depth,
+) -> Vec<EntryValue> {
     let values = values(snapshot, name);
     let levels = match depth {
         Depth::Zero => {
@@ -138,7 +143,7 @@ fn annotation(
     mailbox: Option<&MailboxName>,
     entry: String,
     value: Option<Vec<u8>>,
-) -> Result<Annotation, Ending> {
+) -> Result<Annotation, TaggedReply> {
     if mailbox.is_some() && entry.eq_ignore_ascii_case(SPECIAL_USE) {
         let purpose = value.map(|value| {
             let purpose = std::str::from_utf8(&value).ok().and_then(|text| SpecialUse::parse(text.trim()));
@@ -148,7 +153,7 @@ fn annotation(
         });
         return Ok(Annotation::SpecialUse(purpose.transpose()?));
     }
-    let key = Key::new(&entry).map_err(|error| match error {
+    let key = MetadataKey::new(&entry).map_err(|error| match error {
         KeyError::Reserved => no(Code::NoPerm, error.to_string()),
         KeyError::Nowhere | KeyError::BadCharacter | KeyError::TooLong => bad(error.to_string()),
     })?;

@@ -51,29 +51,29 @@ use std::time::{Duration, Instant};
 use account::{MailboxView, Request, Snapshot};
 use codec::imap::command::BadCommand;
 use codec::imap::framer::Limits;
-use codec::imap::{Body, Code, Command, Encoder, Frame, Framer, Names, Status, Tag, WireMailbox};
+use codec::imap::{Body, Code, Command, Encoder, Frame, Framer, MailboxNaming, Status, Tag, WireMailbox};
 use model::rights::Identifier;
 use model::{MailboxName, SiteId};
 
-use abroad::Abroad;
+use abroad::SharedSelection;
 pub use abroad::Sharing;
-use ending::{After, Ending, bad, client_bug, no, ok, result_of};
+use ending::{AfterReply, TaggedReply, bad, client_bug, no, ok, result_of};
 use guest::Guest;
 
-use crate::blob::Blob;
+use crate::blob::SessionExport;
 use crate::{
-    Closing, Connection, Doing, Finished, Input, LoggedIn, Output, Question, Session, Tally, Ticket,
-    Timeouts, Visitor,
+    BackendRequest, CloseReason, CommandTally, Connection, FinishedCommand, GuestLogin, Input, LoggedIn,
+    Output, Session, SessionActivity, Ticket, Timeouts,
 };
-use out::Out;
+use out::OutputQueue;
 use selected::Selected;
-use since::Translated;
-use sync::Moment;
+use since::TranslatedModSeq;
+use sync::UpdateMode;
 
 /// Reading pauses when this many input bytes are buffered. Larger than the default line limit.
 const INPUT_HIGH: usize = 128 * 1024;
 /// Free output capacity needed to start a command. Most responses fit in it.
-const COMMAND_ROOM: usize = 64 * 1024;
+const COMMAND_RESERVE: usize = 64 * 1024;
 /// Consecutive bad commands after which the client is disconnected.
 const BAD_BEFORE_LOGIN_MAX: u32 = 3;
 const BAD_AFTER_LOGIN_MAX: u32 = 20;
@@ -103,7 +103,7 @@ pub struct Options {
     /// This site's ID, if accounts are replicated to other sites.
     pub site: Option<SiteId>,
     /// The wire format of mailbox names. It is fixed, because neither UTF8=ACCEPT nor IMAP4rev2 is offered.
-    pub names: Names,
+    pub names: MailboxNaming,
     /// The shared namespace, or `None` if sharing is disabled.
     pub sharing: Option<Arc<Sharing>>,
     /// True if this node accepts no changes.
@@ -119,15 +119,15 @@ pub struct Imap {
     now: Instant,
     tls: bool,
     framer: Framer,
-    out: Out,
+    out: OutputQueue,
     user: Option<Box<User>>,
-    running: Option<Box<Running>>,
+    running: Option<Box<RunningCommand>>,
     /// The backend request that the running command is waiting for.
     waiting: Option<Ticket>,
     /// When the client last sent input or read output.
     heard: Instant,
     bad_commands: u32,
-    tally: Tally,
+    tally: CommandTally,
     login_failures: u32,
     commands_before_login: u32,
     hung_up: bool,
@@ -147,18 +147,18 @@ struct User {
     /// Whether CONDSTORE is enabled (RFC 7162 §3.1). `qresync` adds VANISHED (RFC 7162 §3.2).
     condstore: bool,
     qresync: bool,
-    translated: Option<Translated>,
+    translated: Option<TranslatedModSeq>,
     /// Set if the session acts for a guest instead of the account's own user.
     guest: Option<Box<Guest>>,
     /// The mailbox that is selected in another account.
-    abroad: Option<Box<Abroad>>,
+    abroad: Option<Box<SharedSelection>>,
 }
 
 impl User {
     /// Replaces the snapshot, filtering it for a guest.
-    fn see(&mut self, snapshot: &Arc<Snapshot>) {
+    fn set_snapshot(&mut self, snapshot: &Arc<Snapshot>) {
         self.snapshot = match &mut self.guest {
-            Some(guest) => guest.seen(snapshot),
+            Some(guest) => guest.restrict(snapshot),
             None => Arc::clone(snapshot),
         };
     }
@@ -178,14 +178,14 @@ impl User {
 }
 
 /// The command in progress.
-struct Running {
+struct RunningCommand {
     tag: Tag,
     name: &'static str,
-    what: What,
+    what: CommandState,
 }
 
 /// The state of the command in progress.
-enum What {
+enum CommandState {
     Login,
     /// The session is being handed over to the node that owns the account.
     HandOver,
@@ -193,19 +193,19 @@ enum What {
     /// The driver is performing the TLS handshake.
     Handshake,
     /// Waiting for the reply to an account request.
-    Account(Then),
+    Account(OnReply),
     Append(append::Append),
     Idle(idle::Idle),
     Fetch(Box<fetch::Fetch>),
     Search(Box<search::Search>),
-    Arrange(Box<arrange::Arrange>),
+    Arrange(Box<arrange::SortState>),
     /// The command was forwarded to a shared-mailbox session.
-    Errand(Box<abroad::Errand>),
-    Transfer(Box<transfer::Transfer>),
+    Errand(Box<abroad::ForwardedCommand>),
+    Transfer(Box<transfer::SharedCopy>),
 }
 
 /// How to continue a command when the account replies.
-enum Then {
+enum OnReply {
     /// NOOP or CHECK: send pending updates.
     Look,
     /// Run `body`, now that `told`, a mod-sequence from another site, is translated.
@@ -213,17 +213,17 @@ enum Then {
         told: u64,
         body: Box<Body>,
     },
-    Select(select::Selecting),
-    Status(mailbox::StatusOf),
-    List(Box<list::Listing>),
-    Metadata(Box<metadata::Wanted>),
-    Rights(Box<access::Wanted>),
-    Quota(quota::Wanted),
+    Select(select::PendingSelect),
+    Status(mailbox::PendingStatus),
+    List(Box<list::PendingList>),
+    Metadata(Box<metadata::MetadataQuery>),
+    Rights(Box<access::AclQuery>),
+    Quota(quota::QuotaQuery),
     Create,
     Delete(MailboxName),
     /// Respond OK with this text.
     Say(&'static str),
-    Store(store::Store),
+    Store(store::PendingStore),
     Copy {
         uid: bool,
     },
@@ -253,12 +253,12 @@ enum Then {
 
 /// The result of starting a command. `Ok` means that it is still running. `Err` means that it has completed,
 /// possibly with a tagged OK.
-type Begun = Result<What, Ending>;
+type StartResult = Result<CommandState, TaggedReply>;
 
 impl Imap {
     /// Creates a session and queues its greeting. `now_unix_s` is the wall-clock time at `now`.
     pub fn new(connection: Connection, options: Options, now: Instant, now_unix_s: i64) -> Self {
-        let mut imap = Self::silent(connection, options, now, now_unix_s);
+        let mut imap = Self::without_greeting(connection, options, now, now_unix_s);
         let code = Code::Capability(imap.capabilities());
         let text = format!("{} ready", imap.connection.host);
         imap.untagged(Status::Ok, Some(&code), &text);
@@ -266,7 +266,7 @@ impl Imap {
     }
 
     /// Creates a session for a client that authenticated on another node, and responds to its pending login.
-    pub fn admitted(
+    pub fn handed_over(
         connection: Connection,
         options: Options,
         now: Instant,
@@ -274,12 +274,12 @@ impl Imap {
         logged_in: LoggedIn,
         tag: &Tag,
     ) -> Self {
-        let mut imap = Self::silent(connection, options, now, now_unix_s);
+        let mut imap = Self::without_greeting(connection, options, now, now_unix_s);
         imap.logged_in(tag, logged_in);
         imap
     }
 
-    fn silent(connection: Connection, options: Options, now: Instant, now_unix_s: i64) -> Self {
+    fn without_greeting(connection: Connection, options: Options, now: Instant, now_unix_s: i64) -> Self {
         Self {
             tls: connection.tls,
             connection,
@@ -287,13 +287,13 @@ impl Imap {
             started: (now, now_unix_s),
             now,
             framer: Framer::new(Limits::BEFORE_LOGIN),
-            out: Out::default(),
+            out: OutputQueue::default(),
             user: None,
             running: None,
             waiting: None,
             heard: now,
             bad_commands: 0,
-            tally: Tally::default(),
+            tally: CommandTally::default(),
             login_failures: 0,
             commands_before_login: 0,
             hung_up: false,
@@ -306,24 +306,24 @@ impl Imap {
 
     /// Creates a shared-mailbox session. The peer is another session, which expects only responses to its
     /// commands.
-    pub fn visited(
+    pub fn for_guest(
         connection: Connection,
         options: Options,
         now: Instant,
         now_unix_s: i64,
         logged_in: LoggedIn,
-        visitor: Visitor,
+        visitor: GuestLogin,
     ) -> Self {
         // The client's own session limits APPEND sizes, and copied messages have already been accepted once.
         let limits = Limits { append_bytes_max: u64::MAX, ..login::limits(&options) };
-        let mut imap = Self::silent(connection, options, now, now_unix_s);
+        let mut imap = Self::without_greeting(connection, options, now, now_unix_s);
         imap.framer.set_limits(limits);
         imap.visitor = Some(visitor.who.user.clone());
         let LoggedIn { user: name, snapshot, final_data: _ } = logged_in;
         let mut user = User::new(name, Arc::clone(&snapshot));
         (user.condstore, user.qresync) = (visitor.condstore, visitor.qresync);
         user.guest = Guest::new(visitor).map(Box::new);
-        user.see(&snapshot);
+        user.set_snapshot(&snapshot);
         imap.user = Some(Box::new(user));
         imap
     }
@@ -352,21 +352,21 @@ impl Imap {
         selected.find(&user.snapshot).map(|(_, view)| Arc::clone(view))
     }
 
-    fn ask(&mut self, question: Question) {
+    fn request(&mut self, question: BackendRequest) {
         debug_assert!(self.waiting.is_none(), "a backend request is already pending");
-        self.waiting = Some(self.out.ask(question));
+        self.waiting = Some(self.out.request(question));
     }
 
-    fn ask_account(&mut self, request: Request, then: Then) -> Begun {
-        let request = self.allowed(request)?;
-        self.ask(Question::Account(request));
-        Ok(What::Account(then))
+    fn request_account(&mut self, request: Request, then: OnReply) -> StartResult {
+        let request = self.authorize(request)?;
+        self.request(BackendRequest::Account(request));
+        Ok(CommandState::Account(then))
     }
 
     /// Stores the snapshot unless it is older than the current one. Changes are reported to the client later.
-    fn see(&mut self, snapshot: Arc<Snapshot>) {
+    fn update_snapshot(&mut self, snapshot: Arc<Snapshot>) {
         if let Some(user) = self.user.as_mut().filter(|user| snapshot.lsn >= user.snapshot.lsn) {
-            user.see(&snapshot);
+            user.set_snapshot(&snapshot);
         }
     }
 
@@ -378,57 +378,60 @@ impl Imap {
     /// Performs one step. Returns `false` if there is nothing to do until the next event.
     fn step(&mut self) -> bool {
         if self.waiting.is_some() {
-            self.end_idle_abroad();
+            self.end_shared_idle();
             return false;
         }
         let Some(running) = self.running.take() else { return self.next_command() };
-        let Running { tag, name, what } = *running;
+        let RunningCommand { tag, name, what } = *running;
         match what {
-            What::Sasl(sasl) => self.sasl_line(tag, name, sasl),
-            What::Idle(idle) => self.idle_line(tag, name, idle),
-            What::Append(append) => self.append_octets(tag, name, append),
-            What::Fetch(fetch) => self.fetch_step(tag, name, fetch),
-            What::Search(search) => self.search_step(tag, name, search),
-            What::Arrange(arrange) => self.arrange_step(tag, name, arrange),
-            What::Errand(errand) => self.errand_step(tag, name, errand),
-            What::Transfer(transfer) => self.transfer_step(tag, name, transfer),
-            What::Login | What::HandOver | What::Handshake | What::Account(_) => {
-                self.keep(tag, name, what);
+            CommandState::Sasl(sasl) => self.sasl_line(tag, name, sasl),
+            CommandState::Idle(idle) => self.idle_line(tag, name, idle),
+            CommandState::Append(append) => self.append_octets(tag, name, append),
+            CommandState::Fetch(fetch) => self.fetch_step(tag, name, fetch),
+            CommandState::Search(search) => self.search_step(tag, name, search),
+            CommandState::Arrange(arrange) => self.sort_step(tag, name, arrange),
+            CommandState::Errand(errand) => self.forward_step(tag, name, errand),
+            CommandState::Transfer(transfer) => self.transfer_step(tag, name, transfer),
+            CommandState::Login
+            | CommandState::HandOver
+            | CommandState::Handshake
+            | CommandState::Account(_) => {
+                self.suspend(tag, name, what);
                 false
             }
         }
     }
 
     /// Saves the state of a command that has not finished.
-    fn keep(&mut self, tag: Tag, name: &'static str, what: What) {
-        self.running = Some(Box::new(Running { tag, name, what }));
+    fn suspend(&mut self, tag: Tag, name: &'static str, what: CommandState) {
+        self.running = Some(Box::new(RunningCommand { tag, name, what }));
     }
 
     /// Whether new commands must wait for the move to another node. Not so if the client has hung up.
-    fn is_held_back(&self) -> bool {
+    fn is_paused(&self) -> bool {
         self.leaving && !self.hung_up
     }
 
     /// Starts the next command, if one is buffered and may run. Returns whether it made progress.
     fn next_command(&mut self) -> bool {
         if self.stopping {
-            self.say_stopping();
+            self.close_for_shutdown();
             return false;
         }
-        if self.is_held_back() && self.framer.is_between_commands() {
+        if self.is_paused() && self.framer.is_between_commands() {
             return false;
         }
-        if self.mailbox_is_lost() {
+        if self.close_if_mailbox_gone() {
             return false;
         }
-        if !self.out.has_room(COMMAND_ROOM) {
+        if !self.out.has_capacity(COMMAND_RESERVE) {
             return false;
         }
         match self.framer.next_frame() {
             Some(frame) => self.frame(frame),
             None => {
                 if self.hung_up {
-                    self.end(Closing::ClientHungUp);
+                    self.end(CloseReason::ClientHungUp);
                 }
                 return false;
             }
@@ -447,7 +450,7 @@ impl Imap {
             Frame::Fatal(error) => {
                 self.bad_command(&error);
                 if !self.ended {
-                    self.bye(None, "Too much input", Closing::Misbehaved(error.message));
+                    self.bye(None, "Too much input", CloseReason::Misbehaved(error.message));
                 }
             }
             // The framer produces these only at the request of a running command.
@@ -460,15 +463,15 @@ impl Imap {
     fn begin(&mut self, command: Command) {
         let Command { tag, body } = command;
         let name = dispatch::name_of(&body);
-        let moment = dispatch::moment_of(&body);
+        let moment = dispatch::sync_mode_of(&body);
         self.tally.begin(name);
-        let begun = match self.whose(&body) {
-            Ok(Some(host)) => self.send_out(&tag, host, body),
+        let begun = match self.route(&body) {
+            Ok(Some(host)) => self.forward(&tag, host, body),
             Ok(None) => self.dispatch(body),
             Err(ending) => Err(ending),
         };
         match begun {
-            Ok(what) => self.keep(tag, name, what),
+            Ok(what) => self.suspend(tag, name, what),
             Err(ending) => self.finish(&tag, ending, moment),
         }
         // Any command that parses resets the count, whatever its result.
@@ -479,28 +482,28 @@ impl Imap {
                 self.bye(
                     None,
                     "Too many commands without a login",
-                    Closing::Misbehaved("no login".to_owned()),
+                    CloseReason::Misbehaved("no login".to_owned()),
                 );
             }
         }
     }
 
     /// Completes the running command: sends the updates that `moment` allows, then the tagged response.
-    fn finish(&mut self, tag: &Tag, ending: Ending, moment: Moment) {
+    fn finish(&mut self, tag: &Tag, ending: TaggedReply, moment: UpdateMode) {
         self.sync(moment);
         self.running = None;
         self.tally.end(result_of(ending.status));
         self.encoder().tagged(tag, ending.status, ending.code.as_ref(), &ending.text);
         match ending.after {
-            After::NextCommand => {}
-            After::StartTls => self.hand_over_to_tls(tag),
-            After::LogOut => self.end(Closing::LoggedOut),
+            AfterReply::NextCommand => {}
+            AfterReply::StartTls => self.hand_over_to_tls(tag),
+            AfterReply::LogOut => self.end(CloseReason::LoggedOut),
         }
         if self.user.is_none() && self.login_failures >= self.options.login_failures_max {
             self.bye(
                 None,
                 "Too many failed logins",
-                Closing::Misbehaved("too many failed logins".to_owned()),
+                CloseReason::Misbehaved("too many failed logins".to_owned()),
             );
         }
     }
@@ -512,31 +515,35 @@ impl Imap {
         self.bad_commands += 1;
         let most = if self.user.is_some() { BAD_AFTER_LOGIN_MAX } else { BAD_BEFORE_LOGIN_MAX };
         if self.bad_commands >= most {
-            self.bye(None, "Too many bad commands", Closing::Misbehaved("too many bad commands".to_owned()));
+            self.bye(
+                None,
+                "Too many bad commands",
+                CloseReason::Misbehaved("too many bad commands".to_owned()),
+            );
         }
     }
 
     /// Disconnects after a change with an unknown outcome, because either OK or NO could be wrong (L-CM2).
-    fn unknown_fate(&mut self) {
+    fn unknown_outcome(&mut self) {
         self.bye(
             Some(&Code::Unavailable),
             "The last change may or may not be done, look again",
-            Closing::UnknownFate,
+            CloseReason::UnknownFate,
         );
     }
 
     /// Closes the connection after an internal error. Sends nothing, because no response is sure to be
     /// correct.
     fn fail(&mut self, why: String) {
-        self.end(Closing::Failed(why));
+        self.end(CloseReason::Failed(why));
     }
 
-    fn bye(&mut self, code: Option<&Code>, text: &str, why: Closing) {
+    fn bye(&mut self, code: Option<&Code>, text: &str, why: CloseReason) {
         self.untagged(Status::Bye, code, text);
         self.end(why);
     }
 
-    fn end(&mut self, why: Closing) {
+    fn end(&mut self, why: CloseReason) {
         self.out.close(why);
         self.running = None;
         self.waiting = None;
@@ -544,7 +551,7 @@ impl Imap {
     }
 
     /// Decodes a mailbox name from the client, or returns the NO response.
-    fn name(&self, mailbox: &WireMailbox) -> Result<MailboxName, Ending> {
+    fn name(&self, mailbox: &WireMailbox) -> Result<MailboxName, TaggedReply> {
         mailbox.name(self.options.names).map_err(|error| no(Code::Cannot, error.to_string()))
     }
 }
@@ -577,7 +584,7 @@ impl Session for Imap {
                     self.heard = now;
                     self.answered(answer);
                 } else {
-                    self.answered_early(ticket, &answer);
+                    self.unsolicited_reply(ticket, &answer);
                 }
             }
             Input::Changed(snapshot) => self.changed(snapshot),
@@ -600,7 +607,7 @@ impl Session for Imap {
         self.pump();
         let output = self.out.poll();
         if output.is_none() {
-            self.out.all_said(!self.is_amid_line());
+            self.out.mark_boundary(!self.is_mid_response());
         }
         output
     }
@@ -614,22 +621,22 @@ impl Session for Imap {
         let not_ours = self
             .running
             .as_ref()
-            .is_some_and(|running| matches!(running.what, What::Handshake | What::HandOver));
+            .is_some_and(|running| matches!(running.what, CommandState::Handshake | CommandState::HandOver));
         let not_ours = not_ours || self.leaving && self.is_at_boundary();
         !self.ended && !self.hung_up && !not_ours && self.framer.buffered_len() < INPUT_HIGH
     }
 
-    fn export(&self, now: Instant) -> Option<Blob> {
-        self.packed(now)
+    fn export(&self, now: Instant) -> Option<SessionExport> {
+        self.encode_export(now)
     }
 
-    fn take_finished(&mut self) -> Option<Finished> {
+    fn take_finished(&mut self) -> Option<FinishedCommand> {
         self.tally.take()
     }
 
-    fn doing(&self) -> Doing {
+    fn activity(&self) -> SessionActivity {
         let user = self.user.as_ref();
-        Doing {
+        SessionActivity {
             user: user.map(|user| match &self.visitor {
                 // Distinguish this session from those of the account's own user.
                 Some(visitor) => format!("{visitor} at {}", user.name),
@@ -640,9 +647,9 @@ impl Session for Imap {
                 let abroad = || user.abroad.as_ref().map(|abroad| abroad.mailbox.clone());
                 let own = |selected: &Selected| match &user.guest {
                     // Show the mailbox's name within this account.
-                    Some(guest) => {
-                        guest.inward(&selected.name).map_or_else(|_| String::new(), |name| name.to_string())
-                    }
+                    Some(guest) => guest
+                        .local_name(&selected.name)
+                        .map_or_else(|_| String::new(), |name| name.to_string()),
                     None => selected.name.to_string(),
                 };
                 user.selected.as_deref().map(own).or_else(abroad)

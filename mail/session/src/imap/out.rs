@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 
 use bytes::{Bytes, BytesMut};
 
-use crate::{Closing, OUTPUT_HIGH, Output, Question, Ticket};
+use crate::{BackendRequest, CloseReason, OUTPUT_HIGH, Output, Ticket};
 
 /// Approximate bytes that a [`Lazy`] writes per call.
 pub(super) const STEP: usize = 16 * 1024;
@@ -27,13 +27,13 @@ enum Piece {
     Octets(Bytes),
     Lazy(Lazy),
     StartTls,
-    Close(Closing),
+    Close(CloseReason),
 }
 
 #[derive(Default)]
-pub(super) struct Out {
+pub(super) struct OutputQueue {
     pieces: VecDeque<Piece>,
-    asks: VecDeque<(Ticket, Question)>,
+    asks: VecDeque<(Ticket, BackendRequest)>,
     /// Bytes given to the driver since the last `Drained`.
     under_way: usize,
     last_ticket: u64,
@@ -41,7 +41,7 @@ pub(super) struct Out {
     amid: bool,
 }
 
-impl Out {
+impl OutputQueue {
     /// Returns the text buffer at the end of the queue.
     pub(super) fn text(&mut self) -> &mut BytesMut {
         if !matches!(self.pieces.back(), Some(Piece::Text(_))) {
@@ -56,7 +56,7 @@ impl Out {
     }
 
     /// Moves `text` to the end of the queue and leaves it empty. Short texts are coalesced to reduce writes.
-    pub(super) fn take(&mut self, text: &mut BytesMut) {
+    pub(super) fn append(&mut self, text: &mut BytesMut) {
         if text.len() < COPIED_MAX {
             self.text().extend_from_slice(text);
             text.clear();
@@ -91,7 +91,7 @@ impl Out {
         self.pieces.push_back(Piece::StartTls);
     }
 
-    pub(super) fn close(&mut self, why: Closing) {
+    pub(super) fn close(&mut self, why: CloseReason) {
         self.pieces.push_back(Piece::Close(why));
     }
 
@@ -102,7 +102,7 @@ impl Out {
     }
 
     /// Queues a backend request with a new ticket.
-    pub(super) fn ask(&mut self, question: Question) -> Ticket {
+    pub(super) fn request(&mut self, question: BackendRequest) -> Ticket {
         self.last_ticket += 1;
         let ticket = Ticket(self.last_ticket);
         self.asks.push_back((ticket, question));
@@ -110,25 +110,25 @@ impl Out {
     }
 
     /// Queues a backend request with an existing ticket.
-    pub(super) fn ask_on(&mut self, ticket: Ticket, question: Question) {
+    pub(super) fn request_on(&mut self, ticket: Ticket, question: BackendRequest) {
         self.asks.push_back((ticket, question));
     }
 
     /// Call when `poll` returns `None`. If the queue is empty, records whether output ended at a response
     /// boundary.
-    pub(super) fn all_said(&mut self, may_begin: bool) {
+    pub(super) fn mark_boundary(&mut self, may_begin: bool) {
         if self.pieces.is_empty() {
             self.amid = !may_begin;
         }
     }
 
     /// Whether a response can be inserted ahead of the queued output.
-    pub(super) fn may_begin(&self) -> bool {
+    pub(super) fn can_prepend(&self) -> bool {
         !self.amid
     }
 
     /// Inserts `text` ahead of all queued output.
-    pub(super) fn begin_with(&mut self, text: BytesMut) {
+    pub(super) fn prepend(&mut self, text: BytesMut) {
         self.pieces.push_front(Piece::Text(text));
     }
 
@@ -137,7 +137,7 @@ impl Out {
     }
 
     /// Whether the driver has collected all output and requests.
-    pub(super) fn is_said(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         let empty = |piece: &Piece| matches!(piece, Piece::Text(text) if text.is_empty());
         self.asks.is_empty() && self.pieces.iter().all(empty)
     }
@@ -147,7 +147,7 @@ impl Out {
     }
 
     /// Whether another `octets` bytes of output may be produced now.
-    pub(super) fn has_room(&self, octets: usize) -> bool {
+    pub(super) fn has_capacity(&self, octets: usize) -> bool {
         let mut held = self.under_way;
         for piece in &self.pieces {
             held += match piece {
@@ -206,7 +206,7 @@ impl Out {
 mod tests {
     use super::*;
 
-    fn drain(out: &mut Out) -> usize {
+    fn drain(out: &mut OutputQueue) -> usize {
         let mut sent = 0;
         while let Some(Output::Send(octets)) = out.poll() {
             sent += octets.len();
@@ -216,7 +216,7 @@ mod tests {
 
     #[test]
     fn a_long_answer_waits_for_a_slow_reader() {
-        let mut out = Out::default();
+        let mut out = OutputQueue::default();
         out.lines((0..100_000).collect(), |line, number: u32| {
             line.extend_from_slice(format!("{number:09}\n").as_bytes())
         });
@@ -235,8 +235,8 @@ mod tests {
     }
 
     #[test]
-    fn one_huge_text_leaves_in_bearable_pieces() {
-        let mut out = Out::default();
+    fn a_huge_text_is_sent_in_bounded_chunks() {
+        let mut out = OutputQueue::default();
         out.text().extend_from_slice(&vec![b'x'; OUTPUT_HIGH * 2 + 1]);
         assert_eq!(drain(&mut out), OUTPUT_HIGH);
         out.drained();

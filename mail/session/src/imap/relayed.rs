@@ -14,17 +14,17 @@ const BYE: &[u8] = b"* BYE ";
 const TAGGED_BYTES_MAX: usize = 1 << 20;
 
 /// Relay state for the responses to one command.
-pub(super) struct Relayed {
+pub(super) struct ResponseRelay {
     /// The command's tag, followed by a space.
     tag: Vec<u8>,
     boundary: Boundary,
     /// The start of the current response, buffered until it can be classified.
     head: BytesMut,
-    at: At,
+    at: RelayPhase,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum At {
+enum RelayPhase {
     Head,
     Passing,
     Dropping,
@@ -55,15 +55,15 @@ impl Tagged {
     }
 }
 
-impl Relayed {
+impl ResponseRelay {
     pub(super) fn new(tag: &Tag) -> Self {
         let tag = format!("{} ", tag.as_str()).into_bytes();
-        Self { tag, boundary: Boundary::default(), head: BytesMut::new(), at: At::Head }
+        Self { tag, boundary: Boundary::default(), head: BytesMut::new(), at: RelayPhase::Head }
     }
 
     /// Whether every response relayed so far is complete.
     pub(super) fn is_between_responses(&self) -> bool {
-        self.at != At::Passing
+        self.at != RelayPhase::Passing
     }
 
     /// Relays `octets` to `out`. Returns the tagged response once it is complete, and ignores any bytes after
@@ -71,19 +71,19 @@ impl Relayed {
     pub(super) fn feed(&mut self, mut octets: &[u8], out: &mut BytesMut) -> Option<Tagged> {
         while !octets.is_empty() {
             let count = match self.at {
-                At::Passing => {
+                RelayPhase::Passing => {
                     let count = self.boundary.feed_response(octets);
                     out.extend_from_slice(octets.get(..count)?);
                     if self.boundary.is_between_responses() {
-                        self.at = At::Head;
+                        self.at = RelayPhase::Head;
                     }
                     count
                 }
-                At::Head | At::Dropping | At::Tagged => {
+                RelayPhase::Head | RelayPhase::Dropping | RelayPhase::Tagged => {
                     let end = memchr::memchr(b'\n', octets).map_or(octets.len(), |end| end + 1);
-                    let wanted = if self.at == At::Head { self.wanted().min(end) } else { end };
+                    let wanted = if self.at == RelayPhase::Head { self.bytes_needed().min(end) } else { end };
                     self.head.extend_from_slice(octets.get(..wanted)?);
-                    if let Some(tagged) = self.look(out) {
+                    if let Some(tagged) = self.process_head(out) {
                         return Some(tagged);
                     }
                     wanted
@@ -95,41 +95,41 @@ impl Relayed {
     }
 
     /// The number of bytes still needed to classify the current response.
-    fn wanted(&self) -> usize {
+    fn bytes_needed(&self) -> usize {
         self.tag.len().max(BYE.len()).saturating_sub(self.head.len()).max(1)
     }
 
     /// Classifies the buffered response, then relays, drops or returns it.
-    fn look(&mut self, out: &mut BytesMut) -> Option<Tagged> {
+    fn process_head(&mut self, out: &mut BytesMut) -> Option<Tagged> {
         let is_whole = self.head.ends_with(b"\n");
-        if self.at == At::Head && (is_whole || self.head.len() >= self.tag.len().max(BYE.len())) {
+        if self.at == RelayPhase::Head && (is_whole || self.head.len() >= self.tag.len().max(BYE.len())) {
             self.at = if self.head.starts_with(&self.tag) {
-                At::Tagged
+                RelayPhase::Tagged
             } else if self.head.starts_with(BYE) {
-                At::Dropping
+                RelayPhase::Dropping
             } else {
-                At::Passing
+                RelayPhase::Passing
             };
         }
         match self.at {
-            At::Passing => {
+            RelayPhase::Passing => {
                 let head = std::mem::take(&mut self.head);
                 self.boundary.feed(&head);
                 out.extend_from_slice(&head);
                 if self.boundary.is_between_responses() {
-                    self.at = At::Head;
+                    self.at = RelayPhase::Head;
                 }
             }
-            At::Dropping if is_whole => {
+            RelayPhase::Dropping if is_whole => {
                 self.head.clear();
-                self.at = At::Head;
+                self.at = RelayPhase::Head;
             }
-            At::Tagged if is_whole || self.head.len() > TAGGED_BYTES_MAX => {
+            RelayPhase::Tagged if is_whole || self.head.len() > TAGGED_BYTES_MAX => {
                 let line = std::mem::take(&mut self.head).freeze();
                 let text = String::from_utf8_lossy(line.get(self.tag.len()..).unwrap_or_default());
                 return Some(Tagged { text: text.trim_end().to_owned(), line });
             }
-            At::Head | At::Dropping | At::Tagged => {}
+            RelayPhase::Head | RelayPhase::Dropping | RelayPhase::Tagged => {}
         }
         None
     }
@@ -142,7 +142,7 @@ mod tests {
     /// Returns the relayed output and the tagged text, and checks that they do not depend on chunk size.
     fn relayed(tag: &str, said: &str) -> (String, Option<String>) {
         let of = |size: usize| {
-            let mut relayed = Relayed::new(&Tag::new(tag.as_bytes()).unwrap());
+            let mut relayed = ResponseRelay::new(&Tag::new(tag.as_bytes()).unwrap());
             let mut out = BytesMut::new();
             let tagged = said.as_bytes().chunks(size).find_map(|piece| relayed.feed(piece, &mut out));
             (String::from_utf8(out.to_vec()).unwrap(), tagged.map(|tagged| tagged.text))
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn all_is_passed_on_up_to_the_tagged_response() {
+    fn output_is_relayed_up_to_the_tagged_response() {
         let said = "* 1 EXISTS\r\n* 1 FETCH (BODY[] {9}\r\na1 OK no\r UID 3)\r\n+ idling\r\na1 OK [READ-WRITE] done\r\n";
         let (passed, tagged) = relayed("a1", said);
         assert_eq!(passed, said.split_inclusive("idling\r\n").next().unwrap());
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn the_others_good_bye_is_left_out() {
+    fn bye_is_not_relayed() {
         assert_eq!(relayed("a", "* 1 EXISTS\r\n* BYE moved\r\n"), ("* 1 EXISTS\r\n".to_owned(), None));
     }
 }

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use account::MailboxView;
-use account::arrange::Arrangement;
+use account::arrange::SortSpec;
 use account::search::Query;
 use codec::imap::command::{SearchCommand, SearchReturn};
 use codec::imap::encode::number;
@@ -16,13 +16,13 @@ use codec::imap::{Code, SearchKey, Tag};
 use message::decode;
 use model::{ModSeq, Uid};
 
-use super::arrange::arrange;
-use super::criteria::{Criteria, NoQuery};
+use super::arrange::begin_sort;
+use super::criteria::{Criteria, CriteriaError};
 use super::out::STEP;
 use super::progress::Progress;
-use super::sync::{Moment, put};
-use super::{Begun, Ending, Imap, What, no, ok};
-use crate::{Question, Read, ReadFailed};
+use super::sync::{UpdateMode, put};
+use super::{CommandState, Imap, StartResult, TaggedReply, no, ok};
+use crate::{BackendRequest, Read, ReadFailed};
 
 /// Messages per content search. Large enough to amortize the thread switch of a backend request.
 const BATCH: usize = 2000;
@@ -35,7 +35,7 @@ pub(super) struct Search {
     uid: bool,
     returns: Option<SearchReturn>,
     /// How to order the matches, for SORT and THREAD.
-    arrangement: Option<Arc<Arrangement>>,
+    arrangement: Option<Arc<SortSpec>>,
     tells_modseq: bool,
     query: Arc<Query>,
     held: Arc<MailboxView>,
@@ -52,7 +52,11 @@ pub(super) struct Search {
 
 impl Imap {
     /// Starts a search. With an `arrangement`, the matches are then sorted or threaded.
-    pub(super) fn find(&mut self, search: SearchCommand, arrangement: Option<Arrangement>) -> Begun {
+    pub(super) fn begin_search(
+        &mut self,
+        search: SearchCommand,
+        arrangement: Option<SortSpec>,
+    ) -> StartResult {
         let SearchCommand { uid, returns, charset, mut key } = search;
         let is_utf8 =
             |name: &String| name.is_empty() || CHARSETS.iter().any(|known| known.eq_ignore_ascii_case(name));
@@ -67,7 +71,7 @@ impl Imap {
         let Some(selected) = self.selected() else { return Err(super::client_bug("Select a mailbox first")) };
         let recent = selected.recent.runs().collect();
         let criteria = Criteria { view: &selected.held, recent, now_unix_s, site, translated };
-        let query = criteria.query(&key).map_err(|NoQuery::Charset| bad_charset())?;
+        let query = criteria.query(&key).map_err(|CriteriaError::Charset| bad_charset())?;
         let held = Arc::clone(&selected.held);
         if tells_modseq {
             self.enable_condstore();
@@ -75,7 +79,7 @@ impl Imap {
         let latest = self.latest().unwrap_or_else(|| Arc::clone(&held));
         let first = Uid::new(*query.uids().start()).unwrap_or(Uid::FIRST);
         let (Ok(next) | Err(next)) = latest.rank_of(first);
-        Ok(What::Search(Box::new(Search {
+        Ok(CommandState::Search(Box::new(Search {
             uid,
             returns,
             progress: Progress::new(self.now, latest.len(), arrangement.is_some()),
@@ -117,10 +121,10 @@ impl Imap {
             self.search_done(tag, name, *search);
             return true;
         }
-        self.tell_progress(&tag, &mut search.progress, done as usize, latest.len() as usize);
+        self.send_progress(&tag, &mut search.progress, done as usize, latest.len() as usize);
         let (mailbox, query) = (search.held.id, Arc::clone(&search.query));
-        self.ask(Question::Read(Read::Search { mailbox, messages, query }));
-        self.keep(tag, name, What::Search(search));
+        self.request(BackendRequest::Read(Read::Search { mailbox, messages, query }));
+        self.suspend(tag, name, CommandState::Search(search));
         true
     }
 
@@ -148,7 +152,7 @@ impl Imap {
                 }
             }
         }
-        self.keep(tag, name, What::Search(search));
+        self.suspend(tag, name, CommandState::Search(search));
     }
 
     fn search_done(&mut self, tag: Tag, name: &'static str, mut search: Search) {
@@ -158,8 +162,8 @@ impl Imap {
         } = search;
         if let Some(arrangement) = arrangement {
             let told = (tells_modseq, unreadable);
-            let arrange = arrange(uid, arrangement, (held, latest), found, told, progress.for_the_rest());
-            return self.keep(tag, name, What::Arrange(Box::new(arrange)));
+            let arrange = begin_sort(uid, arrangement, (held, latest), found, told, progress.next_phase());
+            return self.suspend(tag, name, CommandState::Arrange(Box::new(arrange)));
         }
         let number = |uid_found: &Uid| {
             if uid { Some(uid_found.get()) } else { held.rank_of(*uid_found).ok().map(|rank| rank + 1) }
@@ -167,7 +171,7 @@ impl Imap {
         let numbers: Vec<u32> = found.iter().filter_map(number).collect();
         let modseq = if tells_modseq { modseq_of(&latest, &found, returns) } else { None };
         match returns {
-            None => self.tell_found("SEARCH", numbers, modseq),
+            None => self.send_matches("SEARCH", numbers, modseq),
             Some(returns) => {
                 let count = u32::try_from(numbers.len()).unwrap_or(u32::MAX);
                 let result = SearchResult {
@@ -180,11 +184,11 @@ impl Imap {
                 self.encoder().esearch(&tag, uid, &result);
             }
         }
-        self.finish(&tag, ending("Search", unreadable), Moment::of_message_command(uid));
+        self.finish(&tag, search_reply("Search", unreadable), UpdateMode::of_message_command(uid));
     }
 
     /// Writes a response such as `* SEARCH 2 3 5` lazily, because only the mailbox's size bounds its length.
-    pub(super) fn tell_found(&mut self, word: &str, numbers: Vec<u32>, modseq: Option<ModSeq>) {
+    pub(super) fn send_matches(&mut self, word: &str, numbers: Vec<u32>, modseq: Option<ModSeq>) {
         put(self.out.text(), format_args!("* {word}"));
         let mut numbers = numbers.into_iter();
         self.out.lazy(Box::new(move |out| {
@@ -211,7 +215,7 @@ impl Imap {
 /// The highest mod-sequence of the matches. If only MIN or MAX is requested, just those messages are
 /// considered (RFC 7162 §3.1.10).
 pub(super) fn modseq_of(view: &MailboxView, found: &[Uid], returns: Option<SearchReturn>) -> Option<ModSeq> {
-    let of = |uid: &Uid| view.marks_of(*uid).map(|message| message.modseq);
+    let of = |uid: &Uid| view.flags_of(*uid).map(|message| message.modseq);
     let ends = returns.filter(|returns| !returns.all && !returns.count && (returns.min || returns.max));
     match ends {
         Some(returns) => {
@@ -224,7 +228,7 @@ pub(super) fn modseq_of(view: &MailboxView, found: &[Uid], returns: Option<Searc
 }
 
 /// The tagged response for SEARCH, SORT or THREAD: NO if `unreadable` holds a code, otherwise OK.
-pub(super) fn ending(command: &str, unreadable: Option<Code>) -> Ending {
+pub(super) fn search_reply(command: &str, unreadable: Option<Code>) -> TaggedReply {
     if let Some(code) = unreadable {
         no(code, "Some of the messages could not be read")
     } else {
@@ -262,7 +266,7 @@ fn convert_to_utf8(key: &mut SearchKey, charset: &[u8]) {
     }
 }
 
-fn bad_charset() -> Ending {
+fn bad_charset() -> TaggedReply {
     let charsets = CHARSETS.iter().map(|charset| (*charset).to_owned()).collect();
     no(Code::BadCharset(charsets), "Unknown charset")
 }

@@ -6,20 +6,20 @@ use account::door::{Expunge, Reply};
 use account::{MailboxView, Request};
 use codec::imap::command::{QresyncParameters, Select, SelectParameters};
 use codec::imap::{Code, Status, Tag};
-use model::numbers::reach_elsewhere;
+use model::numbers::peer_uid_bound;
 use model::rights::Right;
 use model::{MailboxName, ModSeq, Uid};
 
 use super::selected::Selected;
-use super::since::Since;
-use super::sync::{FetchForm, Moment, absent};
-use super::{Begun, Imap, Then, bad, no, ok};
+use super::since::ClientModSeq;
+use super::sync::{FetchForm, UpdateMode, absent};
+use super::{Imap, OnReply, StartResult, bad, no, ok};
 
 /// Maximum pairs of sequence match data to examine (RFC 7162 §3.2.5.2).
 const MATCHES_MAX: usize = 10_000;
 
 /// A SELECT or EXAMINE that is waiting for the account.
-pub(super) struct Selecting {
+pub(super) struct PendingSelect {
     name: MailboxName,
     parameters: SelectParameters,
     read_only: bool,
@@ -30,7 +30,7 @@ pub(super) struct Selecting {
 }
 
 impl Imap {
-    pub(super) fn select(&mut self, select: Select, read_only: bool) -> Begun {
+    pub(super) fn select(&mut self, select: Select, read_only: bool) -> StartResult {
         let Select { mailbox, parameters } = select;
         if parameters.qresync.is_some() && !self.user.as_ref().is_some_and(|user| user.qresync) {
             return Err(bad("QRESYNC is not enabled"));
@@ -40,27 +40,32 @@ impl Imap {
         let name = self.name(&mailbox)?;
         let id = self.view_of(&name).map(|view| view.id);
         let looked_everywhere = id.is_none();
-        let selecting = Selecting { name, parameters, read_only, looked_everywhere, told_elsewhere: None };
-        self.ask_account(Request::Observe { mailbox: id }, Then::Select(selecting))
+        let selecting =
+            PendingSelect { name, parameters, read_only, looked_everywhere, told_elsewhere: None };
+        self.request_account(Request::Observe { mailbox: id }, OnReply::Select(selecting))
     }
 
-    pub(super) fn selected_answered(&mut self, tag: Tag, name: &'static str, selecting: Selecting) {
+    pub(super) fn selected_answered(&mut self, tag: Tag, name: &'static str, selecting: PendingSelect) {
         let Some(view) = self.view_of(&selecting.name) else {
             if selecting.looked_everywhere {
-                return self.finish(&tag, no(Code::Nonexistent, "Mailbox does not exist"), Moment::Nothing);
+                return self.finish(
+                    &tag,
+                    no(Code::Nonexistent, "Mailbox does not exist"),
+                    UpdateMode::Nothing,
+                );
             }
             // Another program has just renamed or recreated the mailbox.
-            let again = Selecting { looked_everywhere: true, ..selecting };
-            self.ask(crate::Question::Account(Request::Observe { mailbox: None }));
-            return self.keep(tag, name, super::What::Account(Then::Select(again)));
+            let again = PendingSelect { looked_everywhere: true, ..selecting };
+            self.request(crate::BackendRequest::Account(Request::Observe { mailbox: None }));
+            return self.suspend(tag, name, super::CommandState::Account(OnReply::Select(again)));
         };
         if let Some(told) = self.untranslated_in(&selecting, &view) {
             let request = Request::Translate { mailbox: view.id, told: ModSeq(told), opens: true };
-            self.ask(crate::Question::Account(request));
-            let again = Selecting { told_elsewhere: Some(told), ..selecting };
-            return self.keep(tag, name, super::What::Account(Then::Select(again)));
+            self.request(crate::BackendRequest::Account(request));
+            let again = PendingSelect { told_elsewhere: Some(told), ..selecting };
+            return self.suspend(tag, name, super::CommandState::Account(OnReply::Select(again)));
         }
-        let Selecting { name: mailbox, parameters, read_only, .. } = selecting;
+        let PendingSelect { name: mailbox, parameters, read_only, .. } = selecting;
         let read_only = read_only || !self.may_change(view.id);
         let Some(user) = &mut self.user else { return };
         user.condstore |= parameters.condstore || parameters.qresync.is_some();
@@ -74,18 +79,18 @@ impl Imap {
         } else {
             (Code::ReadWrite, "Select completed")
         };
-        self.finish(&tag, ok(text).with(Some(code)), Moment::Nothing);
+        self.finish(&tag, ok(text).with(Some(code)), UpdateMode::Nothing);
     }
 
-    fn untranslated_in(&self, selecting: &Selecting, view: &MailboxView) -> Option<u64> {
+    fn untranslated_in(&self, selecting: &PendingSelect, view: &MailboxView) -> Option<u64> {
         let known = selecting.parameters.qresync.as_ref();
         let known = known.filter(|known| known.uid_validity == view.uid_validity)?;
-        let is_from_elsewhere = matches!(self.since(known.modseq), Since::Elsewhere(_));
+        let is_from_elsewhere = matches!(self.client_modseq(known.modseq), ClientModSeq::Elsewhere(_));
         (selecting.told_elsewhere.is_none() && is_from_elsewhere).then_some(known.modseq)
     }
 
     fn describe_selected(&mut self, view: &MailboxView) {
-        self.tell_flags();
+        self.send_flags();
         let recent = self.selected().map_or(0, |selected| selected.recent.count(view));
         self.encoder().exists(view.len());
         self.encoder().recent(recent);
@@ -101,38 +106,38 @@ impl Imap {
     /// Sends the expunges and flag changes since the client's mod-sequence: "the server MUST send VANISHED
     /// (EARLIER) [...] prior to FETCH responses" (RFC 7162 §3.2.5.1).
     fn resynchronise(&mut self, view: &Arc<MailboxView>, known: &QresyncParameters) {
-        let since = self.since(known.modseq);
+        let since = self.client_modseq(known.modseq);
         // Another site may have reported UIDs that this site does not know yet and may never show.
         let last = match since {
-            Since::Here(_) => view.uid_next.get() - 1,
-            Since::Elsewhere(_) => reach_elsewhere(view.uid_next.get() - 1),
+            ClientModSeq::Here(_) => view.uid_next.get() - 1,
+            ClientModSeq::Elsewhere(_) => peer_uid_bound(view.uid_next.get() - 1),
         };
         let runs = match &known.known_uids {
             Some(set) => set.resolve(last).into_iter().map(|range| (*range.start(), *range.end())).collect(),
             None => vec![(1, last)],
         };
         let vanished = match (since.vanished(view), since) {
-            (Some(uids), _) => among(view, uids, &runs),
+            (Some(uids), _) => absent_among(view, uids, &runs),
             // Sequence match data from another site does not apply here.
-            (None, Since::Elsewhere(_)) => absent(view, &runs, u32::MAX),
-            (None, Since::Here(_)) => {
-                let from = known_to_match(view, known);
+            (None, ClientModSeq::Elsewhere(_)) => absent(view, &runs, u32::MAX),
+            (None, ClientModSeq::Here(_)) => {
+                let from = last_matching_uid(view, known);
                 let above = runs.iter().filter(|(_, end)| *end > from);
                 let above: Vec<(u32, u32)> =
                     above.map(|(start, end)| ((*start).max(from + 1), *end)).collect();
                 absent(view, &above, last)
             }
         };
-        self.tell_vanished(vanished, true);
+        self.send_vanished(vanished, true);
         let in_runs = |uid: Uid| {
             let at = runs.partition_point(|(_, end)| *end < uid.get());
             runs.get(at).is_some_and(|(start, _)| *start <= uid.get())
         };
         let changed = view.changed_after(since.modseq()).filter(|uid| in_runs(*uid)).collect();
-        self.tell_changed(view, view, changed, FetchForm { flags: true, uid: true, modseq: true });
+        self.send_changed(view, view, changed, FetchForm { flags: true, uid: true, modseq: true });
     }
 
-    pub(super) fn unselect(&mut self) -> Begun {
+    pub(super) fn unselect(&mut self) -> StartResult {
         if let Some(user) = &mut self.user {
             user.selected = None;
         }
@@ -141,14 +146,14 @@ impl Imap {
 
     /// "Permanently removes all messages that have the \Deleted flag set [...] No untagged EXPUNGE responses are sent"
     /// (RFC 3501 §6.4.2).
-    pub(super) fn close(&mut self) -> Begun {
+    pub(super) fn close(&mut self) -> StartResult {
         let selected = self.selected().map(|selected| (selected.read_only, selected.held.id));
         let may_expunge = |mailbox| self.rights_in(mailbox).contains(Right::Expunge);
         // "If the user doesn't have the "e" right, [CLOSE] is an OK without an EXPUNGE" (RFC 4314 §4).
         match selected.map(|(read_only, mailbox)| (read_only || !may_expunge(mailbox), mailbox)) {
             Some((false, mailbox)) => {
                 let mailbox = mailbox.into();
-                self.ask_account(Request::Expunge { mailbox, which: Expunge::Deleted }, Then::Close)
+                self.request_account(Request::Expunge { mailbox, which: Expunge::Deleted }, OnReply::Close)
             }
             Some((true, _)) | None => {
                 self.unselect().ok();
@@ -163,7 +168,7 @@ impl Imap {
         if let Some(user) = &mut self.user {
             user.selected = None;
         }
-        self.finish(tag, ok("Close completed").with(code), Moment::Nothing);
+        self.finish(tag, ok("Close completed").with(code), UpdateMode::Nothing);
     }
 
     /// HIGHESTMODSEQ for the tagged OK of a command that expunged messages: "the server MUST send the updated
@@ -175,7 +180,7 @@ impl Imap {
 }
 
 /// Returns the `uids` that are within `runs` and absent from `view`, as ascending ranges.
-fn among(view: &MailboxView, mut uids: Vec<Uid>, runs: &[(u32, u32)]) -> Vec<(u32, u32)> {
+fn absent_among(view: &MailboxView, mut uids: Vec<Uid>, runs: &[(u32, u32)]) -> Vec<(u32, u32)> {
     uids.sort_unstable();
     uids.dedup();
     let wanted = |uid: &Uid| {
@@ -187,7 +192,7 @@ fn among(view: &MailboxView, mut uids: Vec<Uid>, runs: &[(u32, u32)]) -> Vec<(u3
 
 /// The highest UID whose sequence number the client still has right. The client has missed no expunge below
 /// it.
-fn known_to_match(view: &MailboxView, known: &QresyncParameters) -> u32 {
+fn last_matching_uid(view: &MailboxView, known: &QresyncParameters) -> u32 {
     let Some((numbers, uids)) = &known.matches else { return 0 };
     let pairs = numbers.in_written_order(MATCHES_MAX).zip(uids.in_written_order(MATCHES_MAX));
     let right = |(number, uid): &(u32, u32)| {
@@ -197,11 +202,15 @@ fn known_to_match(view: &MailboxView, known: &QresyncParameters) -> u32 {
     pairs.filter(right).map(|(_, uid)| uid).max().unwrap_or(0)
 }
 
-pub(super) fn vanished_among(view: &MailboxView, since: Since, runs: &[(u32, u32)]) -> Vec<(u32, u32)> {
+pub(super) fn vanished_among(
+    view: &MailboxView,
+    since: ClientModSeq,
+    runs: &[(u32, u32)],
+) -> Vec<(u32, u32)> {
     let last = view.uid_next.get() - 1;
     match (since.vanished(view), since) {
-        (Some(uids), _) => among(view, uids, runs),
-        (None, Since::Here(_)) => absent(view, runs, last),
-        (None, Since::Elsewhere(_)) => absent(view, runs, reach_elsewhere(last)),
+        (Some(uids), _) => absent_among(view, uids, runs),
+        (None, ClientModSeq::Here(_)) => absent(view, runs, last),
+        (None, ClientModSeq::Elsewhere(_)) => absent(view, runs, peer_uid_bound(last)),
     }
 }

@@ -16,7 +16,7 @@ use codec::imap::set::Bound;
 use model::{Keyword, MailboxName, ModSeq, Uid};
 
 /// Maximum entries in `Selected::told`. Beyond this, sending some flags twice is cheaper than tracking them.
-const TOLD_MAX: usize = 10_000;
+const REPORTED_MAX: usize = 10_000;
 /// Maximum ranges of `\Recent` messages per session. The oldest range loses the flag first.
 const RECENT_RUNS_MAX: usize = 64;
 
@@ -45,13 +45,13 @@ impl Selected {
             keywords: BTreeSet::new(),
             held: Arc::clone(&view),
         };
-        selected.recent.take(&view, read_only, 0);
+        selected.recent.claim(&view, read_only, 0);
         selected.learn_keywords(view.keywords.iter());
         selected
     }
 
     /// Restores a selection that another node exported.
-    pub(super) fn known(
+    pub(super) fn restored(
         name: MailboxName,
         held: Arc<MailboxView>,
         read_only: bool,
@@ -96,8 +96,8 @@ impl Selected {
     }
 
     /// Records that the client knows the message's flags as of `modseq`.
-    pub(super) fn tell(&mut self, uid: Uid, modseq: ModSeq) {
-        if self.told.len() >= TOLD_MAX {
+    pub(super) fn mark_reported(&mut self, uid: Uid, modseq: ModSeq) {
+        if self.told.len() >= REPORTED_MAX {
             self.told.clear();
             self.told_overflowed = true;
         }
@@ -106,9 +106,9 @@ impl Selected {
 
     /// Records that the client knows of a change up to `modseq` but may not know the flags, so they must
     /// still be sent.
-    pub(super) fn tell_in_part(&mut self, uid: Uid, modseq: ModSeq) {
-        if !self.was_told(uid, modseq) {
-            self.tell(uid, ModSeq(0));
+    pub(super) fn mark_partly_reported(&mut self, uid: Uid, modseq: ModSeq) {
+        if !self.was_reported(uid, modseq) {
+            self.mark_reported(uid, ModSeq(0));
         }
     }
 
@@ -117,12 +117,12 @@ impl Selected {
         self.told.get(&uid).map_or(self.told_overflowed, |told| *told != held_modseq)
     }
 
-    pub(super) fn was_told(&self, uid: Uid, modseq: ModSeq) -> bool {
+    pub(super) fn was_reported(&self, uid: Uid, modseq: ModSeq) -> bool {
         self.told.get(&uid) == Some(&modseq)
     }
 
     /// The messages whose flags were reported at a mod-sequence above `modseq`.
-    pub(super) fn told_since(&self, modseq: ModSeq) -> impl Iterator<Item = (Uid, ModSeq)> + '_ {
+    pub(super) fn reported_since(&self, modseq: ModSeq) -> impl Iterator<Item = (Uid, ModSeq)> + '_ {
         self.told.iter().filter(move |(_, told)| **told > modseq).map(|(uid, told)| (*uid, *told))
     }
 
@@ -141,7 +141,7 @@ pub(super) struct Recent(Vec<(u32, u32)>);
 impl Recent {
     /// Adds the messages in `view` that no session has claimed, and claims them unless `read_only`. `known`
     /// is the highest UID that this session has seen.
-    pub(super) fn take(&mut self, view: &MailboxView, read_only: bool, known: u32) {
+    pub(super) fn claim(&mut self, view: &MailboxView, read_only: bool, known: u32) {
         // "If it is not possible to determine whether or not this session is the first session to be notified about
         // a message, then that message SHOULD be considered recent" (RFC 3501 §2.3.2); here it is possible.
         let taken = if read_only { view.recent.load(Ordering::Acquire) } else { view.claim_recent() };
@@ -236,7 +236,7 @@ pub(super) fn existing_ranks(set: &SequenceSet, uid: bool, view: &MailboxView) -
 /// UIDs of the messages at these ranks.
 pub(super) fn uids(ranks: &[Range<u32>], view: &MailboxView) -> Vec<Uid> {
     let of = |range: &Range<u32>| {
-        view.marks_from(range.start).take((range.end - range.start) as usize).map(|message| message.uid)
+        view.flags_from(range.start).take((range.end - range.start) as usize).map(|message| message.uid)
     };
     ranks.iter().flat_map(of).collect()
 }

@@ -8,23 +8,23 @@ use account::{MailboxView, Reply, Request};
 use codec::imap::{Body, Tag};
 use model::{ModSeq, SiteId, Stamp, Uid};
 
-use super::dispatch::moment_of;
+use super::dispatch::sync_mode_of;
 use super::search::modseq_in;
-use super::{Begun, Imap, Then};
+use super::{Imap, OnReply, StartResult};
 
 /// The point up to which the client knows all changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Since {
+pub(super) enum ClientModSeq {
     /// A mod-sequence from this site.
     Here(ModSeq),
     /// A mod-sequence from another site. Holds the local equivalent, if known.
     Elsewhere(Option<ModSeq>),
 }
 
-impl Since {
+impl ClientModSeq {
     /// Classifies the client's value `told` by the site ID in its low bits. `translated` is the most recent
     /// translation.
-    pub(super) fn of(site: Option<SiteId>, translated: Option<Translated>, told: u64) -> Self {
+    pub(super) fn of(site: Option<SiteId>, translated: Option<TranslatedModSeq>, told: u64) -> Self {
         if site.is_none_or(|site| Stamp::from_u64(told).site() == site) {
             return Self::Here(ModSeq(told));
         }
@@ -51,18 +51,18 @@ impl Since {
 
 /// A mod-sequence from another site (`told`) and its local equivalent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Translated {
+pub struct TranslatedModSeq {
     pub told: u64,
     /// The client knows all local changes up to this value. `None` if any change may be new to it.
     pub known_to: Option<ModSeq>,
 }
 
 impl Imap {
-    pub(super) fn since(&self, told: u64) -> Since {
-        Since::of(self.options.site, self.translated(), told)
+    pub(super) fn client_modseq(&self, told: u64) -> ClientModSeq {
+        ClientModSeq::of(self.options.site, self.translated(), told)
     }
 
-    pub(super) fn translated(&self) -> Option<Translated> {
+    pub(super) fn translated(&self) -> Option<TranslatedModSeq> {
         self.user.as_ref().and_then(|user| user.translated)
     }
 
@@ -78,36 +78,36 @@ impl Imap {
             None
         };
         let is_known = |told: &u64| self.translated().is_some_and(|translated| translated.told == *told);
-        told.filter(|told| matches!(self.since(*told), Since::Elsewhere(_)) && !is_known(told))
+        told.filter(|told| matches!(self.client_modseq(*told), ClientModSeq::Elsewhere(_)) && !is_known(told))
     }
 
     /// Dispatches a command on the selected mailbox, first translating its mod-sequence if necessary.
-    pub(super) fn translate(&mut self, body: Body) -> Begun {
+    pub(super) fn translate(&mut self, body: Body) -> StartResult {
         let told = self.untranslated(&body);
         let selected = self.selected().map(|selected| selected.held.id);
         let Some((told, mailbox)) = told.zip(selected) else { return self.dispatch_selected(body) };
         let request = Request::Translate { mailbox, told: ModSeq(told), opens: false };
-        self.ask_account(request, Then::Translated { told, body: Box::new(body) })
+        self.request_account(request, OnReply::Translated { told, body: Box::new(body) })
     }
 
-    pub(super) fn note_translated(&mut self, told: Option<u64>, reply: &Reply) {
+    pub(super) fn save_translation(&mut self, told: Option<u64>, reply: &Reply) {
         if let (Some(told), Reply::Translated { known_to }, Some(user)) = (told, reply, &mut self.user) {
-            user.translated = Some(Translated { told, known_to: *known_to });
+            user.translated = Some(TranslatedModSeq { told, known_to: *known_to });
         }
     }
 
-    pub(super) fn go_on_translated(&mut self, tag: Tag, name: &'static str, body: Body) {
-        let moment = moment_of(&body);
+    pub(super) fn run_translated(&mut self, tag: Tag, name: &'static str, body: Body) {
+        let moment = sync_mode_of(&body);
         match self.dispatch_selected(body) {
-            Ok(what) => self.keep(tag, name, what),
+            Ok(what) => self.suspend(tag, name, what),
             Err(ending) => self.finish(&tag, ending, moment),
         }
     }
 }
 
-impl Then {
+impl OnReply {
     /// The mod-sequence from another site that the pending request translates, if any.
-    pub(super) fn told_elsewhere(&self) -> Option<u64> {
+    pub(super) fn foreign_modseq(&self) -> Option<u64> {
         if let Self::Select(selecting) = self {
             return selecting.told_elsewhere;
         }

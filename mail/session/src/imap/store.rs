@@ -13,11 +13,11 @@ use codec::imap::{Code, Tag};
 use model::{Flag, ModSeq, Uid};
 
 use super::selected::{ranks, uids};
-use super::sync::{FetchForm, Moment, flags_of};
-use super::{Begun, Imap, Then, bad, no, ok};
+use super::sync::{FetchForm, UpdateMode, flags_of};
+use super::{Imap, OnReply, StartResult, bad, no, ok};
 
 /// A STORE that waits for the account.
-pub(super) struct Store {
+pub(super) struct PendingStore {
     uid: bool,
     silent: bool,
     edit: FlagEdit,
@@ -25,13 +25,13 @@ pub(super) struct Store {
     uids: Vec<Uid>,
 }
 
-impl Store {
-    pub(super) fn moment(&self) -> Moment {
-        Moment::of_message_command(self.uid)
+impl PendingStore {
+    pub(super) fn sync_mode(&self) -> UpdateMode {
+        UpdateMode::of_message_command(self.uid)
     }
 
     /// Whether the client can derive the new flags by applying its edit to the flags it already knows.
-    fn is_foreseen(&self, before: &MessageView, after: &MessageView) -> bool {
+    fn is_predictable(&self, before: &MessageView, after: &MessageView) -> bool {
         let mut expected = match self.edit {
             // The guest's rights may have restricted the edit.
             FlagEdit::ReplaceWithin(_) => return false,
@@ -50,7 +50,7 @@ impl Store {
 }
 
 impl Imap {
-    pub(super) fn store(&mut self, store: StoreCommand) -> Begun {
+    pub(super) fn store(&mut self, store: StoreCommand) -> StartResult {
         let StoreCommand { uid, set, unchanged_since, action, silent, flags } = store;
         let Some(selected) = self.selected() else { return Err(super::client_bug("Select a mailbox first")) };
         let chosen = ranks(&set, uid, &selected.held).map_err(|_| bad("No such message"))?;
@@ -61,7 +61,7 @@ impl Imap {
         // A value that equals a message's mod-sequence is local, whatever its site bits. Values adopted from
         // a legacy server do not encode a site.
         let has = |told: u64| {
-            uids.iter().filter_map(|uid| selected.held.marks_of(*uid)).any(|marks| marks.modseq.0 == told)
+            uids.iter().filter_map(|uid| selected.held.flags_of(*uid)).any(|marks| marks.modseq.0 == told)
         };
         let of_here = unchanged_since.filter(|told| has(*told)).map(ModSeq);
         if unchanged_since.is_some() {
@@ -80,12 +80,15 @@ impl Imap {
             uids: uids.clone(),
             edit,
             flags: flags.clone(),
-            unchanged_since: of_here.or(unchanged_since.map(|since| self.since(since).modseq())),
+            unchanged_since: of_here.or(unchanged_since.map(|since| self.client_modseq(since).modseq())),
         };
-        self.ask_account(Request::EditFlags(request), Then::Store(Store { uid, silent, edit, flags, uids }))
+        self.request_account(
+            Request::EditFlags(request),
+            OnReply::Store(PendingStore { uid, silent, edit, flags, uids }),
+        )
     }
 
-    pub(super) fn stored(&mut self, tag: &Tag, store: Store, reply: &Reply) {
+    pub(super) fn stored(&mut self, tag: &Tag, store: PendingStore, reply: &Reply) {
         let modified: &[Uid] = match reply {
             Reply::FlagsEdited { modified } => modified,
             Reply::Appended { .. }
@@ -101,7 +104,7 @@ impl Imap {
             | Reply::HomesMoved { .. }
             | Reply::Done => &[],
         };
-        let missing = self.tell_stored(&store, modified);
+        let missing = self.send_stored(&store, modified);
         let Some(selected) = self.selected() else { return };
         let number = |uid: &Uid| {
             if store.uid { Some(uid.get()) } else { selected.held.rank_of(*uid).ok().map(|rank| rank + 1) }
@@ -119,12 +122,12 @@ impl Imap {
             (false, Some(code)) => ok("Conditional store left some messages alone").with(Some(code)),
             (false, None) => ok("Store completed"),
         };
-        self.finish(tag, ending, store.moment());
+        self.finish(tag, ending, store.sync_mode());
     }
 
     /// Sends the flags that result from the STORE. Returns whether any of its messages has an unreported
     /// expunge.
-    fn tell_stored(&mut self, store: &Store, modified: &[Uid]) -> bool {
+    fn send_stored(&mut self, store: &PendingStore, modified: &[Uid]) -> bool {
         let Some(latest) = self.latest() else { return true };
         let Some(user) = self.user.as_mut() else { return false };
         let (condstore, qresync) = (user.condstore, user.qresync);
@@ -143,21 +146,21 @@ impl Imap {
             }
             new_keyword |= selected.learn_keywords(after.keywords.as_deref().unwrap_or_default());
             stored.push(*uid);
-            let foreseen = || held.by_uid(*uid).is_some_and(|before| store.is_foreseen(&before, &after));
+            let foreseen = || held.by_uid(*uid).is_some_and(|before| store.is_predictable(&before, &after));
             if !store.silent || foreseen() {
-                selected.tell(*uid, after.modseq);
+                selected.mark_reported(*uid, after.modseq);
             } else {
-                selected.tell_in_part(*uid, after.modseq);
+                selected.mark_partly_reported(*uid, after.modseq);
             }
         }
         if new_keyword {
-            self.tell_flags();
+            self.send_flags();
         }
         let form = FetchForm { flags: !store.silent, uid: store.uid || qresync, modseq: condstore };
         // "An untagged FETCH response MUST be sent, even if the .SILENT suffix is specified, and the response MUST
         // include the MODSEQ message data item" (RFC 7162 §3.1.3).
         if form.flags || form.modseq {
-            self.tell_changed(&held, &latest, stored, form);
+            self.send_changed(&held, &latest, stored, form);
         }
         missing
     }

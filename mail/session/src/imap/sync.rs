@@ -14,21 +14,21 @@ use std::fmt::Write;
 use std::sync::Arc;
 
 use account::snapshot::Changes;
-use account::{MailboxView, Marks, MessageView, Snapshot};
+use account::{MailboxView, MessageFlags, MessageView, Snapshot};
 use bytes::BytesMut;
 use codec::imap::{Code, Encoder, FetchWriter, Status};
 use model::rights::Right;
 use model::{Flag, Keyword, Uid};
 
 use super::selected::Selected;
-use super::{Closing, Imap};
+use super::{CloseReason, Imap};
 
 /// Maximum UID ranges in one VANISHED response.
 const VANISHED_RUNS_MAX: usize = 500;
 
 /// The updates that the protocol allows at this point.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Moment {
+pub(super) enum UpdateMode {
     /// No updates.
     Nothing,
     /// All updates except expunges: during FETCH, STORE and SEARCH by sequence number.
@@ -38,7 +38,7 @@ pub(super) enum Moment {
     Any,
 }
 
-impl Moment {
+impl UpdateMode {
     /// "UID FETCH, UID STORE, and UID SEARCH are different commands from FETCH, STORE, and SEARCH" (RFC 3501 §7.4.1).
     pub(super) fn of_message_command(uid: bool) -> Self {
         if uid { Self::ByUid } else { Self::NoExpunge }
@@ -47,40 +47,44 @@ impl Moment {
 
 impl Imap {
     /// Sends the pending updates for the selected mailbox, if `moment` allows them.
-    pub(super) fn sync(&mut self, moment: Moment) {
+    pub(super) fn sync(&mut self, moment: UpdateMode) {
         let Some(latest) = self.latest() else { return };
         let Some(user) = &mut self.user else { return };
         let Some(selected) = user.selected.as_deref_mut() else { return };
-        if moment == Moment::Nothing || Arc::ptr_eq(&latest, &selected.held) {
+        if moment == UpdateMode::Nothing || Arc::ptr_eq(&latest, &selected.held) {
             return;
         }
         let changes = latest.changes_since(&selected.held);
-        if moment == Moment::NoExpunge && !changes.expunged.is_empty() {
+        if moment == UpdateMode::NoExpunge && !changes.expunged.is_empty() {
             return;
         }
-        let form =
-            FetchForm { flags: true, uid: moment == Moment::ByUid || user.qresync, modseq: user.condstore };
+        let form = FetchForm {
+            flags: true,
+            uid: moment == UpdateMode::ByUid || user.qresync,
+            modseq: user.condstore,
+        };
         let vanished = user.qresync;
-        self.tell(&latest, changes, form, vanished);
+        self.send_updates(&latest, changes, form, vanished);
     }
 
-    fn tell(&mut self, latest: &Arc<MailboxView>, changes: Changes, form: FetchForm, vanished: bool) {
+    fn send_updates(&mut self, latest: &Arc<MailboxView>, changes: Changes, form: FetchForm, vanished: bool) {
         let Changes { expunged, added, changed } = changes;
         let Some(selected) = self.user.as_mut().and_then(|user| user.selected.as_deref_mut()) else { return };
         let recent_before = selected.recent.count(&selected.held);
         if !added.is_empty() {
-            selected.recent.take(latest, selected.read_only, selected.held.uid_next.get() - 1);
+            selected.recent.claim(latest, selected.read_only, selected.held.uid_next.get() - 1);
         }
         let recent = selected.recent.count(latest);
-        let news = added.iter().chain(&changed).filter_map(|uid| latest.marks_of(*uid));
+        let news = added.iter().chain(&changed).filter_map(|uid| latest.flags_of(*uid));
         let new_keyword = news.filter(|marks| selected.learn_keywords(marks.keywords())).count() > 0;
-        let told =
-            |uid: &Uid| latest.marks_of(*uid).is_none_or(|message| selected.was_told(*uid, message.modseq));
+        let told = |uid: &Uid| {
+            latest.flags_of(*uid).is_none_or(|message| selected.was_reported(*uid, message.modseq))
+        };
         let changed: Vec<Uid> = changed.into_iter().filter(|uid| !told(uid)).collect();
         let held = Arc::clone(&selected.held);
         selected.hold(Arc::clone(latest));
         if !expunged.is_empty() {
-            self.tell_expunged(held, expunged, vanished);
+            self.send_expunged(held, expunged, vanished);
         }
         if !added.is_empty() {
             self.encoder().exists(latest.len());
@@ -89,14 +93,14 @@ impl Imap {
             self.encoder().recent(recent);
         }
         if new_keyword {
-            self.tell_flags();
+            self.send_flags();
         }
-        self.tell_changed(latest, latest, changed, form);
+        self.send_changed(latest, latest, changed, form);
     }
 
-    fn tell_expunged(&mut self, held: Arc<MailboxView>, expunged: Vec<Uid>, vanished: bool) {
+    fn send_expunged(&mut self, held: Arc<MailboxView>, expunged: Vec<Uid>, vanished: bool) {
         if vanished {
-            return self.tell_vanished(expunged.iter().map(|uid| (uid.get(), uid.get())).collect(), false);
+            return self.send_vanished(expunged.iter().map(|uid| (uid.get(), uid.get())).collect(), false);
         }
         // Each EXPUNGE decrements all higher sequence numbers.
         let (mut before, names) = (0, self.options.names);
@@ -109,7 +113,7 @@ impl Imap {
     }
 
     /// Sends VANISHED for ascending UID ranges (RFC 7162 §3.2.10).
-    pub(super) fn tell_vanished(&mut self, runs: Vec<(u32, u32)>, earlier: bool) {
+    pub(super) fn send_vanished(&mut self, runs: Vec<(u32, u32)>, earlier: bool) {
         let mut joined: Vec<(u32, u32)> = Vec::new();
         for (first, last) in runs {
             match joined.last_mut() {
@@ -138,7 +142,7 @@ impl Imap {
     }
 
     /// Sends FETCH responses with flags from `view` and sequence numbers from `numbers`.
-    pub(super) fn tell_changed(
+    pub(super) fn send_changed(
         &mut self,
         numbers: &Arc<MailboxView>,
         view: &Arc<MailboxView>,
@@ -152,14 +156,14 @@ impl Imap {
         let recent = selected.recent.clone();
         let (numbers, view) = (Arc::clone(numbers), Arc::clone(view));
         self.out.lines(changed, move |out, uid| {
-            if let (Ok(rank), Some(message)) = (numbers.rank_of(uid), view.marks_of(uid)) {
+            if let (Ok(rank), Some(message)) = (numbers.rank_of(uid), view.flags_of(uid)) {
                 form.write(out, rank + 1, &message, recent.contains(uid));
             }
         });
     }
 
     /// Sends FLAGS and PERMANENTFLAGS for the selected mailbox (RFC 3501 §7.2.6, §7.1).
-    pub(super) fn tell_flags(&mut self) {
+    pub(super) fn send_flags(&mut self) {
         let Some(selected) = self.selected() else { return };
         let (flags, read_only, mailbox) = (selected.flags(), selected.read_only, selected.held.id);
         let rights = self.rights_in(mailbox);
@@ -176,15 +180,15 @@ impl Imap {
     /// Handles a new snapshot. An idling client is updated immediately, and any other when a command allows
     /// it.
     pub(super) fn changed(&mut self, snapshot: Arc<Snapshot>) {
-        self.see(snapshot);
-        if self.is_idling() && !self.is_held_back() && !self.mailbox_is_lost() {
+        self.update_snapshot(snapshot);
+        if self.is_idling() && !self.is_paused() && !self.close_if_mailbox_gone() {
             self.push_to_idle();
         }
     }
 
     /// Sends BYE and returns `true` if the selected mailbox was deleted (RFC 2180 §3.3) or its UIDVALIDITY
     /// changed. Otherwise follows any rename.
-    pub(super) fn mailbox_is_lost(&mut self) -> bool {
+    pub(super) fn close_if_mailbox_gone(&mut self) -> bool {
         let Some(user) = &mut self.user else { return false };
         let Some(selected) = user.selected.as_deref_mut() else { return false };
         match selected.find(&user.snapshot) {
@@ -196,7 +200,7 @@ impl Imap {
             }
             None => {
                 let text = "The selected mailbox was deleted or renumbered";
-                self.bye(Some(&Code::Unavailable), text, Closing::Kicked("selected mailbox is gone"));
+                self.bye(Some(&Code::Unavailable), text, CloseReason::Kicked("selected mailbox is gone"));
                 true
             }
         }
@@ -220,7 +224,7 @@ pub(super) struct FetchForm {
 }
 
 impl FetchForm {
-    pub(super) fn write(self, out: &mut BytesMut, sequence: u32, message: &Marks, recent: bool) {
+    pub(super) fn write(self, out: &mut BytesMut, sequence: u32, message: &MessageFlags, recent: bool) {
         let mut line = FetchWriter::begin(out, sequence);
         if self.uid {
             line.uid(out, message.uid);
@@ -235,7 +239,7 @@ impl FetchForm {
     }
 }
 
-pub(super) fn flag_names(message: &Marks) -> impl Iterator<Item = &str> {
+pub(super) fn flag_names(message: &MessageFlags) -> impl Iterator<Item = &str> {
     let keywords = message.keywords().iter().map(Keyword::as_str);
     message.flags.iter().map(|flag| -> &str { flag.as_str() }).chain(keywords)
 }
@@ -258,7 +262,7 @@ pub(super) fn absent(view: &MailboxView, runs: &[(u32, u32)], last: u32) -> Vec<
         let (mut next, end) = ((*first).max(1), (*end).min(last));
         let Some(start) = Uid::new(next) else { continue };
         let rank = view.rank_of(start).unwrap_or_else(|rank| rank);
-        for message in view.marks_from(rank).take_while(|message| message.uid.get() <= end) {
+        for message in view.flags_from(rank).take_while(|message| message.uid.get() <= end) {
             if message.uid.get() > next {
                 absent.push((next, message.uid.get() - 1));
             }

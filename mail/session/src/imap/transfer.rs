@@ -6,7 +6,7 @@
 
 use std::collections::VecDeque;
 
-use account::door::{Expunge, Numbered};
+use account::door::{Expunge, MailboxRef};
 use account::{MessageView, Refused, Request};
 use bytes::{Bytes, BytesMut};
 use codec::imap::command::{AppendCommand, AppendLiteral, AppendMessage};
@@ -16,12 +16,12 @@ use codec::imap::{Body, Code, Command, SequenceSet, Status, Tag, WireMailbox};
 use model::rights::{Right, Rights};
 use model::{Flag, MailboxName, SystemFlag, Uid, UidValidity};
 
-use super::abroad::{Host, unreachable_account};
-use super::copy::moment;
-use super::relayed::{Relayed, Tagged};
-use super::sync::Moment;
-use super::{Begun, Ending, Imap, Then, What, no, ok};
-use crate::{Question, Read, ReadFailed, VisitFailed, refused};
+use super::abroad::{SharedAccount, unreachable_account};
+use super::copy::sync_mode;
+use super::relayed::{ResponseRelay, Tagged};
+use super::sync::UpdateMode;
+use super::{CommandState, Imap, OnReply, StartResult, TaggedReply, no, ok};
+use crate::{BackendRequest, Read, ReadFailed, SharedSessionError, refused};
 
 /// Bytes to read and forward at a time.
 const CHUNK: u32 = 64 * 1024;
@@ -29,17 +29,17 @@ const CHUNK: u32 = 64 * 1024;
 const TAG: &[u8] = b"copy";
 
 /// A COPY or MOVE to another account, in progress.
-pub(super) struct Transfer {
-    host: Host,
+pub(super) struct SharedCopy {
+    host: SharedAccount,
     /// The source mailbox, with its UIDVALIDITY at the time the UIDs were resolved.
-    from: Numbered,
+    from: MailboxRef,
     todo: VecDeque<MessageView>,
     /// The message being sent, and the number of bytes sent so far.
     current: Option<(MessageView, u64)>,
     uids: Vec<Uid>,
     /// True once the whole APPEND has been sent and its response is awaited.
     sent: bool,
-    relayed: Relayed,
+    relayed: ResponseRelay,
     uid: bool,
     moves: bool,
 }
@@ -47,11 +47,11 @@ pub(super) struct Transfer {
 impl Imap {
     pub(super) fn transfer(
         &mut self,
-        host: Host,
+        host: SharedAccount,
         to: &WireMailbox,
-        (from, mut messages): (Numbered, VecDeque<MessageView>),
+        (from, mut messages): (MailboxRef, VecDeque<MessageView>),
         (uid, moves): (bool, bool),
-    ) -> Begun {
+    ) -> StartResult {
         let removes = [Right::Trash, Right::Expunge];
         if moves && !removes.iter().all(|right| self.rights_in(from.mailbox).contains(*right)) {
             return Err(no(Code::NoPerm, "Permission denied"));
@@ -59,19 +59,19 @@ impl Imap {
         let uids = messages.iter().map(|message| message.uid).collect();
         let Some(first) = messages.pop_front() else { return Err(ok("No messages to copy")) };
         let Some(tag) = Tag::new(TAG) else { return Err(no(Code::Cannot, "No tag")) };
-        let append = AppendCommand { mailbox: to.clone(), message: announced(&first) };
+        let append = AppendCommand { mailbox: to.clone(), message: append_header(&first) };
         let mut command = BytesMut::new();
         encode_command(&Command { tag: tag.clone(), body: Body::Append(append) }, &mut command);
-        self.visit(&host);
-        self.say_to(&host, command.freeze());
-        Ok(What::Transfer(Box::new(Transfer {
+        self.open_shared(&host);
+        self.send_shared(&host, command.freeze());
+        Ok(CommandState::Transfer(Box::new(SharedCopy {
             host,
             from,
             todo: messages,
             current: Some((first, 0)),
             uids,
             sent: false,
-            relayed: Relayed::new(&tag),
+            relayed: ResponseRelay::new(&tag),
             uid,
             moves,
         })))
@@ -81,29 +81,34 @@ impl Imap {
         &mut self,
         tag: Tag,
         name: &'static str,
-        mut transfer: Box<Transfer>,
+        mut transfer: Box<SharedCopy>,
     ) -> bool {
         if transfer.current.as_ref().is_some_and(|(message, at)| *at >= message.wire_size) {
             transfer.current = transfer.todo.pop_front().map(|next| (next, 0));
             let mut between = BytesMut::new();
             match &transfer.current {
-                Some((next, _)) => encode_next_message(&announced(next), &mut between),
+                Some((next, _)) => encode_next_message(&append_header(next), &mut between),
                 None => {
                     transfer.sent = true;
                     between.extend_from_slice(b"\r\n");
                 }
             }
-            self.say_to(&transfer.host, between.freeze());
+            self.send_shared(&transfer.host, between.freeze());
         }
         match &transfer.current {
             Some((message, at)) => {
                 let rest = u32::try_from(message.wire_size - at).unwrap_or(u32::MAX);
                 let (mailbox, message, offset) = (transfer.from.mailbox, message.clone(), *at);
-                self.ask(Question::Read(Read::Octets { mailbox, message, offset, length: rest.min(CHUNK) }));
+                self.request(BackendRequest::Read(Read::Octets {
+                    mailbox,
+                    message,
+                    offset,
+                    length: rest.min(CHUNK),
+                }));
             }
-            None => self.listen(&transfer.host),
+            None => self.read_shared(&transfer.host),
         }
-        self.keep(tag, name, What::Transfer(transfer));
+        self.suspend(tag, name, CommandState::Transfer(transfer));
         true
     }
 
@@ -112,62 +117,62 @@ impl Imap {
         &mut self,
         tag: Tag,
         name: &'static str,
-        mut transfer: Box<Transfer>,
+        mut transfer: Box<SharedCopy>,
         read: Result<Bytes, ReadFailed>,
     ) {
         let (Some((message, at)), Ok(octets)) = (&mut transfer.current, read) else {
-            return self.transfer_broken(&tag, &transfer);
+            return self.abort_transfer(&tag, &transfer);
         };
         *at += octets.len() as u64;
         // A literal of the wrong length would cause message data to be parsed as commands.
         if octets.is_empty() || *at > message.wire_size {
-            return self.transfer_broken(&tag, &transfer);
+            return self.abort_transfer(&tag, &transfer);
         }
-        self.say_to(&transfer.host, octets);
-        self.keep(tag, name, What::Transfer(transfer));
+        self.send_shared(&transfer.host, octets);
+        self.suspend(tag, name, CommandState::Transfer(transfer));
     }
 
     /// Aborts the copy. Closing the shared-mailbox session discards the incomplete APPEND.
-    fn transfer_broken(&mut self, tag: &Tag, transfer: &Transfer) {
-        self.leave(&transfer.host);
+    fn abort_transfer(&mut self, tag: &Tag, transfer: &SharedCopy) {
+        self.release_shared(&transfer.host);
         let text = "A message could not be read, nothing was copied";
-        self.finish(tag, no(Code::Unavailable, text), moment(transfer.uid));
+        self.finish(tag, no(Code::Unavailable, text), sync_mode(transfer.uid));
     }
 
     /// Processes the other account's response to the APPEND.
-    pub(super) fn transfer_heard(
+    pub(super) fn transfer_answered(
         &mut self,
         tag: Tag,
         name: &'static str,
-        mut transfer: Box<Transfer>,
-        heard: Result<Bytes, VisitFailed>,
+        mut transfer: Box<SharedCopy>,
+        heard: Result<Bytes, SharedSessionError>,
     ) {
         let tagged = match heard {
             Ok(octets) => transfer.relayed.feed(&octets, &mut BytesMut::new()),
-            Err(VisitFailed::Broken(_)) if transfer.sent => return self.unknown_fate(),
+            Err(SharedSessionError::Broken(_)) if transfer.sent => return self.unknown_outcome(),
             Err(why) => {
-                self.leave(&transfer.host);
-                return self.finish(&tag, unreachable_account(&why, true), Moment::Any);
+                self.release_shared(&transfer.host);
+                return self.finish(&tag, unreachable_account(&why, true), UpdateMode::Any);
             }
         };
-        let Some(tagged) = tagged else { return self.keep(tag, name, What::Transfer(transfer)) };
-        self.leave(&transfer.host);
+        let Some(tagged) = tagged else { return self.suspend(tag, name, CommandState::Transfer(transfer)) };
+        self.release_shared(&transfer.host);
         if !tagged.is_ok() {
-            return self.finish(&tag, refusal(&tagged), Moment::Any);
+            return self.finish(&tag, refusal(&tagged), UpdateMode::Any);
         }
-        let code = copied(&tagged, &transfer.uids);
+        let code = copy_uid_from(&tagged, &transfer.uids);
         if !transfer.moves {
             return self.copied(&tag, transfer.uid, code);
         }
         let request = Request::Expunge { mailbox: transfer.from, which: Expunge::Exactly(transfer.uids) };
-        match self.ask_account(request, Then::Moved { uid: transfer.uid, code }) {
-            Ok(what) => self.keep(tag, name, what),
-            Err(ending) => self.finish(&tag, ending, Moment::Any),
+        match self.request_account(request, OnReply::Moved { uid: transfer.uid, code }) {
+            Ok(what) => self.suspend(tag, name, what),
+            Err(ending) => self.finish(&tag, ending, UpdateMode::Any),
         }
     }
 
     /// Returns the account to send the copies to by APPEND, or `None` if this account can copy them directly.
-    pub(super) fn host_for_copies(&self, to: &MailboxName) -> Option<Host> {
+    pub(super) fn host_for_copies(&self, to: &MailboxName) -> Option<SharedAccount> {
         self.host_of(to).or_else(|| {
             // Use APPEND for a guest with limited rights. Unlike a direct copy, it drops flags that the guest
             // may not set (RFC 4314 §4) and withholds UIDs from a guest who may not read the mailbox (RFC
@@ -183,7 +188,7 @@ impl Imap {
     }
 }
 
-fn announced(message: &MessageView) -> AppendMessage {
+fn append_header(message: &MessageView) -> AppendMessage {
     let date = Some(DateTime::utc(message.internal_date));
     let literal = AppendLiteral { size: message.wire_size, non_sync: true };
     AppendMessage { flags: flags(message), date, literal }
@@ -198,18 +203,24 @@ fn flags(message: &MessageView) -> Vec<Flag> {
 impl Imap {
     /// Reports a MOVE that copied the messages but could not expunge them. A retry would create duplicates,
     /// so the response says so.
-    pub(super) fn not_removed(&mut self, tag: &Tag, uid: bool, code: Option<&Code>, refused: &Refused) {
-        let Some(words) = refused::imap(refused, false) else { return self.unknown_fate() };
+    pub(super) fn move_expunge_failed(
+        &mut self,
+        tag: &Tag,
+        uid: bool,
+        code: Option<&Code>,
+        refused: &Refused,
+    ) {
+        let Some(words) = refused::imap(refused, false) else { return self.unknown_outcome() };
         if code.is_some() {
             self.untagged(Status::Ok, code, "Copied");
         }
         let text = format!("Copied, but not removed here: {}", words.text);
-        self.finish(tag, Ending::new(Status::No, words.code, text), moment(uid));
+        self.finish(tag, TaggedReply::new(Status::No, words.code, text), sync_mode(uid));
     }
 }
 
 /// Converts the other account's NO into a response for the client, keeping its text.
-fn refusal(tagged: &Tagged) -> Ending {
+fn refusal(tagged: &Tagged) -> TaggedReply {
     let text = tagged.text.split_once(' ').map_or("", |(_, text)| text);
     let (code, text) = match text.strip_prefix('[').and_then(|text| text.split_once("] ")) {
         Some(("TRYCREATE", text)) => (Code::TryCreate, text),
@@ -224,7 +235,7 @@ fn refusal(tagged: &Tagged) -> Ending {
 }
 
 /// Builds COPYUID from the other account's APPENDUID, if that covers every message.
-fn copied(tagged: &Tagged, uids: &[Uid]) -> Option<Code> {
+fn copy_uid_from(tagged: &Tagged, uids: &[Uid]) -> Option<Code> {
     let code = tagged.text.split_once("[APPENDUID ")?.1.split_once(']')?.0;
     let (uid_validity, set) = code.split_once(' ')?;
     let uid_validity = UidValidity::new(uid_validity.parse().ok()?)?;

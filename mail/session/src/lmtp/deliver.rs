@@ -9,9 +9,9 @@ use codec::lmtp::{Address, Reply};
 use model::{DeliveryKey, MailboxName};
 use store::spool::Spooled;
 
-use super::{Lmtp, Mode, REPLY_ROOM};
+use super::{Lmtp, Mode, REPLY_RESERVE};
 use crate::refused::LmtpReply;
-use crate::{Envelope, Question, RecipientId, Ticket};
+use crate::{BackendRequest, Envelope, RecipientId, Ticket};
 
 /// Maximum concurrent deliveries of one message.
 const DELIVERIES_AT_ONCE: usize = 32;
@@ -45,7 +45,7 @@ impl Lmtp {
             return false;
         };
         while left > 0 {
-            if !self.out.has_room(REPLY_ROOM) {
+            if !self.out.has_capacity(REPLY_RESERVE) {
                 self.mode = Mode::Refusing(left, reply);
                 return false;
             }
@@ -81,13 +81,13 @@ impl Lmtp {
             return;
         };
         while delivering.open.len() < DELIVERIES_AT_ONCE
-            && let Some(question) = delivering.question(delivering.asked)
+            && let Some(question) = delivering.request(delivering.asked)
         {
-            let ticket = self.out.ask(question);
+            let ticket = self.out.request(question);
             delivering.open.push((ticket, delivering.asked));
             delivering.asked += 1;
         }
-        while self.out.has_room(REPLY_ROOM)
+        while self.out.has_capacity(REPLY_RESERVE)
             && let Some(Some(reply)) = delivering.replies.get(delivering.said)
         {
             reply.encode(&mut self.out.text);
@@ -116,7 +116,7 @@ impl Lmtp {
 
 impl Delivering {
     /// The delivery request for the recipient at `index`, if there is one.
-    fn question(&self, index: usize) -> Option<Question> {
+    fn request(&self, index: usize) -> Option<BackendRequest> {
         let (address, recipient) = self.recipients.get(index)?;
         let address = address.to_string();
         let key = self.queue_id.as_ref().map(|id| DeliveryKey::derive(id, &address.to_lowercase()));
@@ -133,6 +133,6 @@ impl Delivering {
             recipient: address.into(),
             message_id: Arc::clone(&self.message_id),
         };
-        Some(Question::Deliver { recipient: *recipient, append, envelope })
+        Some(BackendRequest::Deliver { recipient: *recipient, append, envelope })
     }
 }

@@ -7,7 +7,7 @@ use account::scripts::SCRIPT_BYTES_MAX;
 use codec::managesieve::Limits;
 
 use super::{ManageSieve, Options, State, User};
-use crate::blob::{Blob, BlobRefused, Protocol, UNREAD_BYTES_MAX, Writer};
+use crate::blob::{Protocol, ResumeError, SessionExport, UNREAD_BYTES_MAX, Writer};
 use crate::{Connection, LoggedIn};
 
 impl ManageSieve {
@@ -19,7 +19,7 @@ impl ManageSieve {
     }
 
     /// Serializes the session if it is at a command boundary.
-    pub(super) fn packed(&self, now: Instant) -> Option<Blob> {
+    pub(super) fn encode_export(&self, now: Instant) -> Option<SessionExport> {
         let user = self.user.as_ref().filter(|_| self.is_at_boundary())?;
         let mut out = Writer::begin(Protocol::ManageSieve);
         out.byte(u8::from(self.hung_up));
@@ -37,13 +37,13 @@ impl ManageSieve {
         connection: Connection,
         options: Options,
         logged_in: LoggedIn,
-        blob: &Blob,
-    ) -> Result<Self, BlobRefused> {
+        blob: &SessionExport,
+    ) -> Result<Self, ResumeError> {
         let mut from = blob.reader(Protocol::ManageSieve)?;
-        let mut session = Self::silent(now, connection, options);
+        let mut session = Self::without_greeting(now, connection, options);
         session.hung_up = from.byte()? != 0;
         if from.text()? != logged_in.user {
-            return Err(BlobRefused::Garbled("wrong user"));
+            return Err(ResumeError::Garbled("wrong user"));
         }
         session.user = Some(User { name: logged_in.user, snapshot: logged_in.snapshot });
         session.mistakes = from.number_32()?;

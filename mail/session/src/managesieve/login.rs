@@ -7,13 +7,16 @@
 use account::scripts::SCRIPT_BYTES_MAX;
 use bytes::Bytes;
 use codec::managesieve::{
-    Authenticate, Code, Command, Limits, Status, Syntax, capability, challenge as encode_challenge,
+    Authenticate, Code, Command, Limits, ManageSieveSyntaxError, Status, capability,
+    challenge as encode_challenge,
 };
 use codec::pop3::Secret;
 use codec::sasl;
 
 use super::{ManageSieve, State, User};
-use crate::{Closing, Elsewhere, HandOver, LoggedIn, LoginFailed, Output, PendingLogin, Question};
+use crate::{
+    BackendRequest, CloseReason, HandOver, LoggedIn, LoginFailed, Output, PendingLogin, RemoteLogin,
+};
 
 impl ManageSieve {
     fn mechanisms(&self) -> &[String] {
@@ -52,7 +55,7 @@ impl ManageSieve {
             Command::Authenticate(authenticate) => self.authenticate(authenticate),
             Command::Logout => {
                 self.ok("Logout completed");
-                self.close(Closing::LoggedOut);
+                self.close(CloseReason::LoggedOut);
             }
             Command::Noop(tag) => self.noop(tag),
             Command::HaveSpace { .. }
@@ -62,14 +65,14 @@ impl ManageSieve {
             | Command::SetActive(_)
             | Command::GetScript(_)
             | Command::DeleteScript(_)
-            | Command::RenameScript { .. } => self.mistake("Log in first."),
+            | Command::RenameScript { .. } => self.bad_command("Log in first."),
         }
     }
 
     fn start_tls(&mut self) {
         if !self.may_start_tls() {
             let text = if self.connection.tls { "TLS is active already." } else { "TLS is not available." };
-            return self.mistake(text);
+            return self.bad_command(text);
         }
         self.ok("Begin TLS negotiation now");
         self.framer.clear();
@@ -94,14 +97,17 @@ impl ManageSieve {
         if !offers(self.mechanisms()) {
             let is_for_later = self.may_start_tls() && offers(&self.connection.mechanisms_tls);
             let code = is_for_later.then_some(Code::EncryptNeeded);
-            return self.failed(code.as_ref(), if is_for_later { PRIVACY } else { "No such mechanism" });
+            return self.reject_login(
+                code.as_ref(),
+                if is_for_later { PLAINTEXT_FORBIDDEN } else { "No such mechanism" },
+            );
         }
         let initial = match initial.map(|initial| sasl::decode_response(initial.as_bytes())) {
             None => None,
             Some(Some(initial)) => Some(initial),
-            Some(None) => return self.mistake("Initial response is not base64."),
+            Some(None) => return self.bad_command("Initial response is not base64."),
         };
-        let ticket = self.out.ask(Question::SaslStart { mechanism, initial });
+        let ticket = self.out.request(BackendRequest::SaslStart { mechanism, initial });
         self.state = State::LoggingIn(ticket);
     }
 
@@ -111,51 +117,53 @@ impl ManageSieve {
     }
 
     /// Processes the client's response to a SASL challenge.
-    pub(super) fn response(&mut self, response: Result<Secret, Syntax>) {
+    pub(super) fn response(&mut self, response: Result<Secret, ManageSieveSyntaxError>) {
         let response = match response {
             Ok(response) if response.as_bytes() == b"*" => return self.cancel("Authentication cancelled"),
             Ok(response) => sasl::decode_response(response.as_bytes()),
             Err(_) => None,
         };
         let Some(response) = response else { return self.cancel("Response is not a string of base64") };
-        let ticket = self.out.ask(Question::SaslResponse(response));
+        let ticket = self.out.request(BackendRequest::SaslResponse(response));
         self.state = State::LoggingIn(ticket);
     }
 
     pub(super) fn cancel(&mut self, text: &str) {
         // Do not wait for the reply. The exchange is over either way.
-        self.out.ask(Question::SaslCancel);
-        self.failed(None, text);
+        self.out.request(BackendRequest::SaslCancel);
+        self.reject_login(None, text);
     }
 
     /// Hands the pending login and any pipelined input to the node that owns the account.
-    pub(super) fn hand_over(&mut self, elsewhere: Elsewhere) {
-        let Elsewhere { user, final_data } = elsewhere;
+    pub(super) fn hand_over(&mut self, elsewhere: RemoteLogin) {
+        let RemoteLogin { user, final_data } = elsewhere;
         let unread = Bytes::copy_from_slice(self.framer.buffered());
         let login = PendingLogin::ManageSieve { final_data };
-        let ticket = self.out.ask(Question::HandOver(HandOver { user, login, unread }));
+        let ticket = self.out.request(BackendRequest::HandOver(HandOver { user, login, unread }));
         self.state = State::HandingOver(ticket);
     }
 
     pub(super) fn login_failed(&mut self, failed: &LoginFailed) {
         match failed {
-            LoginFailed::Credentials => self.failed(None, "Authentication failed"),
-            LoginFailed::MechanismUnavailable => self.failed(None, "No such mechanism"),
-            LoginFailed::PlaintextForbidden => self.failed(Some(&Code::EncryptNeeded), PRIVACY),
+            LoginFailed::Credentials => self.reject_login(None, "Authentication failed"),
+            LoginFailed::MechanismUnavailable => self.reject_login(None, "No such mechanism"),
+            LoginFailed::PlaintextForbidden => {
+                self.reject_login(Some(&Code::EncryptNeeded), PLAINTEXT_FORBIDDEN)
+            }
             LoginFailed::Unavailable(_) => {
-                self.failed(Some(&Code::TryLater), "Login is not possible now, try again");
+                self.reject_login(Some(&Code::TryLater), "Login is not possible now, try again");
             }
             LoginFailed::TooManySessions => {
-                self.failed(Some(&Code::TryLater), "Too many connections of this user");
+                self.reject_login(Some(&Code::TryLater), "Too many connections of this user");
             }
         }
     }
 
-    fn failed(&mut self, code: Option<&Code>, text: &str) {
+    fn reject_login(&mut self, code: Option<&Code>, text: &str) {
         self.no(code, text);
         self.login_failures += 1;
         if self.login_failures >= self.options.login_failures_max {
-            let closing = Closing::Misbehaved("too many failed logins".to_owned());
+            let closing = CloseReason::Misbehaved("too many failed logins".to_owned());
             self.bye(None, "Too many failed logins", closing);
         }
     }
@@ -171,4 +179,4 @@ impl ManageSieve {
     }
 }
 
-const PRIVACY: &str = "Plaintext passwords are not allowed without TLS";
+const PLAINTEXT_FORBIDDEN: &str = "Plaintext passwords are not allowed without TLS";

@@ -17,19 +17,22 @@ use account::Snapshot;
 use account::scripts::SCRIPT_BYTES_MAX;
 use codec::managesieve::{Code, Command, Frame, Framer, Limits, Status, parse_response};
 
-use crate::blob::Blob;
+use crate::blob::SessionExport;
 use crate::outbox::Outbox;
-use crate::{Answer, Closing, Connection, Doing, Finished, Input, LoggedIn, Output, Session, Tally, Ticket};
+use crate::{
+    BackendReply, CloseReason, CommandTally, Connection, FinishedCommand, Input, LoggedIn, Output, Session,
+    SessionActivity, Ticket,
+};
 pub use scripts::check;
-use scripts::{Checked, Then};
+use scripts::{AfterCheck, OnScriptReply};
 
 /// Reading pauses when this many input bytes are buffered. Larger than a command line.
 const INPUT_HIGH: usize = 64 * 1024;
 /// Free output capacity needed to start a command. A longer script is sent in chunks.
-const COMMAND_ROOM: usize = 64 * 1024;
+const COMMAND_RESERVE: usize = 64 * 1024;
 /// Consecutive bad commands after which the client is disconnected.
-const MISTAKES_BEFORE_LOGIN_MAX: u32 = 5;
-const MISTAKES_AFTER_LOGIN_MAX: u32 = 20;
+const BAD_BEFORE_LOGIN_MAX: u32 = 5;
+const BAD_AFTER_LOGIN_MAX: u32 = 20;
 
 /// Settings for a ManageSieve session.
 #[derive(Clone, Copy, Debug)]
@@ -49,7 +52,7 @@ pub struct ManageSieve {
     state: State,
     user: Option<User>,
     mistakes: u32,
-    tally: Tally,
+    tally: CommandTally,
     login_failures: u32,
     now: Instant,
     /// When the client last sent a complete command or read output.
@@ -84,15 +87,15 @@ enum State {
     Challenged,
     StartingTls,
     /// Waiting for a script to be validated.
-    Checking(Ticket, Checked),
+    Checking(Ticket, AfterCheck),
     /// Waiting for the reply to an account request.
-    Asked(Ticket, Then),
+    Asked(Ticket, OnScriptReply),
 }
 
 impl ManageSieve {
     /// Creates a session and queues its greeting (RFC 5804 §1.7).
     pub fn new(now: Instant, connection: Connection, options: Options) -> Self {
-        let mut session = Self::silent(now, connection, options);
+        let mut session = Self::without_greeting(now, connection, options);
         let greeting = format!("{} ManageSieve Roost ready", session.connection.host);
         session.capabilities();
         session.ok(&greeting);
@@ -100,13 +103,13 @@ impl ManageSieve {
     }
 
     /// Creates a session for a client that authenticated on another node, and responds to its pending login.
-    pub fn admitted(now: Instant, connection: Connection, options: Options, logged_in: LoggedIn) -> Self {
-        let mut session = Self::silent(now, connection, options);
+    pub fn handed_over(now: Instant, connection: Connection, options: Options, logged_in: LoggedIn) -> Self {
+        let mut session = Self::without_greeting(now, connection, options);
         session.logged_in(logged_in);
         session
     }
 
-    fn silent(now: Instant, connection: Connection, options: Options) -> Self {
+    fn without_greeting(now: Instant, connection: Connection, options: Options) -> Self {
         Self {
             login_by: now + options.before_login,
             connection,
@@ -116,7 +119,7 @@ impl ManageSieve {
             state: State::Commands,
             user: None,
             mistakes: 0,
-            tally: Tally::default(),
+            tally: CommandTally::default(),
             login_failures: 0,
             now,
             heard: now,
@@ -142,7 +145,7 @@ impl ManageSieve {
         Status::No.encode(code, text, &mut self.out.text);
     }
 
-    fn close(&mut self, closing: Closing) {
+    fn close(&mut self, closing: CloseReason) {
         if !self.closed {
             self.closed = true;
             self.state = State::Commands;
@@ -151,7 +154,7 @@ impl ManageSieve {
     }
 
     /// Closes the session with BYE, which is allowed at any time (RFC 5804 §1.3).
-    fn bye(&mut self, code: Option<&Code>, text: &str, closing: Closing) {
+    fn bye(&mut self, code: Option<&Code>, text: &str, closing: CloseReason) {
         // A pending change has an unknown outcome, so send nothing that could be read as its result.
         let is_changing = matches!(&self.state, State::Asked(_, then) if then.is_change());
         if !is_changing && !self.closed {
@@ -179,16 +182,16 @@ impl ManageSieve {
 
     fn next_command(&mut self) -> bool {
         if self.stopping {
-            self.bye(Some(&Code::TryLater), "Server is stopping, connect again", Closing::Stopping);
+            self.bye(Some(&Code::TryLater), "Server is stopping, connect again", CloseReason::Stopping);
             return false;
         }
         let is_held_back = self.leaving && !self.hung_up && self.user.is_some();
-        if is_held_back && self.framer.is_between_commands() || !self.out.has_room(COMMAND_ROOM) {
+        if is_held_back && self.framer.is_between_commands() || !self.out.has_capacity(COMMAND_RESERVE) {
             return false;
         }
         let Some(frame) = self.framer.next_frame() else {
             if self.hung_up {
-                self.close(Closing::ClientHungUp);
+                self.close(CloseReason::ClientHungUp);
             }
             return false;
         };
@@ -204,7 +207,7 @@ impl ManageSieve {
                 self.no(Some(&Code::QuotaMaxSize), &format!("At most {SCRIPT_BYTES_MAX} octets"));
             }
             Frame::Endless => {
-                self.bye(None, "Too much input", Closing::Misbehaved("too much input".to_owned()));
+                self.bye(None, "Too much input", CloseReason::Misbehaved("too much input".to_owned()));
             }
         }
         true
@@ -218,22 +221,22 @@ impl ManageSieve {
             }
             Err(syntax) => {
                 self.tally.begin("unknown");
-                self.mistake(&syntax.to_string());
+                self.bad_command(&syntax.to_string());
             }
         }
     }
 
-    fn mistake(&mut self, text: &str) {
+    fn bad_command(&mut self, text: &str) {
         self.no(None, text);
         self.mistakes += 1;
-        let most = if self.user.is_some() { MISTAKES_AFTER_LOGIN_MAX } else { MISTAKES_BEFORE_LOGIN_MAX };
+        let most = if self.user.is_some() { BAD_AFTER_LOGIN_MAX } else { BAD_BEFORE_LOGIN_MAX };
         if self.mistakes >= most {
-            let closing = Closing::Misbehaved("too many bad commands".to_owned());
+            let closing = CloseReason::Misbehaved("too many bad commands".to_owned());
             self.bye(None, "Too many bad commands", closing);
         }
     }
 
-    fn answered(&mut self, ticket: Ticket, answer: Answer) {
+    fn answered(&mut self, ticket: Ticket, answer: BackendReply) {
         let waiting = match &self.state {
             State::LoggingIn(asked)
             | State::HandingOver(asked)
@@ -247,18 +250,18 @@ impl ManageSieve {
         }
         self.heard = self.now;
         match (std::mem::replace(&mut self.state, State::Commands), answer) {
-            (State::LoggingIn(_), Answer::Sasl(challenge)) => self.challenge(&challenge),
-            (State::LoggingIn(_), Answer::Elsewhere(elsewhere)) => self.hand_over(elsewhere),
-            (State::LoggingIn(_) | State::HandingOver(_), Answer::LoggedIn(logged_in)) => {
+            (State::LoggingIn(_), BackendReply::Sasl(challenge)) => self.challenge(&challenge),
+            (State::LoggingIn(_), BackendReply::Elsewhere(elsewhere)) => self.hand_over(elsewhere),
+            (State::LoggingIn(_) | State::HandingOver(_), BackendReply::LoggedIn(logged_in)) => {
                 self.logged_in(logged_in);
             }
-            (State::LoggingIn(_) | State::HandingOver(_), Answer::LoginFailed(failed)) => {
+            (State::LoggingIn(_) | State::HandingOver(_), BackendReply::LoginFailed(failed)) => {
                 self.login_failed(&failed);
             }
-            (State::Checking(_, then), Answer::Checked(Ok(()))) => self.checked(then),
-            (State::Checking(..), Answer::Checked(Err(mistakes))) => self.no(None, &mistakes),
-            (State::Asked(_, then), Answer::Account(outcome)) => self.account_answered(then, outcome),
-            (_, _) => self.close(Closing::Failed("unexpected backend reply".to_owned())),
+            (State::Checking(_, then), BackendReply::Checked(Ok(()))) => self.checked(then),
+            (State::Checking(..), BackendReply::Checked(Err(mistakes))) => self.no(None, &mistakes),
+            (State::Asked(_, then), BackendReply::Account(outcome)) => self.account_answered(then, outcome),
+            (_, _) => self.close(CloseReason::Failed("unexpected backend reply".to_owned())),
         }
     }
 
@@ -266,8 +269,8 @@ impl ManageSieve {
     /// there is any.
     fn freeze(&mut self) {
         self.frozen = true;
-        if self.out.take_back() {
-            self.close(Closing::Kicked("the site became read-only mid-response"));
+        if self.out.discard_unsent() {
+            self.close(CloseReason::Kicked("the site became read-only mid-response"));
         }
     }
 }
@@ -287,10 +290,10 @@ impl Session for ManageSieve {
             Input::Drained => self.heard = now,
             Input::TlsStarted => self.tls_started(),
             Input::Answered(ticket, answer) => self.answered(ticket, answer),
-            Input::Changed(snapshot) => self.see(snapshot),
+            Input::Changed(snapshot) => self.update_snapshot(snapshot),
             Input::Expired => {
                 if self.deadline().is_some_and(|deadline| deadline <= now) {
-                    self.bye(None, "Disconnected for inactivity", Closing::TimedOut("inactivity"));
+                    self.bye(None, "Disconnected for inactivity", CloseReason::TimedOut("inactivity"));
                 }
             }
             Input::Stopping => self.stopping = true,
@@ -298,7 +301,7 @@ impl Session for ManageSieve {
             Input::Staying => self.leaving = false,
             Input::Frozen => self.freeze(),
             Input::Thawed => self.frozen = false,
-            Input::Kicked(why) => self.bye(Some(&Code::TryLater), why, Closing::Kicked(why)),
+            Input::Kicked(why) => self.bye(Some(&Code::TryLater), why, CloseReason::Kicked(why)),
         }
         self.advance();
     }
@@ -329,21 +332,21 @@ impl Session for ManageSieve {
         !self.closed && !self.hung_up && !not_ours && self.framer.buffered().len() < INPUT_HIGH
     }
 
-    fn export(&self, now: Instant) -> Option<Blob> {
-        self.packed(now)
+    fn export(&self, now: Instant) -> Option<SessionExport> {
+        self.encode_export(now)
     }
 
-    fn take_finished(&mut self) -> Option<Finished> {
+    fn take_finished(&mut self) -> Option<FinishedCommand> {
         self.tally.take()
     }
 
-    fn doing(&self) -> Doing {
+    fn activity(&self) -> SessionActivity {
         let command = match &self.state {
             State::Commands => "waiting",
             State::LoggingIn(_) | State::HandingOver(_) | State::Challenged => "login",
             State::StartingTls => "STARTTLS",
             State::Checking(..) | State::Asked(..) => self.tally.command,
         };
-        Doing { user: self.user.as_ref().map(|user| user.name.clone()), command, mailbox: None }
+        SessionActivity { user: self.user.as_ref().map(|user| user.name.clone()), command, mailbox: None }
     }
 }

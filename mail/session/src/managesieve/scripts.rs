@@ -8,10 +8,10 @@ use account::{Refused, Request, Snapshot, door};
 use codec::managesieve::{Code, Command, bare_string, script_line};
 
 use super::{ManageSieve, State};
-use crate::{Closing, Question, refused};
+use crate::{BackendRequest, CloseReason, refused};
 
 /// How to continue a command when the account replies.
-pub(super) enum Then {
+pub(super) enum OnScriptReply {
     /// Respond OK with this text.
     Say(&'static str),
     List,
@@ -25,13 +25,13 @@ pub(super) enum Then {
 }
 
 /// How to continue a command once its script is found valid.
-pub(super) enum Checked {
+pub(super) enum AfterCheck {
     /// Respond OK.
     Say,
     Edit(EditScript, &'static str),
 }
 
-impl Then {
+impl OnScriptReply {
     pub(super) fn is_change(&self) -> bool {
         match self {
             Self::Say(_) => true,
@@ -59,15 +59,15 @@ impl ManageSieve {
             Command::Noop(tag) => self.noop(tag),
             Command::Logout => {
                 self.ok("Logout completed");
-                self.close(Closing::LoggedOut);
+                self.close(CloseReason::LoggedOut);
             }
-            Command::ListScripts => self.look(Then::List),
-            Command::GetScript(script) => self.look(Then::Get(name(&script)?)),
+            Command::ListScripts => self.refresh(OnScriptReply::List),
+            Command::GetScript(script) => self.refresh(OnScriptReply::Get(name(&script)?)),
             Command::HaveSpace { name: script, bytes } => {
-                self.look(Then::HaveSpace { name: name(&script)?, bytes });
+                self.refresh(OnScriptReply::HaveSpace { name: name(&script)?, bytes });
             }
             Command::CheckScript(text) => {
-                self.check(text.into(), Checked::Say);
+                self.check(text.into(), AfterCheck::Say);
             }
             Command::PutScript { name: script, text } => {
                 let (name, text): (_, Arc<[u8]>) = (name(&script)?, text.into());
@@ -76,20 +76,20 @@ impl ManageSieve {
                 if text.len() > SCRIPT_BYTES_MAX {
                     self.edit(edit, "Script stored");
                 } else {
-                    self.check(text, Checked::Edit(edit, "Script stored"));
+                    self.check(text, AfterCheck::Edit(edit, "Script stored"));
                 }
             }
             Command::SetActive(script) if script.is_empty() => {
                 self.edit(EditScript::Activate { name: None }, "No script is active");
             }
-            Command::SetActive(script) => self.look(Then::Activate(name(&script)?)),
+            Command::SetActive(script) => self.refresh(OnScriptReply::Activate(name(&script)?)),
             Command::DeleteScript(script) => {
                 self.edit(EditScript::Delete { name: name(&script)? }, "Script deleted");
             }
             Command::RenameScript { from, to } => {
                 self.edit(EditScript::Rename { from: name(&from)?, to: name(&to)? }, "Script renamed");
             }
-            Command::StartTls | Command::Authenticate(_) => self.mistake("You are logged in already."),
+            Command::StartTls | Command::Authenticate(_) => self.bad_command("You are logged in already."),
         }
         Ok(())
     }
@@ -100,85 +100,89 @@ impl ManageSieve {
         self.ok_with(code.as_ref(), "Done");
     }
 
-    fn check(&mut self, text: Arc<[u8]>, then: Checked) {
-        let ticket = self.out.ask(Question::CheckScript(text));
+    fn check(&mut self, text: Arc<[u8]>, then: AfterCheck) {
+        let ticket = self.out.request(BackendRequest::CheckScript(text));
         self.state = State::Checking(ticket, then);
     }
 
-    pub(super) fn checked(&mut self, then: Checked) {
+    pub(super) fn checked(&mut self, then: AfterCheck) {
         match then {
-            Checked::Say => self.ok("Script has no mistake"),
-            Checked::Edit(edit, done) => self.edit(edit, done),
+            AfterCheck::Say => self.ok("Script has no mistake"),
+            AfterCheck::Edit(edit, done) => self.edit(edit, done),
         }
     }
 
     fn edit(&mut self, edit: EditScript, done: &'static str) {
-        self.request(Request::Script(edit), Then::Say(done));
+        self.request(Request::Script(edit), OnScriptReply::Say(done));
     }
 
     /// Sends an empty change, which returns a snapshot that includes the changes of all sessions.
-    fn look(&mut self, then: Then) {
+    fn refresh(&mut self, then: OnScriptReply) {
         let changes: Vec<Annotation> = Vec::new();
         self.request(Request::Annotate { mailbox: None, changes }, then);
     }
 
-    fn request(&mut self, request: Request, then: Then) {
-        let ticket = self.out.ask(Question::Account(request));
+    fn request(&mut self, request: Request, then: OnScriptReply) {
+        let ticket = self.out.request(BackendRequest::Account(request));
         self.state = State::Asked(ticket, then);
     }
 
     /// Stores the snapshot unless it is older than the current one.
-    pub(super) fn see(&mut self, snapshot: Arc<Snapshot>) {
+    pub(super) fn update_snapshot(&mut self, snapshot: Arc<Snapshot>) {
         if let Some(user) = self.user.as_mut().filter(|user| snapshot.lsn >= user.snapshot.lsn) {
             user.snapshot = snapshot;
         }
     }
 
-    pub(super) fn account_answered(&mut self, then: Then, outcome: Result<door::Done, Refused>) {
+    pub(super) fn account_answered(
+        &mut self,
+        then: OnScriptReply,
+        outcome: Result<door::AccountResponse, Refused>,
+    ) {
         match outcome {
-            Ok(done) => self.see(done.snapshot),
+            Ok(done) => self.update_snapshot(done.snapshot),
             // Without quorum, serve reads from the last snapshot and mark them as possibly stale.
             Err(Refused::NoMajority) if !then.is_change() => {}
             Err(refused) => {
                 return match refused::managesieve(&refused) {
                     Some(words) => self.no(words.code.as_ref(), &words.text),
-                    None => self.close(Closing::UnknownFate),
+                    None => self.close(CloseReason::UnknownFate),
                 };
             }
         }
         let Some(user) = &self.user else { return };
         let scripts = Arc::clone(&user.snapshot.scripts);
         match then {
-            Then::Say(text) => self.ok(text),
-            Then::List => {
+            OnScriptReply::Say(text) => self.ok(text),
+            OnScriptReply::List => {
                 scripts
                     .all
                     .iter()
                     .for_each(|script| script_line(&script.name, script.active, &mut self.out.text));
-                self.shown("Listscripts completed");
+                self.ok_marked("Listscripts completed");
             }
-            Then::Get(name) => match scripts.get(name.as_str()) {
+            OnScriptReply::Get(name) => match scripts.get(name.as_str()) {
                 Some(script) => {
                     bare_string(&script.text, &mut self.out.text);
-                    self.shown("Getscript completed");
+                    self.ok_marked("Getscript completed");
                 }
                 None => self.missing(),
             },
-            Then::HaveSpace { name, bytes } => match scripts.check_room(&name, bytes) {
+            OnScriptReply::HaveSpace { name, bytes } => match scripts.check_limits(&name, bytes) {
                 Ok(()) => self.ok("There is room"),
                 Err(why) => {
                     let words = refused::script(why);
                     self.no(words.code.as_ref(), &words.text);
                 }
             },
-            Then::Activate(name) => self.activate(&scripts, name),
+            OnScriptReply::Activate(name) => self.activate(&scripts, name),
         }
     }
 
     fn activate(&mut self, scripts: &Scripts, name: ScriptName) {
         let Some(script) = scripts.get(name.as_str()) else { return self.missing() };
         let edit = EditScript::Activate { name: Some(name) };
-        self.check(Arc::clone(&script.text), Checked::Edit(edit, "Script is active"));
+        self.check(Arc::clone(&script.text), AfterCheck::Edit(edit, "Script is active"));
     }
 
     fn missing(&mut self) {
@@ -188,13 +192,13 @@ impl ManageSieve {
 
     /// Responds OK, with a read-only notice if quorum is lost. ManageSieve has no other way to mark stale
     /// data.
-    fn shown(&mut self, text: &str) {
+    fn ok_marked(&mut self, text: &str) {
         let mark = if self.frozen { ", read-only for now" } else { "" };
         self.ok(&format!("{text}{mark}"));
     }
 }
 
-/// Validates a script, as the backend must for [`Question::CheckScript`]. The error has one line per problem.
+/// Validates a script, as the backend must for [`BackendRequest::CheckScript`]. The error has one line per problem.
 pub fn check(text: &[u8]) -> Result<(), String> {
     sieve::check(text).map(drop).map_err(|mistakes| {
         let lines: Vec<String> =

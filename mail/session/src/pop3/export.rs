@@ -10,7 +10,7 @@ use model::MailboxName;
 
 use super::maildrop::Maildrop;
 use super::{Options, Pop3, State};
-use crate::blob::{Blob, BlobRefused, Protocol, UNREAD_BYTES_MAX, Writer};
+use crate::blob::{Protocol, ResumeError, SessionExport, UNREAD_BYTES_MAX, Writer};
 use crate::{Connection, LoggedIn, picture};
 
 const HUNG_UP: u8 = 1;
@@ -27,7 +27,7 @@ impl Pop3 {
     }
 
     /// Serializes the session if it is at a command boundary.
-    pub(super) fn packed(&self, now: Instant) -> Option<Blob> {
+    pub(super) fn encode_export(&self, now: Instant) -> Option<SessionExport> {
         let user = self.user.as_ref().filter(|_| self.is_at_boundary())?;
         let mut out = Writer::begin(Protocol::Pop3);
         let view = self.maildrop.view();
@@ -59,19 +59,19 @@ impl Pop3 {
         connection: Connection,
         options: Options,
         logged_in: LoggedIn,
-        blob: &Blob,
-    ) -> Result<Self, BlobRefused> {
+        blob: &SessionExport,
+    ) -> Result<Self, ResumeError> {
         let mut from = blob.reader(Protocol::Pop3)?;
-        let mut session = Self::silent(now, connection, options);
+        let mut session = Self::without_greeting(now, connection, options);
         let flags = from.byte()?;
         if flags & !(HUNG_UP | MAILDROP | LOCKED) != 0 {
-            return Err(BlobRefused::Garbled("unknown session flags"));
+            return Err(ResumeError::Garbled("unknown session flags"));
         }
         if from.text()? != logged_in.user {
-            return Err(BlobRefused::Garbled("wrong user"));
+            return Err(ResumeError::Garbled("wrong user"));
         }
         if flags & LOCKED != 0 && logged_in.snapshot.epoch.get() > from.number()?.saturating_add(1) {
-            return Err(BlobRefused::Changed("the maildrop had another owner during the move"));
+            return Err(ResumeError::Changed("the maildrop had another owner during the move"));
         }
         session.user = Some(logged_in.user);
         session.mistakes = from.number_32()?;
@@ -83,12 +83,12 @@ impl Pop3 {
             let known = inbox.as_ref().map(|view| view.id);
             let picture = picture::read(&mut from, |id| inbox.filter(|view| view.id == id))?;
             if Some(picture.view.id) != known || picture.unknown > 0 {
-                return Err(BlobRefused::Changed("the maildrop has changed"));
+                return Err(ResumeError::Changed("the maildrop has changed"));
             }
             let mut maildrop = Maildrop::new(Some(picture.view), &logged_in.snapshot.metadata.former);
             for (first, last) in picture::read_runs(&mut from)? {
                 for number in first..=last {
-                    maildrop.delete(number).map_err(|_| BlobRefused::Garbled("invalid message number"))?;
+                    maildrop.delete(number).map_err(|_| ResumeError::Garbled("invalid message number"))?;
                 }
             }
             session.maildrop = maildrop;

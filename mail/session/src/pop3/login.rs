@@ -15,8 +15,8 @@ use model::MailboxName;
 use super::maildrop::Maildrop;
 use super::{Pop3, State};
 use crate::{
-    Closing, HandOver, LockRefused, LoggedIn, LoginFailed, Output, Password, PendingLogin, Proven, Question,
-    refused,
+    AuthSuccess, BackendRequest, CloseReason, HandOver, LockRefused, LoggedIn, LoginFailed, Output, Password,
+    PendingLogin, refused,
 };
 
 /// Capabilities announced both before and after login. RFC 2449 §6 allows no difference for most of them.
@@ -64,7 +64,7 @@ impl Pop3 {
             Command::Auth(Some(auth)) => self.authenticate(auth),
             Command::Quit => {
                 self.ok("Bye");
-                self.close(Closing::LoggedOut);
+                self.close(CloseReason::LoggedOut);
             }
             Command::Stat
             | Command::List(_)
@@ -73,13 +73,13 @@ impl Pop3 {
             | Command::Noop
             | Command::Rset
             | Command::Top { .. }
-            | Command::Uidl(_) => self.mistake("Log in first."),
+            | Command::Uidl(_) => self.bad_command("Log in first."),
         }
     }
 
     fn start_tls(&mut self) {
         if !self.may_start_tls() {
-            return self.mistake(if self.connection.tls {
+            return self.bad_command(if self.connection.tls {
                 "TLS is active already."
             } else {
                 "TLS is not available."
@@ -119,9 +119,9 @@ impl Pop3 {
         if !self.plaintext_is_allowed() {
             return self.err(None, PLAINTEXT_FORBIDDEN);
         }
-        let Some(name) = self.named.take() else { return self.mistake("USER first.") };
+        let Some(name) = self.named.take() else { return self.bad_command("USER first.") };
         let password = Password(password.to_vec());
-        let ticket = self.out.ask(Question::Login { user: name.into_bytes(), password });
+        let ticket = self.out.request(BackendRequest::Login { user: name.into_bytes(), password });
         self.state = State::LoggingIn(ticket);
     }
 
@@ -137,27 +137,27 @@ impl Pop3 {
     fn authenticate(&mut self, auth: Auth) {
         let Auth { mechanism, initial } = auth;
         if !self.mechanisms().iter().any(|offered| offered.eq_ignore_ascii_case(&mechanism)) {
-            return self.mistake("No such mechanism.");
+            return self.bad_command("No such mechanism.");
         }
         let initial = match initial.map(|initial| sasl::decode_response(initial.as_bytes())) {
             None => None,
             Some(Some(initial)) => Some(initial),
-            Some(None) => return self.mistake("Initial response is not base64."),
+            Some(None) => return self.bad_command("Initial response is not base64."),
         };
         self.named = None;
-        let ticket = self.out.ask(Question::SaslStart { mechanism, initial });
+        let ticket = self.out.request(BackendRequest::SaslStart { mechanism, initial });
         self.state = State::LoggingIn(ticket);
     }
 
     /// Sends a SASL challenge. For the final server message, `last` is the login to complete when the client
     /// acknowledges it.
-    pub(super) fn challenge(&mut self, challenge: &[u8], last: Option<Box<Proven>>) {
+    pub(super) fn challenge(&mut self, challenge: &[u8], last: Option<Box<AuthSuccess>>) {
         continuation(challenge, &mut self.out.text);
         self.state = State::Challenged(last);
     }
 
     /// Processes the client's response to a challenge (RFC 5034 §4).
-    pub(super) fn response(&mut self, line: &Line, last: Option<Box<Proven>>) {
+    pub(super) fn response(&mut self, line: &Line, last: Option<Box<AuthSuccess>>) {
         let line = match line {
             Line::Complete(line) if line.as_ref() == b"*" => return self.cancel("Authentication cancelled"),
             Line::Complete(line) => line,
@@ -167,10 +167,10 @@ impl Pop3 {
             return self.cancel("Response is not base64.");
         };
         match last {
-            Some(proven) if response.is_empty() => self.accepted(*proven),
+            Some(proven) if response.is_empty() => self.complete_login(*proven),
             Some(_) => self.cancel("Expected an empty response."),
             None => {
-                let ticket = self.out.ask(Question::SaslResponse(response));
+                let ticket = self.out.request(BackendRequest::SaslResponse(response));
                 self.state = State::LoggingIn(ticket);
             }
         }
@@ -178,65 +178,65 @@ impl Pop3 {
 
     fn cancel(&mut self, text: &str) {
         // Do not wait for the reply. The exchange is over either way.
-        self.out.ask(Question::SaslCancel);
-        self.failed(None, text);
+        self.out.request(BackendRequest::SaslCancel);
+        self.reject_login(None, text);
     }
 
     /// Handles successful authentication. SCRAM's final message is sent as a challenge, because `+OK` cannot
     /// include it (RFC 5034 §4).
-    pub(super) fn proven(&mut self, mut proven: Proven) {
+    pub(super) fn authenticated(&mut self, mut proven: AuthSuccess) {
         let last_word = match &mut proven {
-            Proven::Here(logged_in) => logged_in.final_data.take(),
-            Proven::Elsewhere(elsewhere) => elsewhere.final_data.take(),
+            AuthSuccess::Here(logged_in) => logged_in.final_data.take(),
+            AuthSuccess::Elsewhere(elsewhere) => elsewhere.final_data.take(),
         };
         match last_word {
             Some(data) => self.challenge(&data, Some(Box::new(proven))),
-            None => self.accepted(proven),
+            None => self.complete_login(proven),
         }
     }
 
-    fn accepted(&mut self, proven: Proven) {
+    fn complete_login(&mut self, proven: AuthSuccess) {
         match proven {
-            Proven::Here(logged_in) => self.logged_in(logged_in),
-            Proven::Elsewhere(elsewhere) => self.hand_over(elsewhere.user),
+            AuthSuccess::Here(logged_in) => self.logged_in(logged_in),
+            AuthSuccess::Elsewhere(elsewhere) => self.hand_over(elsewhere.user),
         }
     }
 
     /// Hands the pending login and any pipelined input to the node that owns the account.
     fn hand_over(&mut self, user: String) {
         let unread = Bytes::copy_from_slice(self.lines.unread());
-        let question = Question::HandOver(HandOver { user, login: PendingLogin::Pop3, unread });
-        let ticket = self.out.ask(question);
+        let question = BackendRequest::HandOver(HandOver { user, login: PendingLogin::Pop3, unread });
+        let ticket = self.out.request(question);
         self.state = State::HandingOver(ticket);
     }
 
     pub(super) fn login_failed(&mut self, failed: &LoginFailed) {
         match failed {
-            LoginFailed::Credentials => self.failed(Some(Code::Auth), "Authentication failed"),
-            LoginFailed::MechanismUnavailable => self.failed(None, "No such mechanism."),
-            LoginFailed::PlaintextForbidden => self.failed(None, PLAINTEXT_FORBIDDEN),
+            LoginFailed::Credentials => self.reject_login(Some(Code::Auth), "Authentication failed"),
+            LoginFailed::MechanismUnavailable => self.reject_login(None, "No such mechanism."),
+            LoginFailed::PlaintextForbidden => self.reject_login(None, PLAINTEXT_FORBIDDEN),
             LoginFailed::Unavailable(_) => {
-                self.failed(Some(Code::SysTemp), "Login is not possible now, try again")
+                self.reject_login(Some(Code::SysTemp), "Login is not possible now, try again")
             }
             LoginFailed::TooManySessions => {
-                self.failed(Some(Code::SysTemp), "Too many connections of this user")
+                self.reject_login(Some(Code::SysTemp), "Too many connections of this user")
             }
         }
     }
 
-    fn failed(&mut self, code: Option<Code>, text: &str) {
+    fn reject_login(&mut self, code: Option<Code>, text: &str) {
         self.err(code, text);
         self.login_failures += 1;
         if self.login_failures >= self.options.login_failures_max {
-            self.close(Closing::Misbehaved("too many failed logins".to_owned()));
+            self.close(CloseReason::Misbehaved("too many failed logins".to_owned()));
         }
     }
 
     pub(super) fn logged_in(&mut self, logged_in: LoggedIn) {
         if !self.options.lock {
-            return self.observe(logged_in);
+            return self.scan_inbox(logged_in);
         }
-        let ticket = self.out.ask(Question::LockMaildrop);
+        let ticket = self.out.request(BackendRequest::LockMaildrop);
         self.state = State::Locking(ticket, Box::new(logged_in));
     }
 
@@ -246,33 +246,33 @@ impl Pop3 {
         match refused {
             LockRefused::InUse => self.err(Some(Code::InUse), "Another POP3 session has this maildrop"),
         }
-        self.close(Closing::Failed("the maildrop is in use".to_owned()));
+        self.close(CloseReason::Failed("the maildrop is in use".to_owned()));
     }
 
     /// Scans INBOX for mail delivered by other programs before opening the maildrop.
-    pub(super) fn observe(&mut self, logged_in: LoggedIn) {
+    pub(super) fn scan_inbox(&mut self, logged_in: LoggedIn) {
         let LoggedIn { user, snapshot, final_data: _ } = logged_in;
         self.user = Some(user);
         let inbox = snapshot.by_name(&MailboxName::inbox()).and_then(|entry| entry.view.as_ref());
         let request = door::Request::Observe { mailbox: inbox.map(|view| view.id) };
-        let ticket = self.out.ask(Question::Account(request));
+        let ticket = self.out.request(BackendRequest::Account(request));
         self.state = State::Observing(ticket);
     }
 
-    pub(super) fn opened(&mut self, outcome: Result<door::Done, door::Refused>) {
+    pub(super) fn opened(&mut self, outcome: Result<door::AccountResponse, door::Refused>) {
         let snapshot = match outcome {
             Ok(done) => done.snapshot,
             Err(refused) => {
                 if let Some(words) = refused::pop3(&refused) {
                     self.err(words.code, words.text);
                 }
-                return self.close(Closing::Failed(format!("cannot open the maildrop: {refused}")));
+                return self.close(CloseReason::Failed(format!("cannot open the maildrop: {refused}")));
             }
         };
         let inbox = snapshot.by_name(&MailboxName::inbox()).and_then(|entry| entry.view.clone());
         self.maildrop = Maildrop::new(inbox, &snapshot.metadata.former);
         self.mistakes = 0;
-        let (count, octets) = self.maildrop.left();
+        let (count, octets) = self.maildrop.remaining();
         self.ok(format!("Maildrop has {count} messages ({octets} octets)"));
     }
 }

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use account::former::Former;
+use account::former::LegacyMetadata;
 use account::{MailboxView, MessageView};
 use model::{EntryId, MailboxId};
 
@@ -23,7 +23,7 @@ pub(super) struct Maildrop {
 }
 
 impl Maildrop {
-    pub(super) fn new(view: Option<Arc<MailboxView>>, former: &Former) -> Self {
+    pub(super) fn new(view: Option<Arc<MailboxView>>, former: &LegacyMetadata) -> Self {
         let octets = view.iter().flat_map(|view| view.iter()).map(|message| message.wire_size).sum();
         let ranks = view.as_ref().and_then(|view| former.pop3_ranks(view));
         Self { view, ranks, octets, ..Self::default() }
@@ -43,12 +43,12 @@ impl Maildrop {
     }
 
     /// The number and total size of the messages that are not deleted.
-    pub(super) fn left(&self) -> (u32, u64) {
+    pub(super) fn remaining(&self) -> (u32, u64) {
         (self.len() - self.count_deleted, self.octets - self.octets_deleted)
     }
 
     pub(super) fn is_deleted(&self, rank: u32) -> bool {
-        let (word, bit) = place(rank);
+        let (word, bit) = bit_position(rank);
         self.deleted.get(word).is_some_and(|bits| bits & bit != 0)
     }
 
@@ -67,9 +67,9 @@ impl Maildrop {
 
     pub(super) fn delete(&mut self, number: u32) -> Result<(), &'static str> {
         let octets = self.message(number)?.wire_size;
-        let (word, bit) = place(number - 1);
+        let (word, bit) = bit_position(number - 1);
         if self.deleted.len() <= word {
-            let words = place(self.len()).0 + 1;
+            let words = bit_position(self.len()).0 + 1;
             self.deleted.resize(words, 0);
         }
         if let Some(bits) = self.deleted.get_mut(word) {
@@ -111,6 +111,6 @@ impl Maildrop {
 const NO_SUCH_MESSAGE: &str = "No such message";
 
 /// The word index and bit mask of a message in the bitmap.
-fn place(rank: u32) -> (usize, u64) {
+fn bit_position(rank: u32) -> (usize, u64) {
     ((rank / u64::BITS) as usize, 1 << (rank % u64::BITS))
 }

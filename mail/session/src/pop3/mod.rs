@@ -21,20 +21,20 @@ use account::{Snapshot, door};
 use codec::line::{Line, LineReader};
 use codec::pop3::{COMMAND_BYTES_MAX, Code, Command, Status};
 
-use crate::blob::Blob;
+use crate::blob::SessionExport;
 use crate::outbox::Outbox;
 use crate::{
-    Answer, Closing, Connection, Doing, Finished, Input, LoggedIn, Output, Proven, Question, Session, Tally,
-    Ticket, refused,
+    AuthSuccess, BackendReply, BackendRequest, CloseReason, CommandTally, Connection, FinishedCommand, Input,
+    LoggedIn, Output, Session, SessionActivity, Ticket, refused,
 };
 use maildrop::Maildrop;
-use transfer::{Listing, Sending};
+use transfer::{Listing, Retrieval};
 
 /// Free output capacity needed to start a command. Long responses check for capacity as they proceed.
-const COMMAND_ROOM: usize = 8 * 1024;
+const COMMAND_RESERVE: usize = 8 * 1024;
 /// Consecutive bad commands after which the client is disconnected.
-const MISTAKES_BEFORE_LOGIN_MAX: u32 = 5;
-const MISTAKES_AFTER_LOGIN_MAX: u32 = 20;
+const BAD_BEFORE_LOGIN_MAX: u32 = 5;
+const BAD_AFTER_LOGIN_MAX: u32 = 20;
 
 /// The notice appended to responses that may be stale.
 pub const FROZEN: &str = "read-only for now";
@@ -68,7 +68,7 @@ pub struct Pop3 {
     user: Option<String>,
     maildrop: Maildrop,
     mistakes: u32,
-    tally: Tally,
+    tally: CommandTally,
     login_failures: u32,
     now: Instant,
     /// When the client last sent a complete line or read output.
@@ -97,13 +97,13 @@ enum State {
     HandingOver(Ticket),
     /// Waiting for the client's response to a challenge. After the final challenge, holds the login that an
     /// empty response completes.
-    Challenged(Option<Box<Proven>>),
+    Challenged(Option<Box<AuthSuccess>>),
     StartingTls,
     Locking(Ticket, Box<LoggedIn>),
     /// Waiting for the scan for mail delivered by other programs.
     Observing(Ticket),
     Listing(Listing),
-    Sending(Box<Sending>),
+    Sending(Box<Retrieval>),
     /// The UPDATE state (RFC 1939 §6): waiting for the expunge after QUIT.
     Updating(Ticket),
 }
@@ -111,7 +111,7 @@ enum State {
 impl Pop3 {
     /// Creates a session and queues its greeting.
     pub fn new(now: Instant, connection: Connection, options: Options) -> Self {
-        let mut session = Self::silent(now, connection, options);
+        let mut session = Self::without_greeting(now, connection, options);
         // The greeting has no timestamp, because APOP is not offered (RFC 1939 §7).
         let greeting = format!("{} POP3 Roost ready", session.connection.host);
         session.ok(greeting);
@@ -119,13 +119,13 @@ impl Pop3 {
     }
 
     /// Creates a session for a client that authenticated on another node, and completes its pending login.
-    pub fn admitted(now: Instant, connection: Connection, options: Options, logged_in: LoggedIn) -> Self {
-        let mut session = Self::silent(now, connection, options);
+    pub fn handed_over(now: Instant, connection: Connection, options: Options, logged_in: LoggedIn) -> Self {
+        let mut session = Self::without_greeting(now, connection, options);
         session.logged_in(logged_in);
         session
     }
 
-    fn silent(now: Instant, connection: Connection, options: Options) -> Self {
+    fn without_greeting(now: Instant, connection: Connection, options: Options) -> Self {
         Self {
             login_by: now + options.before_login,
             uidl: UidlFormat::read(&options.uidl_format),
@@ -138,7 +138,7 @@ impl Pop3 {
             user: None,
             maildrop: Maildrop::default(),
             mistakes: 0,
-            tally: Tally::default(),
+            tally: CommandTally::default(),
             login_failures: 0,
             now,
             heard: now,
@@ -174,7 +174,7 @@ impl Pop3 {
         self.out.text.extend_from_slice(b"\r\n");
     }
 
-    fn close(&mut self, closing: Closing) {
+    fn close(&mut self, closing: CloseReason) {
         if !self.closed {
             self.closed = true;
             self.state = State::Commands;
@@ -186,13 +186,13 @@ impl Pop3 {
     /// disconnected if there is any.
     fn freeze(&mut self) {
         self.frozen = true;
-        if self.out.take_back() {
-            self.close(Closing::Kicked("the site became read-only mid-response"));
+        if self.out.discard_unsent() {
+            self.close(CloseReason::Kicked("the site became read-only mid-response"));
         }
     }
 
     /// Closes the session. Sends `-ERR` first, unless the client could misread it.
-    fn goodbye(&mut self, text: &'static str, closing: Closing) {
+    fn goodbye(&mut self, text: &'static str, closing: CloseReason) {
         let may_speak = match self.state {
             State::Commands
             | State::LoggingIn(_)
@@ -219,8 +219,8 @@ impl Pop3 {
     fn step(&mut self) -> bool {
         match self.state {
             State::Commands | State::Challenged(_) => self.next_line(),
-            State::Listing(_) => self.list_on(),
-            State::Sending(_) => self.send_on(),
+            State::Listing(_) => self.list_step(),
+            State::Sending(_) => self.retrieve_step(),
             State::LoggingIn(_)
             | State::HandingOver(_)
             | State::StartingTls
@@ -232,18 +232,18 @@ impl Pop3 {
 
     fn next_line(&mut self) -> bool {
         if self.stopping {
-            self.goodbye("Server is stopping, try again", Closing::Stopping);
+            self.goodbye("Server is stopping, try again", CloseReason::Stopping);
             return false;
         }
         if self.leaving && !self.hung_up && self.user.is_some() {
             return false;
         }
-        if !self.out.has_room(COMMAND_ROOM) {
+        if !self.out.has_capacity(COMMAND_RESERVE) {
             return false;
         }
         let Some(line) = self.lines.next_line() else {
             if self.hung_up {
-                self.close(Closing::ClientHungUp);
+                self.close(CloseReason::ClientHungUp);
             }
             return false;
         };
@@ -260,7 +260,7 @@ impl Pop3 {
         self.tally.begin("unknown");
         let parsed = match line {
             Line::Complete(line) => Command::parse(line),
-            Line::TooLong => return self.mistake("Line too long."),
+            Line::TooLong => return self.bad_command("Line too long."),
         };
         if let Ok(command) = &parsed {
             self.tally.begin(name_of(command));
@@ -268,16 +268,16 @@ impl Pop3 {
         match parsed {
             Ok(command) if self.user.is_none() => self.before_login(command),
             Ok(command) => self.after_login(command),
-            Err(syntax) => self.mistake(&syntax.to_string()),
+            Err(syntax) => self.bad_command(&syntax.to_string()),
         }
     }
 
-    fn mistake(&mut self, text: &str) {
+    fn bad_command(&mut self, text: &str) {
         self.err(None, text);
         self.mistakes += 1;
-        let most = if self.user.is_some() { MISTAKES_AFTER_LOGIN_MAX } else { MISTAKES_BEFORE_LOGIN_MAX };
+        let most = if self.user.is_some() { BAD_AFTER_LOGIN_MAX } else { BAD_BEFORE_LOGIN_MAX };
         if self.mistakes >= most {
-            self.close(Closing::Misbehaved("too many bad commands".to_owned()));
+            self.close(CloseReason::Misbehaved("too many bad commands".to_owned()));
         }
     }
 
@@ -286,7 +286,7 @@ impl Pop3 {
         self.mistakes = 0;
         match command {
             Command::Stat => {
-                let (count, octets) = self.maildrop.left();
+                let (count, octets) = self.maildrop.remaining();
                 self.ok(format!("{count} {octets}"));
             }
             Command::List(number) => self.list(number),
@@ -303,13 +303,13 @@ impl Pop3 {
             Command::Noop => self.ok_marked(String::new()),
             Command::Rset => {
                 self.maildrop.reset();
-                let (count, octets) = self.maildrop.left();
+                let (count, octets) = self.maildrop.remaining();
                 self.ok_marked(format!("Maildrop has {count} messages ({octets} octets)"));
             }
             Command::Capa => self.capabilities(),
             Command::Quit => self.update(),
             Command::User(_) | Command::Pass(_) | Command::Auth(_) | Command::Stls => {
-                self.mistake("You are logged in already.");
+                self.bad_command("You are logged in already.");
             }
         }
     }
@@ -319,39 +319,39 @@ impl Pop3 {
         let marked = self.maildrop.deleted();
         let Some(mailbox) = self.maildrop.mailbox().filter(|_| !marked.is_empty()) else {
             self.ok_marked("Bye".to_owned());
-            return self.close(Closing::LoggedOut);
+            return self.close(CloseReason::LoggedOut);
         };
         let which = door::Expunge::These(marked);
         let expunge = door::Request::Expunge { mailbox: mailbox.into(), which };
-        let ticket = self.out.ask(Question::Account(expunge));
+        let ticket = self.out.request(BackendRequest::Account(expunge));
         self.state = State::Updating(ticket);
     }
 
-    fn updated(&mut self, outcome: Result<door::Done, door::Refused>) {
+    fn updated(&mut self, outcome: Result<door::AccountResponse, door::Refused>) {
         let refused = match outcome {
             Ok(_) => {
                 self.ok("Bye, messages deleted");
-                return self.close(Closing::LoggedOut);
+                return self.close(CloseReason::LoggedOut);
             }
             Err(refused) => refused,
         };
         match refused::pop3(&refused) {
             Some(words) => {
                 self.err(words.code, words.text);
-                self.close(Closing::Failed(format!("messages not deleted: {refused}")));
+                self.close(CloseReason::Failed(format!("messages not deleted: {refused}")));
             }
-            None => self.close(Closing::UnknownFate),
+            None => self.close(CloseReason::UnknownFate),
         }
     }
 
-    fn answered(&mut self, ticket: Ticket, answer: Answer) {
+    fn answered(&mut self, ticket: Ticket, answer: BackendReply) {
         let waiting = match &self.state {
             State::LoggingIn(asked)
             | State::HandingOver(asked)
             | State::Locking(asked, _)
             | State::Observing(asked)
             | State::Updating(asked) => Some(*asked),
-            State::Sending(sending) => sending.asked(),
+            State::Sending(sending) => sending.pending_ticket(),
             State::Commands | State::Challenged(_) | State::StartingTls | State::Listing(_) => None,
         };
         if waiting != Some(ticket) {
@@ -360,21 +360,23 @@ impl Pop3 {
         }
         self.heard = self.now;
         match (std::mem::replace(&mut self.state, State::Commands), answer) {
-            (State::LoggingIn(_), Answer::Sasl(challenge)) => self.challenge(&challenge, None),
-            (State::LoggingIn(_), Answer::LoggedIn(logged_in)) => self.proven(Proven::Here(logged_in)),
-            (State::LoggingIn(_), Answer::Elsewhere(elsewhere)) => {
-                self.proven(Proven::Elsewhere(elsewhere));
+            (State::LoggingIn(_), BackendReply::Sasl(challenge)) => self.challenge(&challenge, None),
+            (State::LoggingIn(_), BackendReply::LoggedIn(logged_in)) => {
+                self.authenticated(AuthSuccess::Here(logged_in))
             }
-            (State::HandingOver(_), Answer::LoggedIn(logged_in)) => self.logged_in(logged_in),
-            (State::LoggingIn(_) | State::HandingOver(_), Answer::LoginFailed(failed)) => {
+            (State::LoggingIn(_), BackendReply::Elsewhere(elsewhere)) => {
+                self.authenticated(AuthSuccess::Elsewhere(elsewhere));
+            }
+            (State::HandingOver(_), BackendReply::LoggedIn(logged_in)) => self.logged_in(logged_in),
+            (State::LoggingIn(_) | State::HandingOver(_), BackendReply::LoginFailed(failed)) => {
                 self.login_failed(&failed);
             }
-            (State::Locking(_, logged_in), Answer::Locked(Ok(()))) => self.observe(*logged_in),
-            (State::Locking(..), Answer::Locked(Err(refused))) => self.lock_refused(refused),
-            (State::Observing(_), Answer::Account(outcome)) => self.opened(outcome),
-            (State::Sending(sending), Answer::Octets(octets)) => self.octets(sending, octets),
-            (State::Updating(_), Answer::Account(outcome)) => self.updated(outcome),
-            (_, _) => self.close(Closing::Failed("unexpected backend reply".to_owned())),
+            (State::Locking(_, logged_in), BackendReply::Locked(Ok(()))) => self.scan_inbox(*logged_in),
+            (State::Locking(..), BackendReply::Locked(Err(refused))) => self.lock_refused(refused),
+            (State::Observing(_), BackendReply::Account(outcome)) => self.opened(outcome),
+            (State::Sending(sending), BackendReply::Octets(octets)) => self.on_octets(sending, octets),
+            (State::Updating(_), BackendReply::Account(outcome)) => self.updated(outcome),
+            (_, _) => self.close(CloseReason::Failed("unexpected backend reply".to_owned())),
         }
     }
 }
@@ -420,7 +422,7 @@ impl Session for Pop3 {
                 // "the server should close the TCP connection without removing any messages or sending any response
                 // to the client" (RFC 1939 §3).
                 if self.deadline().is_some_and(|deadline| deadline <= now) {
-                    self.close(Closing::TimedOut("inactivity"));
+                    self.close(CloseReason::TimedOut("inactivity"));
                 }
             }
             Input::Stopping => self.stopping = true,
@@ -428,7 +430,7 @@ impl Session for Pop3 {
             Input::Staying => (self.leaving, self.latest) = (false, None),
             Input::Frozen => self.freeze(),
             Input::Thawed => self.frozen = false,
-            Input::Kicked(why) => self.goodbye("This session was ended", Closing::Kicked(why)),
+            Input::Kicked(why) => self.goodbye("This session was ended", CloseReason::Kicked(why)),
         }
         self.advance();
     }
@@ -462,15 +464,15 @@ impl Session for Pop3 {
         !self.closed && !self.hung_up && !not_ours && self.lines.buffered() <= COMMAND_BYTES_MAX
     }
 
-    fn export(&self, now: Instant) -> Option<Blob> {
-        self.packed(now)
+    fn export(&self, now: Instant) -> Option<SessionExport> {
+        self.encode_export(now)
     }
 
-    fn take_finished(&mut self) -> Option<Finished> {
+    fn take_finished(&mut self) -> Option<FinishedCommand> {
         self.tally.take()
     }
 
-    fn doing(&self) -> Doing {
+    fn activity(&self) -> SessionActivity {
         let command = match &self.state {
             State::Commands => "waiting",
             State::LoggingIn(_)
@@ -483,6 +485,6 @@ impl Session for Pop3 {
             State::Sending(sending) => sending.command(),
             State::Updating(_) => "QUIT",
         };
-        Doing { user: self.user.clone(), command, mailbox: None }
+        SessionActivity { user: self.user.clone(), command, mailbox: None }
     }
 }

@@ -6,17 +6,17 @@
 use codec::pop3::{Code, DotStuffer, Top};
 
 use super::{Pop3, State};
-use crate::{Closing, Question, Read, ReadFailed, Ticket};
+use crate::{BackendRequest, CloseReason, Read, ReadFailed, Ticket};
 
 /// Bytes per read for RETR.
 const CHUNK: u32 = 64 * 1024;
 /// Bytes per read for TOP. Most headers fit.
 const TOP_CHUNK: u32 = 16 * 1024;
 /// Maximum size of a dot-stuffed chunk. In the worst case, every three-byte line gains one dot.
-const CHUNK_ROOM: usize = CHUNK as usize * 4 / 3 + 1024;
+const CHUNK_RESERVE: usize = CHUNK as usize * 4 / 3 + 1024;
 /// Approximate bytes of a listing to write per step. The last line may exceed this.
 const LISTING_STEP: usize = 16 * 1024;
-const LISTING_ROOM: usize = LISTING_STEP + 512;
+const LISTING_RESERVE: usize = LISTING_STEP + 512;
 
 /// LIST or UIDL of all messages.
 pub(super) struct Listing {
@@ -31,7 +31,7 @@ impl Listing {
 }
 
 /// RETR or TOP of one message.
-pub(super) struct Sending {
+pub(super) struct Retrieval {
     number: u32,
     offset: u64,
     /// The message size that LIST reports.
@@ -43,8 +43,8 @@ pub(super) struct Sending {
     begun: bool,
 }
 
-impl Sending {
-    pub(super) fn asked(&self) -> Option<Ticket> {
+impl Retrieval {
+    pub(super) fn pending_ticket(&self) -> Option<Ticket> {
         self.asked.map(|(ticket, _)| ticket)
     }
 
@@ -54,7 +54,7 @@ impl Sending {
 
     /// The length of the next read. One extra byte reveals a longer message than expected without another
     /// read.
-    fn wanted(&self) -> u32 {
+    fn read_len(&self) -> u32 {
         let chunk = if self.top.is_some() { TOP_CHUNK } else { CHUNK };
         match self.size.checked_sub(self.offset) {
             Some(left) => u32::try_from(left.saturating_add(1)).map_or(chunk, |left| left.min(chunk)),
@@ -66,7 +66,7 @@ impl Sending {
 impl Pop3 {
     pub(super) fn list(&mut self, number: Option<u32>) {
         let Some(number) = number else {
-            let (count, octets) = self.maildrop.left();
+            let (count, octets) = self.maildrop.remaining();
             self.ok(format!("{count} messages ({octets} octets)"));
             self.state = State::Listing(Listing { next: 1, unique_ids: false });
             return;
@@ -105,8 +105,8 @@ impl Pop3 {
     }
 
     /// Writes the next lines of a listing, if there is output capacity.
-    pub(super) fn list_on(&mut self) -> bool {
-        if !self.out.has_room(LISTING_ROOM) {
+    pub(super) fn list_step(&mut self) -> bool {
+        if !self.out.has_capacity(LISTING_RESERVE) {
             return false;
         }
         let State::Listing(mut listing) = std::mem::replace(&mut self.state, State::Commands) else {
@@ -133,7 +133,7 @@ impl Pop3 {
             Ok(message) => message.wire_size,
             Err(missing) => return self.err(None, missing),
         };
-        self.state = State::Sending(Box::new(Sending {
+        self.state = State::Sending(Box::new(Retrieval {
             number,
             offset: 0,
             size,
@@ -145,24 +145,29 @@ impl Pop3 {
     }
 
     /// Requests the next chunk, if there is output capacity.
-    pub(super) fn send_on(&mut self) -> bool {
+    pub(super) fn retrieve_step(&mut self) -> bool {
         let State::Sending(sending) = &self.state else { return false };
-        if sending.asked.is_some() || !self.out.has_room(CHUNK_ROOM) {
+        if sending.asked.is_some() || !self.out.has_capacity(CHUNK_RESERVE) {
             return false;
         }
-        let (number, offset, length) = (sending.number, sending.offset, sending.wanted());
+        let (number, offset, length) = (sending.number, sending.offset, sending.read_len());
         let (Some(mailbox), Ok(message)) = (self.maildrop.mailbox(), self.maildrop.message(number)) else {
-            self.close(Closing::Failed(format!("message {number} is not in its maildrop")));
+            self.close(CloseReason::Failed(format!("message {number} is not in its maildrop")));
             return false;
         };
-        let ticket = self.out.ask(Question::Read(Read::Octets { mailbox, message, offset, length }));
+        let ticket =
+            self.out.request(BackendRequest::Read(Read::Octets { mailbox, message, offset, length }));
         if let State::Sending(sending) = &mut self.state {
             sending.asked = Some((ticket, length));
         }
         false
     }
 
-    pub(super) fn octets(&mut self, mut sending: Box<Sending>, octets: Result<bytes::Bytes, ReadFailed>) {
+    pub(super) fn on_octets(
+        &mut self,
+        mut sending: Box<Retrieval>,
+        octets: Result<bytes::Bytes, ReadFailed>,
+    ) {
         let octets = match octets {
             Ok(octets) => octets,
             Err(failed) => return self.unreadable(&sending, &failed),
@@ -195,18 +200,23 @@ impl Pop3 {
 
     /// Handles a read failure. If part of the message was sent, closes the connection. Otherwise the client
     /// could keep the truncated copy and delete the original.
-    fn unreadable(&mut self, sending: &Sending, failed: &ReadFailed) {
+    fn unreadable(&mut self, sending: &Retrieval, failed: &ReadFailed) {
         let number = sending.number;
         match failed {
             ReadFailed::Gone if sending.begun => {
-                self.close(Closing::Failed(format!("message {number} was removed while being sent")));
+                self.close(CloseReason::Failed(format!("message {number} was removed while being sent")));
             }
             ReadFailed::Failed(why) | ReadFailed::Unavailable(why) if sending.begun => {
-                self.close(Closing::Failed(format!("cannot read the rest of message {number}: {why}")));
+                self.close(CloseReason::Failed(format!("cannot read the rest of message {number}: {why}")));
             }
             ReadFailed::Gone => self.err(None, "Message was removed meanwhile"),
             ReadFailed::Failed(why) => {
-                tracing::warn!(user = self.user, number, why, "cannot read a message for POP3; returning a temporary error");
+                tracing::warn!(
+                    user = self.user,
+                    number,
+                    why,
+                    "cannot read a message for POP3; returning a temporary error"
+                );
                 self.err(Some(Code::SysTemp), "Message cannot be read now");
             }
             ReadFailed::Unavailable(_) => self.err(Some(Code::SysTemp), "Message cannot be read now"),

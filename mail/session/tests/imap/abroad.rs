@@ -20,8 +20,8 @@ const SELECTED: &str = "
         S: ...
 ";
 
-fn beside_bob(rights: &str) -> World {
-    let mut world = World::beside_bob();
+fn shared_by_bob(rights: &str) -> World {
+    let mut world = World::with_bob();
     world.bob().create("Plans");
     world.bob().deliver("Plans", b"Subject: one\r\n\r\none\r\n");
     world.bob().share("Plans", "ada@example.org", rights);
@@ -30,7 +30,7 @@ fn beside_bob(rights: &str) -> World {
 
 #[test]
 fn a_mailbox_of_another_user_is_selected_like_ones_own() {
-    let mut world = beside_bob("lrswte");
+    let mut world = shared_by_bob("lrswte");
     world.deliver("INBOX", b"Subject: mine\r\n\r\nmine\r\n");
     check_in(
         &mut world,
@@ -71,7 +71,7 @@ fn a_mailbox_of_another_user_is_selected_like_ones_own() {
 
 #[test]
 fn a_client_idles_in_another_users_mailbox() {
-    let mut world = beside_bob("lr");
+    let mut world = shared_by_bob("lr");
     // Disable moves, which disconnect a client that idles in a shared mailbox.
     world.moves = false;
     check_in(
@@ -90,8 +90,8 @@ fn a_client_idles_in_another_users_mailbox() {
 }
 
 #[test]
-fn mailboxes_that_were_announced_are_listed_and_what_is_out_of_reach_is_not_forgotten() {
-    let mut world = beside_bob("lr");
+fn subscribed_shared_mailboxes_are_listed_even_if_unreachable() {
+    let mut world = shared_by_bob("lr");
     check_in(
         &mut world,
         "
@@ -133,7 +133,7 @@ fn mailboxes_that_were_announced_are_listed_and_what_is_out_of_reach_is_not_forg
 
 #[test]
 fn messages_are_copied_and_moved_into_another_users_mailbox() {
-    let mut world = beside_bob("lri");
+    let mut world = shared_by_bob("lri");
     for text in ["one", "two", "three"] {
         world.deliver("INBOX", format!("Subject: {text}\r\n\r\n{text}\r\n").as_bytes());
     }
@@ -164,8 +164,8 @@ fn messages_are_copied_and_moved_into_another_users_mailbox() {
 }
 
 #[test]
-fn a_session_ends_with_the_one_that_has_its_mailbox() {
-    let mut world = beside_bob("lr");
+fn the_client_is_disconnected_if_its_selected_shared_mailbox_becomes_unreachable() {
+    let mut world = shared_by_bob("lr");
     check_in(&mut world, &format!("C: b EXAMINE shared/bob@example.org/Plans\n{SELECTED}\nS: b OK ..."));
     world.others.unreachable.insert("bob@example.org".into());
     check_in(
@@ -175,8 +175,8 @@ fn a_session_ends_with_the_one_that_has_its_mailbox() {
 }
 
 #[test]
-fn whoever_has_a_mailbox_of_that_name_keeps_it() {
-    let mut world = beside_bob("lr");
+fn a_personal_mailbox_named_like_the_shared_prefix_takes_precedence() {
+    let mut world = shared_by_bob("lr");
     world.create("shared");
     world.create("shared/bob@example.org");
     check_in(
@@ -190,8 +190,8 @@ fn whoever_has_a_mailbox_of_that_name_keeps_it() {
 }
 
 #[test]
-fn a_client_that_idles_elsewhere_holds_nobody_up_when_its_account_moves() {
-    let mut world = beside_bob("lr");
+fn idle_in_a_shared_mailbox_is_disconnected_when_the_account_moves() {
+    let mut world = shared_by_bob("lr");
     // Disable automatic moves, which would disconnect the client too early.
     world.moves = false;
     check_in(
@@ -205,8 +205,8 @@ fn a_client_that_idles_elsewhere_holds_nobody_up_when_its_account_moves() {
 }
 
 #[test]
-fn messages_that_were_copied_and_could_not_be_removed_are_said_to_be_copied() {
-    let mut world = beside_bob("lri");
+fn a_move_that_cannot_expunge_reports_that_it_copied() {
+    let mut world = shared_by_bob("lri");
     world.deliver("INBOX", b"Subject: one\r\n\r\none\r\n");
     check_in(&mut world, &format!("C: a SELECT INBOX\n{SELECTED}\nS: a OK ..."));
     world.refuse = Some(Refused::NoMajority);
@@ -221,8 +221,8 @@ fn messages_that_were_copied_and_could_not_be_removed_are_said_to_be_copied() {
 }
 
 #[test]
-fn more_messages_are_copied_than_one_append_of_a_client_may_bring() {
-    let mut world = beside_bob("lri");
+fn a_copy_to_another_account_is_exempt_from_the_append_limit() {
+    let mut world = shared_by_bob("lri");
     for _ in 0..1100 {
         world.deliver("INBOX", b"Subject: one\r\n\r\none\r\n");
     }
@@ -233,8 +233,8 @@ fn more_messages_are_copied_than_one_append_of_a_client_may_bring() {
 }
 
 #[test]
-fn an_account_that_does_not_answer_holds_up_no_list_for_long() {
-    let mut world = beside_bob("lr");
+fn list_stops_waiting_for_an_unresponsive_account() {
+    let mut world = shared_by_bob("lr");
     world.others.silent = true;
     check_in(
         &mut world,
@@ -248,8 +248,8 @@ fn an_account_that_does_not_answer_holds_up_no_list_for_long() {
 }
 
 #[test]
-fn a_mailbox_that_is_selected_elsewhere_can_be_deleted_there() {
-    let mut world = beside_bob("lrx");
+fn a_selected_shared_mailbox_can_be_deleted() {
+    let mut world = shared_by_bob("lrx");
     check_in(
         &mut world,
         &format!(
@@ -271,8 +271,8 @@ fn a_mailbox_that_is_selected_elsewhere_can_be_deleted_there() {
 }
 
 #[test]
-fn one_append_brings_another_user_no_more_than_it_may_bring_oneself() {
-    let mut world = beside_bob("lri");
+fn append_limits_apply_to_shared_mailboxes() {
+    let mut world = shared_by_bob("lri");
     world.login();
     append_many(&mut world, "shared/bob@example.org/Plans", 1001, 1);
     check_in(

@@ -7,7 +7,7 @@ use crate::script::{check, check_in};
 use crate::world::World;
 
 #[test]
-fn what_one_client_grants_the_other_sees_at_once() {
+fn acl_changes_are_immediately_visible_to_other_sessions() {
     check(
         "
         C: a GETACL INBOX
@@ -36,7 +36,7 @@ fn what_one_client_grants_the_other_sees_at_once() {
 }
 
 #[test]
-fn nobody_takes_rights_from_the_owner() {
+fn the_owners_rights_cannot_be_changed() {
     check(
         "
         C: a MYRIGHTS INBOX
@@ -81,7 +81,7 @@ fn rights_that_cannot_be_granted_are_refused_with_the_reason() {
 }
 
 #[test]
-fn a_list_of_mailboxes_tells_rights_in_those_that_are_some() {
+fn list_returns_myrights_only_for_existing_mailboxes() {
     let mut world = World::new();
     world.create("Work/Plans");
     check_in(
@@ -97,7 +97,7 @@ fn a_list_of_mailboxes_tells_rights_in_those_that_are_some() {
 }
 
 #[test]
-fn rights_are_read_while_nothing_can_be_changed() {
+fn acls_are_readable_without_quorum() {
     let mut world = World::new();
     check_in(&mut world, "C: a SETACL INBOX anyone l\nS: a OK ...");
     world.refuse = Some(Refused::NoMajority);

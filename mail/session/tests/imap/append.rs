@@ -5,7 +5,7 @@ use crate::select::{select, selected};
 use crate::world::World;
 
 #[test]
-fn a_message_is_streamed_stored_and_named() {
+fn append_stores_the_message_and_returns_its_uid() {
     let mut world = selected("");
     check_in(
         &mut world,
@@ -28,7 +28,7 @@ fn a_message_is_streamed_stored_and_named() {
 }
 
 #[test]
-fn what_would_be_refused_is_refused_before_it_is_sent() {
+fn an_invalid_append_is_refused_before_the_literal() {
     check(
         "
         C: a APPEND nowhere {10}
@@ -47,7 +47,7 @@ fn what_would_be_refused_is_refused_before_it_is_sent() {
 }
 
 #[test]
-fn how_large_a_message_may_be_is_told_before() {
+fn appendlimit_is_reported_and_enforced() {
     check(
         "
         C: a STATUS INBOX (APPENDLIMIT MESSAGES)
@@ -64,7 +64,7 @@ fn how_large_a_message_may_be_is_told_before() {
 }
 
 #[test]
-fn a_stranger_cannot_append() {
+fn append_requires_login() {
     let mut world = World::new();
     world.connect(crate::world::connection());
     world.clients[0].received.clear();
@@ -72,7 +72,7 @@ fn a_stranger_cannot_append() {
 }
 
 #[test]
-fn trouble_with_the_spool_is_told_at_once_and_the_rest_is_thrown_away() {
+fn a_spool_failure_is_reported_immediately_and_the_rest_is_discarded() {
     let mut world = World::new();
     world.spool_full = true;
     world.login();
@@ -117,7 +117,7 @@ fn text_after_the_message_makes_the_append_bad() {
 }
 
 #[test]
-fn several_messages_come_in_one_append() {
+fn multiappend_stores_every_message() {
     let mut world = selected("");
     check_in(
         &mut world,
@@ -147,7 +147,7 @@ fn several_messages_come_in_one_append() {
 }
 
 #[test]
-fn whatever_is_wrong_with_the_last_message_none_is_stored() {
+fn multiappend_stores_nothing_if_the_last_message_fails() {
     for (last, answer) in [
         // RFC 3502: "This can be used to cancel the append."
         ("{0}", "S: a NO [CANNOT] ..."),
@@ -196,7 +196,7 @@ pub(crate) fn append_many(world: &mut World, mailbox: &str, messages: usize, siz
 }
 
 #[test]
-fn one_append_brings_no_more_than_its_owner_can_take_in_a_turn() {
+fn multiappend_is_limited_in_count_and_total_size() {
     let mut world = World::new();
     world.login();
     append_many(&mut world, "INBOX", 1000, 1);
@@ -210,7 +210,7 @@ fn one_append_brings_no_more_than_its_owner_can_take_in_a_turn() {
 }
 
 #[test]
-fn messages_that_wait_for_the_last_one_leave_memory() {
+fn multiappend_spills_buffered_messages_to_the_volume() {
     let mut world = World::new();
     world.login();
     append_many(&mut world, "INBOX", 100, 100_000);
@@ -219,7 +219,7 @@ fn messages_that_wait_for_the_last_one_leave_memory() {
 }
 
 #[test]
-fn a_message_takes_the_place_of_another_in_one_step() {
+fn replace_appends_and_expunges_in_one_step() {
     let mut world = selected("deliver INBOX one\ndeliver INBOX two\ndeliver INBOX three\ncreate Sent");
     check_in(
         &mut world,
@@ -248,7 +248,7 @@ fn a_message_takes_the_place_of_another_in_one_step() {
 }
 
 #[test]
-fn what_cannot_be_replaced_stays_and_nothing_is_added() {
+fn a_failed_replace_changes_nothing() {
     check("C: a REPLACE 1 INBOX {5}\nS: a BAD [CLIENTBUG] Select a mailbox first");
     let mut world = selected("deliver INBOX one\ndeliver INBOX two");
     check_in(

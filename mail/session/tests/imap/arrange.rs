@@ -5,7 +5,7 @@ use crate::select::selected;
 use crate::world::World;
 
 /// A selected mailbox whose UID order differs from its date order. Messages 3 and 4 reply to message 1.
-fn talk() -> World {
+fn threaded_mailbox() -> World {
     let mut world = selected("");
     for (from, subject, more) in [
         ("zoe", "Plan", "Message-ID: <a@x>\r\nDate: Fri, 2 Jan 2026 10:00:00 +0000\r\n"),
@@ -23,9 +23,9 @@ fn talk() -> World {
 }
 
 #[test]
-fn what_was_found_is_told_in_the_order_that_was_asked_for() {
+fn sort_returns_matches_in_the_requested_order() {
     check_in(
-        &mut talk(),
+        &mut threaded_mailbox(),
         "
         C: a SORT (DATE) UTF-8 ALL
         S: * SORT 2 1 3 4
@@ -49,9 +49,9 @@ fn what_was_found_is_told_in_the_order_that_was_asked_for() {
 }
 
 #[test]
-fn conversations_are_told_with_their_branches() {
+fn thread_returns_threads_with_their_branches() {
     check_in(
-        &mut talk(),
+        &mut threaded_mailbox(),
         "
         C: a THREAD REFERENCES UTF-8 ALL
         S: * THREAD (2)(1 (3)(4))
@@ -67,8 +67,8 @@ fn conversations_are_told_with_their_branches() {
 }
 
 #[test]
-fn a_message_that_is_gone_meanwhile_has_no_place() {
-    let mut world = talk();
+fn thread_omits_a_message_whose_file_is_gone() {
+    let mut world = threaded_mailbox();
     check_in(
         &mut world,
         "

@@ -10,7 +10,7 @@ const PIPELINE: &[u8] =
 d IDLE\r\nDONE\r\ne STORE 1 +FLAGS.SILENT (\\Deleted)\r\nf SEARCH TEXT {3+}\r\none\r\ng NOPE\r\nh EXPUNGE\r\n\
 i STATUS INBOX (MESSAGES)\r\nj LOGOUT\r\n";
 
-fn converse(pieces: &[&[u8]]) -> String {
+fn output_for(pieces: &[&[u8]]) -> String {
     let mut world = World::new();
     world.deliver("INBOX", b"Subject: one\r\n\r\none\r\n");
     world.deliver("INBOX", b"Subject: two\r\n\r\ntwo\r\n");
@@ -25,7 +25,7 @@ fn converse(pieces: &[&[u8]]) -> String {
 
 #[test]
 fn a_pipeline_is_answered_in_order() {
-    let all = converse(&[PIPELINE]);
+    let all = output_for(&[PIPELINE]);
     let tags: Vec<&str> = all
         .lines()
         .filter(|line| line.as_bytes().get(1) == Some(&b' ') && !line.starts_with(['*', '+']))
@@ -36,26 +36,26 @@ fn a_pipeline_is_answered_in_order() {
 }
 
 #[test]
-fn byte_by_byte_is_the_same_conversation() {
+fn byte_by_byte_input_gives_the_same_output() {
     let bytes: Vec<&[u8]> = PIPELINE.chunks(1).collect();
-    assert_eq!(converse(&bytes), converse(&[PIPELINE]));
+    assert_eq!(output_for(&bytes), output_for(&[PIPELINE]));
 }
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(40))]
     #[test]
-    fn any_split_is_the_same_conversation(cuts in proptest::collection::btree_set(1..PIPELINE.len(), 0..12)) {
+    fn any_input_split_gives_the_same_output(cuts in proptest::collection::btree_set(1..PIPELINE.len(), 0..12)) {
         let mut pieces = Vec::new();
         let mut start = 0;
         for cut in cuts.into_iter().chain([PIPELINE.len()]) {
             pieces.push(&PIPELINE[start..cut]);
             start = cut;
         }
-        prop_assert_eq!(converse(&pieces), converse(&[PIPELINE]));
+        prop_assert_eq!(output_for(&pieces), output_for(&[PIPELINE]));
     }
 
     #[test]
-    fn no_bytes_make_it_panic(noise in proptest::collection::vec(any::<u8>(), 0..600)) {
+    fn arbitrary_input_does_not_panic(noise in proptest::collection::vec(any::<u8>(), 0..600)) {
         let mut world = World::new();
         world.deliver("INBOX", b"a: b\r\n\r\nx\r\n");
         world.login();

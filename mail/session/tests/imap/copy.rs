@@ -9,7 +9,7 @@ fn three() -> World {
 }
 
 #[test]
-fn copy_names_the_copies() {
+fn copy_returns_copyuid() {
     check_in(
         &mut three(),
         "
@@ -31,7 +31,7 @@ fn copy_names_the_copies() {
 
 /// RFC 6851 §4.3.
 #[test]
-fn move_names_the_copies_before_it_tells_of_the_expunges() {
+fn move_sends_copyuid_before_the_expunges() {
     check_in(
         &mut three(),
         "
@@ -57,7 +57,7 @@ fn move_names_the_copies_before_it_tells_of_the_expunges() {
 }
 
 #[test]
-fn expunge_takes_what_is_deleted_and_uid_expunge_only_what_is_named() {
+fn expunge_removes_all_deleted_messages_and_uid_expunge_only_those_named() {
     check_in(
         &mut three(),
         "

@@ -9,7 +9,7 @@ fn two() -> World {
 }
 
 #[test]
-fn what_the_snapshot_knows_needs_no_reading() {
+fn items_in_the_snapshot_need_no_reads() {
     let mut world = two();
     world.questions.clear();
     check_in(
@@ -35,7 +35,7 @@ fn what_the_snapshot_knows_needs_no_reading() {
 }
 
 #[test]
-fn marks_alone_are_told_as_they_are_beside_other_items() {
+fn the_flags_fast_path_matches_the_general_path() {
     for (more, told) in [("", ""), (" THREADID", " THREADID NIL")] {
         let mut world = selected("deliver INBOX one\ndeliver INBOX two\ndeliver INBOX three");
         let script = format!(
@@ -82,7 +82,7 @@ fn envelope_and_structure_come_from_the_description() {
 }
 
 #[test]
-fn a_header_that_is_not_cached_is_read_and_picked_all_the_same() {
+fn an_uncached_header_is_read_and_filtered() {
     let mut world = two();
     world.headers_uncached = true;
     check_in(
@@ -163,7 +163,7 @@ fn seen_is_set_once_for_many_messages() {
 }
 
 #[test]
-fn a_full_volume_does_not_keep_anybody_from_reading() {
+fn messages_can_be_fetched_on_a_full_volume() {
     check_in(
         &mut two(),
         "
@@ -178,7 +178,7 @@ fn a_full_volume_does_not_keep_anybody_from_reading() {
 }
 
 #[test]
-fn short_messages_are_read_together_and_one_that_cannot_be_is_told_of() {
+fn short_messages_are_prefetched_and_an_unreadable_one_is_reported() {
     let mut world = selected("deliver INBOX one\ndeliver INBOX two\ndeliver INBOX three");
     check_in(&mut world, "gone 3");
     world.questions.clear();
@@ -211,7 +211,7 @@ fn a_message_that_is_gone_is_left_out_and_the_answer_is_no() {
 }
 
 #[test]
-fn octets_that_end_short_end_the_connection_too() {
+fn a_truncated_message_closes_the_connection() {
     let mut world = two();
     check_in(&mut world, "short 1");
     world.send(0, b"a FETCH 1 BODY.PEEK[]\r\n");

@@ -1,7 +1,7 @@
 //! When the site loses quorum, the client gets an alert before any response that may be stale.
 
 use session::imap::{FROZEN, THAWED};
-use session::{Closing, Input};
+use session::{CloseReason, Input};
 
 use crate::script::{check_in, mail};
 use crate::select::select;
@@ -14,17 +14,17 @@ fn world() -> World {
     world
 }
 
-fn heard(world: &mut World) -> String {
+fn take_output(world: &mut World) -> String {
     String::from_utf8(std::mem::take(&mut world.clients[0].received)).unwrap()
 }
 
 #[test]
-fn a_client_is_told_at_once_when_it_begins_and_when_it_ends() {
+fn loss_and_return_of_quorum_are_reported_immediately() {
     let mut world = world();
     select(&mut world, "SELECT INBOX");
     world.clients[0].received.clear();
     world.input(0, Input::Frozen);
-    assert_eq!(heard(&mut world), format!("* OK [ALERT] {FROZEN}\r\n"));
+    assert_eq!(take_output(&mut world), format!("* OK [ALERT] {FROZEN}\r\n"));
     check_in(
         &mut world,
         "
@@ -34,35 +34,35 @@ fn a_client_is_told_at_once_when_it_begins_and_when_it_ends() {
         ",
     );
     world.input(0, Input::Thawed);
-    assert_eq!(heard(&mut world), format!("* OK {THAWED}\r\n"));
+    assert_eq!(take_output(&mut world), format!("* OK {THAWED}\r\n"));
 }
 
 #[test]
-fn an_idle_client_is_told_and_idles_on() {
+fn an_idling_client_gets_the_alert_and_keeps_idling() {
     let mut world = world();
     select(&mut world, "SELECT INBOX");
     world.send(0, b"a IDLE\r\n");
     world.clients[0].received.clear();
     world.input(0, Input::Frozen);
     world.send(0, b"DONE\r\n");
-    let heard = heard(&mut world);
+    let heard = take_output(&mut world);
     assert!(heard.starts_with(&format!("* OK [ALERT] {FROZEN}\r\na OK ")), "{heard}");
 }
 
 #[test]
-fn an_answer_that_waited_to_be_sent_comes_behind_the_mark() {
+fn the_alert_precedes_queued_responses() {
     let mut world = world();
     world.clients[0].received.clear();
     let now = world.now;
     let session = &mut world.clients[0].session;
     session::Session::handle(session, now, Input::Received(b"a NOOP\r\n"));
     world.input(0, Input::Frozen);
-    let heard = heard(&mut world);
+    let heard = take_output(&mut world);
     assert!(heard.starts_with(&format!("* OK [ALERT] {FROZEN}\r\na OK ")), "{heard}");
 }
 
 #[test]
-fn a_response_that_has_begun_is_not_marked_but_cut_off() {
+fn quorum_loss_mid_response_disconnects_the_client() {
     let mut world = World::new();
     let mut long = mail("long");
     long.resize(2_000_000, b'x');
@@ -76,5 +76,5 @@ fn a_response_that_has_begun_is_not_marked_but_cut_off() {
     assert!(before > 0 && before < 2_000_000);
     world.input(0, Input::Frozen);
     assert_eq!(world.clients[0].received.len(), before, "nothing more comes");
-    assert!(matches!(world.clients[0].closed, Some(Closing::Kicked(_))), "{:?}", world.clients[0].closed);
+    assert!(matches!(world.clients[0].closed, Some(CloseReason::Kicked(_))), "{:?}", world.clients[0].closed);
 }

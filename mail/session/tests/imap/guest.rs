@@ -15,7 +15,7 @@ fn shared(rights: &str) -> World {
     bob.deliver("Plans", b"Subject: one\r\n\r\none\r\n");
     bob.share("Plans", "alice", rights);
     bob.quota.set(Quota { bytes: Some(1 << 20), ..Quota::default() });
-    assert_eq!(bob.visited("alice"), 0);
+    assert_eq!(bob.open_guest("alice"), 0);
     bob
 }
 
@@ -66,7 +66,7 @@ fn a_mailbox_can_be_read_without_being_listed_and_listed_without_being_read() {
 }
 
 #[test]
-fn whoever_may_only_read_changes_nothing() {
+fn a_read_only_guest_can_change_nothing() {
     let mut bob = shared("lr");
     check_in(
         &mut bob,
@@ -102,7 +102,7 @@ fn whoever_may_only_read_changes_nothing() {
 }
 
 #[test]
-fn of_the_flags_those_are_changed_that_may_be() {
+fn store_changes_only_permitted_flags() {
     let mut bob = shared("lrs");
     bob.edit_flags("Plans", 1, FlagEdit::Add, &["\\Flagged"]);
     check_in(
@@ -136,7 +136,7 @@ fn of_the_flags_those_are_changed_that_may_be() {
 }
 
 #[test]
-fn what_is_taken_back_is_gone_for_its_guest() {
+fn revoking_the_read_right_disconnects_the_guest() {
     let mut bob = shared("lrs");
     bob.send(0, b"a EXAMINE shared/bob@example.org/Plans\r\n");
     bob.clients[0].received.clear();
@@ -150,7 +150,7 @@ fn what_is_taken_back_is_gone_for_its_guest() {
 }
 
 #[test]
-fn messages_come_with_the_flags_that_their_sender_may_set() {
+fn append_keeps_only_permitted_flags() {
     let mut bob = shared("lris");
     bob.send(0, b"a APPEND shared/bob@example.org/Plans (\\Seen \\Deleted) {3}\r\nabc\r\n");
     bob.send(0, b"b APPEND shared/bob@example.org/Secret {3+}\r\nabc\r\n");
@@ -178,10 +178,10 @@ fn messages_come_with_the_flags_that_their_sender_may_set() {
 }
 
 #[test]
-fn whoever_shares_a_mailbox_makes_its_guest_see_it_and_nothing_else() {
+fn a_guest_can_subscribe_the_account_only_to_the_guests_mailboxes() {
     // Alice opens a session in Bob's account to announce a mailbox that she shares with him.
     let mut bob = World::new();
-    bob.visited("alice");
+    bob.open_guest("alice");
     check_in(
         &mut bob,
         "
@@ -200,7 +200,7 @@ fn whoever_shares_a_mailbox_makes_its_guest_see_it_and_nothing_else() {
 }
 
 #[test]
-fn whoever_is_let_into_a_mailbox_is_told_and_whoever_is_not_any_more_too() {
+fn acl_changes_are_announced_to_the_affected_user() {
     let mut world = World::new();
     world.create("Plans");
     for command in
@@ -215,7 +215,7 @@ fn whoever_is_let_into_a_mailbox_is_told_and_whoever_is_not_any_more_too() {
 }
 
 #[test]
-fn what_is_hidden_from_a_guest_decides_what_he_makes_below_it() {
+fn create_uses_the_rights_of_the_nearest_parent_even_if_hidden() {
     let mut bob = shared("lrk");
     bob.share("Plans/2027", "-alice", "lrk");
     check_in(
@@ -232,7 +232,7 @@ fn what_is_hidden_from_a_guest_decides_what_he_makes_below_it() {
 }
 
 #[test]
-fn messages_can_be_put_where_none_can_be_read() {
+fn append_does_not_require_the_read_right() {
     let mut bob = shared("li");
     bob.send(0, b"a APPEND shared/bob@example.org/Plans {3}\r\nabc\r\n");
     check_in(

@@ -5,7 +5,7 @@ use session::{HandOver, Input, LoginFailed, PendingLogin, Session};
 use crate::script::check_in;
 use crate::world::{World, connection};
 
-fn stranger() -> World {
+fn unauthenticated() -> World {
     let mut world = World::new();
     world.connect(connection());
     world.clients[0].received.clear();
@@ -19,14 +19,14 @@ fn handed_over(world: &World) -> (&str, &str, &[u8]) {
     (user, tag.as_str(), unread)
 }
 
-fn fails(world: &mut World, failed: LoginFailed) {
+fn fail_handover(world: &mut World, failed: LoginFailed) {
     let (ticket, _) = world.handed_over.remove(0);
-    world.input(0, Input::Answered(ticket, session::Answer::LoginFailed(failed)));
+    world.input(0, Input::Answered(ticket, session::BackendReply::LoginFailed(failed)));
 }
 
 #[test]
-fn a_login_is_handed_over_unanswered_with_what_was_sent_behind_it() {
-    let mut world = stranger();
+fn a_login_is_handed_over_unanswered_with_its_pipelined_input() {
+    let mut world = unauthenticated();
     world.send(0, b"a LOGIN moved secret\r\nb SELECT INBOX\r\nc FE");
     assert_eq!(handed_over(&world), ("moved@example.org", "a", &b"b SELECT INBOX\r\nc FE"[..]));
     assert!(world.clients[0].received.is_empty(), "the owner answers");
@@ -36,17 +36,17 @@ fn a_login_is_handed_over_unanswered_with_what_was_sent_behind_it() {
 
 #[test]
 fn literals_and_an_initial_response_are_handed_over_alike() {
-    let mut world = stranger();
+    let mut world = unauthenticated();
     world.send(0, b"a LOGIN {5+}\r\nmoved {6+}\r\nsecret\r\nb NOOP\r\n");
     assert_eq!(handed_over(&world), ("moved@example.org", "a", &b"b NOOP\r\n"[..]));
-    let mut world = stranger();
+    let mut world = unauthenticated();
     world.send(0, b"x AUTHENTICATE PLAIN AG1vdmVkAHNlY3JldA==\r\nb NOOP\r\n");
     assert_eq!(handed_over(&world), ("moved@example.org", "x", &b"b NOOP\r\n"[..]));
 }
 
 #[test]
-fn the_last_word_of_sasl_is_said_before_the_hand_over() {
-    let mut world = stranger();
+fn the_final_sasl_message_is_sent_before_the_handover() {
+    let mut world = unauthenticated();
     check_in(
         &mut world,
         "
@@ -62,10 +62,10 @@ fn the_last_word_of_sasl_is_said_before_the_hand_over() {
 }
 
 #[test]
-fn a_session_that_no_node_takes_goes_on_where_it_was() {
-    let mut world = stranger();
+fn the_session_continues_after_a_failed_handover() {
+    let mut world = unauthenticated();
     world.send(0, b"a LOGIN moved secret\r\nb NOOP\r\n");
-    fails(&mut world, LoginFailed::Unavailable("nobody owns the account".into()));
+    fail_handover(&mut world, LoginFailed::Unavailable("nobody owns the account".into()));
     check_in(
         &mut world,
         "
@@ -75,20 +75,20 @@ fn a_session_that_no_node_takes_goes_on_where_it_was() {
         S: c OK [CAPABILITY ...] Logged in
         ",
     );
-    let mut world = stranger();
+    let mut world = unauthenticated();
     world.send(0, b"a LOGIN moved secret\r\n");
-    fails(&mut world, LoginFailed::TooManySessions);
+    fail_handover(&mut world, LoginFailed::TooManySessions);
     check_in(&mut world, "S: a NO [LIMIT] ...");
 }
 
 #[test]
-fn an_account_that_comes_here_meanwhile_is_opened_here() {
-    let mut world = stranger();
+fn an_account_that_moves_here_during_handover_is_opened_locally() {
+    let mut world = unauthenticated();
     world.send(0, b"a LOGIN moved secret\r\nb NOOP\r\n");
     let (ticket, _) = world.handed_over.remove(0);
     let snapshot = world.snapshot();
     let logged_in = session::LoggedIn { user: "moved@example.org".into(), snapshot, final_data: None };
-    world.input(0, Input::Answered(ticket, session::Answer::LoggedIn(logged_in)));
+    world.input(0, Input::Answered(ticket, session::BackendReply::LoggedIn(logged_in)));
     check_in(
         &mut world,
         "
@@ -99,7 +99,7 @@ fn an_account_that_comes_here_meanwhile_is_opened_here() {
 }
 
 #[test]
-fn the_owner_answers_the_login_and_goes_on_as_if_it_had_taken_it() {
+fn the_owner_answers_the_login_and_continues_the_session() {
     let mut world = World::new();
     let client = world.admit("a7");
     world.send(client, b"b SELECT INBOX\r\n");
@@ -120,5 +120,5 @@ fn the_owner_answers_the_login_and_goes_on_as_if_it_had_taken_it() {
         S: c BAD [CLIENTBUG] ...
         ",
     );
-    assert_eq!(world.clients[client].session.doing().user.as_deref(), Some("ada@example.org"));
+    assert_eq!(world.clients[client].session.activity().user.as_deref(), Some("ada@example.org"));
 }

@@ -1,13 +1,13 @@
 //! IDLE, timeouts, shutdown and disconnection.
 
-use session::{Closing, Session};
+use session::{CloseReason, Session};
 
 use crate::script::check_in;
 use crate::select::selected;
 use crate::world::{World, connection};
 
 #[test]
-fn idle_hears_of_changes_at_once() {
+fn idle_reports_changes_immediately() {
     check_in(
         &mut selected("deliver INBOX one"),
         "
@@ -61,18 +61,18 @@ fn idle_keeps_the_connection_alive_and_ends_after_half_an_hour() {
 }
 
 #[test]
-fn silence_ends_a_session_later_after_login_than_before() {
+fn the_timeout_is_shorter_before_login() {
     let mut world = World::new();
     world.connect(connection());
     world.login();
     check_in(&mut world, "S: * OK ...\nwait 61\nS: * BYE Disconnected for inactivity\nclosed TimedOut");
     assert_eq!(world.clients[1].closed, None);
     check_in(&mut world, "wait 1800\nS2: * BYE Disconnected for inactivity");
-    assert!(matches!(world.clients[1].closed, Some(Closing::TimedOut(_))));
+    assert!(matches!(world.clients[1].closed, Some(CloseReason::TimedOut(_))));
 }
 
 #[test]
-fn stopping_and_kicking_say_goodbye() {
+fn shutdown_and_kick_send_bye() {
     check_in(
         &mut selected(""),
         "stop\nS: * BYE [UNAVAILABLE] Server is going down, please connect again\nclosed Stopping",
@@ -82,7 +82,7 @@ fn stopping_and_kicking_say_goodbye() {
 }
 
 #[test]
-fn a_client_that_hangs_up_has_its_last_commands_done() {
+fn commands_sent_before_a_hangup_still_run() {
     let mut world = selected("");
     world.send(0, b"a CREATE last\r\n");
     check_in(&mut world, "S: a OK ...\nhang up\nclosed ClientHungUp");
@@ -93,7 +93,7 @@ fn a_client_that_hangs_up_has_its_last_commands_done() {
 fn who_shows_what_a_session_does() {
     let mut world = selected("");
     world.send(0, b"a IDLE\r\n");
-    let doing = world.clients[0].session.doing();
+    let doing = world.clients[0].session.activity();
     assert_eq!(doing.user.as_deref(), Some("ada@example.org"));
     assert_eq!((doing.command, doing.mailbox.as_deref()), ("idle", Some("INBOX")));
 }

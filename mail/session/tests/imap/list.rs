@@ -18,7 +18,7 @@ fn world() -> World {
 }
 
 #[test]
-fn list_shows_mailboxes_their_parents_and_their_purposes() {
+fn list_shows_mailboxes_parents_and_special_use() {
     check_in(
         &mut world(),
         "
@@ -124,7 +124,7 @@ fn list_status_follows_each_mailbox_that_can_be_selected() {
 }
 
 #[test]
-fn namespace_is_one_personal_one() {
+fn there_is_only_a_personal_namespace_by_default() {
     check(
         "
         C: a NAMESPACE
@@ -135,7 +135,7 @@ fn namespace_is_one_personal_one() {
 }
 
 #[test]
-fn levels_are_separated_as_old_clients_know_it() {
+fn the_hierarchy_separator_is_configurable() {
     let mut world = world();
     world.names.separator = '.';
     check_in(
@@ -161,7 +161,7 @@ fn levels_are_separated_as_old_clients_know_it() {
 }
 
 #[test]
-fn whoever_knows_all_mailboxes_below_inbox_finds_them_there() {
+fn mailboxes_can_be_presented_below_inbox() {
     let mut world = world();
     (world.names.separator, world.names.below_inbox) = ('.', true);
     check_in(

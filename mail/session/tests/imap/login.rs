@@ -1,6 +1,6 @@
 //! Greeting, capabilities, STARTTLS, LOGIN, AUTHENTICATE, ENABLE, ID, LOGOUT.
 
-use session::{Closing, Connection};
+use session::{CloseReason, Connection};
 
 use crate::script::{check, check_in};
 use crate::world::{World, connection};
@@ -13,7 +13,7 @@ fn plain_connection() -> Connection {
     }
 }
 
-fn check_stranger(connection: Connection, script: &str) -> World {
+fn check_before_login(connection: Connection, script: &str) -> World {
     let mut world = World::new();
     world.connect(connection);
     check_in(&mut world, script);
@@ -21,8 +21,8 @@ fn check_stranger(connection: Connection, script: &str) -> World {
 }
 
 #[test]
-fn without_tls_no_password_is_taken() {
-    check_stranger(
+fn plaintext_login_requires_tls() {
+    check_before_login(
         plain_connection(),
         "
         S: * OK [CAPABILITY IMAP4rev1 SASL-IR LITERAL+ ENABLE ID IDLE STARTTLS LOGINDISABLED AUTH=SCRAM-SHA-256] mx...
@@ -37,7 +37,7 @@ fn without_tls_no_password_is_taken() {
 }
 
 #[test]
-fn what_was_sent_before_tls_is_forgotten() {
+fn input_pipelined_after_starttls_is_discarded() {
     let mut world = World::new();
     world.connect(plain_connection());
     world.clients[0].received.clear();
@@ -61,7 +61,7 @@ fn what_was_sent_before_tls_is_forgotten() {
 
 #[test]
 fn login_fails_with_a_code_that_says_why() {
-    check_stranger(
+    check_before_login(
         connection(),
         "
         S: * OK ...
@@ -82,7 +82,7 @@ fn login_fails_with_a_code_that_says_why() {
 
 #[test]
 fn sasl_with_and_without_initial_response() {
-    check_stranger(
+    check_before_login(
         connection(),
         "
         S: * OK ...
@@ -107,8 +107,8 @@ fn sasl_with_and_without_initial_response() {
 }
 
 #[test]
-fn scram_ends_with_an_empty_line_because_ok_has_no_room_for_data() {
-    check_stranger(
+fn scram_sends_its_final_message_as_a_challenge() {
+    check_before_login(
         connection(),
         "
         S: * OK ...
@@ -123,7 +123,7 @@ fn scram_ends_with_an_empty_line_because_ok_has_no_room_for_data() {
 }
 
 #[test]
-fn enable_names_only_what_is_new() {
+fn enable_lists_only_newly_enabled_extensions() {
     check(
         "
         C: a ENABLE CONDSTORE X-UNKNOWN
@@ -159,12 +159,12 @@ fn id_capability_noop_and_logout() {
 }
 
 #[test]
-fn a_stranger_who_speaks_no_imap_is_shown_the_door() {
+fn a_non_imap_client_is_disconnected() {
     let mut world = World::new();
     world.connect(connection());
     world.clients[0].received.clear();
     world.send(0, b"GET / HTTP/1.1\r\nHost: mx\r\nAccept: */*\r\n\r\n");
-    assert!(matches!(world.clients[0].closed, Some(Closing::Misbehaved(_))));
+    assert!(matches!(world.clients[0].closed, Some(CloseReason::Misbehaved(_))));
 }
 
 #[test]
@@ -175,11 +175,11 @@ fn guessing_passwords_ends_the_connection() {
         assert_eq!(world.clients[0].closed, None);
         world.send(0, b"a LOGIN ada guess\r\n");
     }
-    assert!(matches!(world.clients[0].closed, Some(Closing::Misbehaved(_))));
+    assert!(matches!(world.clients[0].closed, Some(CloseReason::Misbehaved(_))));
 }
 
 #[test]
-fn twenty_bad_commands_in_a_row_end_the_session_and_a_good_one_between_forgives() {
+fn twenty_consecutive_bad_commands_end_the_session() {
     let mut world = World::new();
     world.login();
     for round in 0..2 {
@@ -192,16 +192,16 @@ fn twenty_bad_commands_in_a_row_end_the_session_and_a_good_one_between_forgives(
     for _ in 0..20 {
         world.send(0, b"a NONSENSE\r\n");
     }
-    assert!(matches!(world.clients[0].closed, Some(Closing::Misbehaved(_))));
+    assert!(matches!(world.clients[0].closed, Some(CloseReason::Misbehaved(_))));
 }
 
 #[test]
-fn a_stranger_cannot_stay_for_ever_by_asking_for_nothing() {
+fn the_number_of_commands_before_login_is_limited() {
     let mut world = World::new();
     world.connect(connection());
     for _ in 0..100 {
         assert_eq!(world.clients[0].closed, None);
         world.send(0, b"a NOOP\r\n");
     }
-    assert!(matches!(world.clients[0].closed, Some(Closing::Misbehaved(_))));
+    assert!(matches!(world.clients[0].closed, Some(CloseReason::Misbehaved(_))));
 }

@@ -35,7 +35,7 @@ fn mailboxes_are_created_renamed_and_deleted() {
 }
 
 #[test]
-fn status_looks_anew_and_counts() {
+fn status_counts_include_external_deliveries() {
     check(
         "
         deliver INBOX one
@@ -54,7 +54,7 @@ fn status_looks_anew_and_counts() {
 }
 
 #[test]
-fn a_refusal_speaks_rfc_5530() {
+fn refusals_use_rfc_5530_codes() {
     check(
         "
         refuse deposed
@@ -69,7 +69,7 @@ fn a_refusal_speaks_rfc_5530() {
 
 /// NO would be wrong if the change was stored (L-CM2).
 #[test]
-fn a_change_of_unknown_fate_is_never_denied() {
+fn an_unknown_outcome_disconnects_instead_of_answering_no() {
     let mut world = World::new();
     check_in(
         &mut world,

@@ -8,7 +8,7 @@ use crate::script::{check, check_in};
 use crate::world::World;
 
 #[test]
-fn what_one_client_sets_another_one_gets() {
+fn metadata_changes_are_visible_to_other_sessions() {
     check(
         "
         C: a SETMETADATA INBOX (/private/comment \"mine\" /shared/Comment \"ours\")
@@ -49,7 +49,7 @@ fn depth_and_maxsize_choose_among_values() {
 }
 
 #[test]
-fn what_a_mailbox_is_for_is_metadata_too() {
+fn special_use_is_exposed_as_metadata() {
     let mut world = World::new();
     world.create("Out");
     world.mailbox("Out").special_use = Some(SpecialUse::Sent);
@@ -102,7 +102,7 @@ fn metadata_that_cannot_be_set_is_refused_with_the_reason() {
 }
 
 #[test]
-fn metadata_is_read_while_nothing_can_be_changed() {
+fn metadata_is_readable_without_quorum() {
     let mut world = World::new();
     check_in(&mut world, "C: a SETMETADATA INBOX (/private/a \"x\")\nS: a OK ...");
     world.refuse = Some(Refused::NoMajority);

@@ -4,7 +4,7 @@
 
 use account::door::FlagEdit;
 use proptest::prelude::*;
-use session::blob::Blob;
+use session::blob::SessionExport;
 use session::imap::Imap;
 use session::{Input, LoggedIn, Session};
 
@@ -21,23 +21,23 @@ fn world() -> World {
     world
 }
 
-fn packed(world: &mut World) -> Option<Blob> {
+fn export(world: &mut World) -> Option<SessionExport> {
     world.clients[0].session.handle(world.now, Input::Leaving);
     world.clients[0].session.export(world.now)
 }
 
-fn resume(world: &World, blob: &Blob) -> Result<Imap, session::blob::BlobRefused> {
+fn resume(world: &World, blob: &SessionExport) -> Result<Imap, session::blob::ResumeError> {
     let logged_in = LoggedIn { user: "ada@example.org".into(), snapshot: world.snapshot(), final_data: None };
     Imap::resumed(connection(), options(), world.now, NOW_UNIX_S, logged_in, blob)
 }
 
 #[test]
-fn an_idle_client_hears_of_what_happened_on_the_way_and_of_nothing_twice() {
+fn changes_during_a_move_reach_an_idling_client_exactly_once() {
     let mut world = world();
     select(&mut world, "SELECT INBOX");
     world.send(0, b"a IDLE\r\n");
     world.clients[0].received.clear();
-    let blob = packed(&mut world).unwrap();
+    let blob = export(&mut world).unwrap();
     world.deliver("INBOX", &mail("four"));
     world.expunge("INBOX", 2);
     world.edit_flags("INBOX", 1, FlagEdit::Add, &["\\Flagged"]);
@@ -57,12 +57,12 @@ fn an_idle_client_hears_of_what_happened_on_the_way_and_of_nothing_twice() {
 }
 
 #[test]
-fn a_client_between_commands_hears_of_it_at_its_next_one() {
+fn changes_during_a_move_are_reported_by_a_later_command() {
     let mut world = world();
     select(&mut world, "SELECT INBOX");
     world.expunge("INBOX", 1);
     world.publish();
-    let blob = packed(&mut world).unwrap();
+    let blob = export(&mut world).unwrap();
     world.deliver("INBOX", &mail("four"));
     world.clients[0].session = resume(&world, &blob).unwrap();
     check_in(
@@ -81,7 +81,7 @@ fn a_client_between_commands_hears_of_it_at_its_next_one() {
 }
 
 #[test]
-fn commands_that_were_sent_ahead_are_done_at_the_new_owner() {
+fn pipelined_commands_run_on_the_new_owner() {
     let mut world = world();
     select(&mut world, "SELECT INBOX");
     world.clients[0].session.handle(world.now, Input::Leaving);
@@ -102,7 +102,7 @@ fn commands_that_were_sent_ahead_are_done_at_the_new_owner() {
 }
 
 #[test]
-fn a_session_that_stays_goes_on_with_what_it_held_back() {
+fn buffered_commands_run_when_a_move_is_cancelled() {
     let mut world = world();
     world.clients[0].session.handle(world.now, Input::Leaving);
     assert!(!world.clients[0].session.wants_input());
@@ -113,26 +113,26 @@ fn a_session_that_stays_goes_on_with_what_it_held_back() {
 }
 
 #[test]
-fn nothing_is_carried_in_the_middle_of_a_command() {
+fn a_session_is_not_exported_mid_command() {
     let mut world = world();
     world.send(0, b"a APPEND INBOX {20}\r\n");
-    assert!(packed(&mut world).is_none(), "a message is on its way");
+    assert!(export(&mut world).is_none(), "a message is on its way");
     assert!(world.clients[0].session.wants_input(), "its end is waited for");
     world.clients[0].received.clear();
     world.send(0, b"From: x\r\n\r\nabcdefgh\r\n");
-    assert!(packed(&mut world).is_some());
+    assert!(export(&mut world).is_some());
     let mut world = self::world();
     world.send(0, b"a STATUS {5}\r\n");
-    assert!(packed(&mut world).is_none(), "the client was asked for a literal");
+    assert!(export(&mut world).is_none(), "the client was asked for a literal");
 }
 
 #[test]
-fn a_mailbox_that_is_gone_by_then_ends_the_session_as_it_would_have() {
+fn a_mailbox_deleted_during_a_move_ends_the_session() {
     let mut world = world();
     world.create("Other");
     world.publish();
     select(&mut world, "SELECT Other");
-    let blob = packed(&mut world).unwrap();
+    let blob = export(&mut world).unwrap();
     check_in(&mut world, "delete Other");
     world.clients[0].session = resume(&world, &blob).unwrap();
     world.clients[0].received.clear();
@@ -141,31 +141,31 @@ fn a_mailbox_that_is_gone_by_then_ends_the_session_as_it_would_have() {
 }
 
 #[test]
-fn a_client_that_could_ask_for_what_nobody_knows_connects_again() {
+fn an_expunge_during_a_move_prevents_resuming_outside_idle() {
     let mut world = world();
     select(&mut world, "SELECT INBOX");
-    let blob = packed(&mut world).unwrap();
+    let blob = export(&mut world).unwrap();
     world.expunge("INBOX", 2);
     assert!(resume(&world, &blob).is_err());
 }
 
 #[test]
-fn another_users_session_is_not_gone_on_with() {
+fn an_export_cannot_be_resumed_as_another_user() {
     let mut world = world();
-    let blob = packed(&mut world).unwrap();
+    let blob = export(&mut world).unwrap();
     let logged_in = LoggedIn { user: "eve@example.org".into(), snapshot: world.snapshot(), final_data: None };
     assert!(Imap::resumed(connection(), options(), world.now, NOW_UNIX_S, logged_in, &blob).is_err());
 }
 
 #[test]
-fn a_big_mailbox_takes_little_room() {
+fn a_large_mailbox_has_a_small_export() {
     let mut world = World::new();
     for _ in 0..5000 {
         world.deliver("INBOX", b"a: b\r\n\r\nx\r\n");
     }
     world.login();
     select(&mut world, "SELECT INBOX");
-    assert!(packed(&mut world).unwrap().bytes().len() < 200);
+    assert!(export(&mut world).unwrap().bytes().len() < 200);
 }
 
 proptest! {
@@ -182,7 +182,7 @@ proptest! {
         world.expunge("INBOX", 3);
         world.publish();
         world.send(0, b"x NO");
-        let mut bytes = packed(&mut world).unwrap().bytes().to_vec();
+        let mut bytes = export(&mut world).unwrap().bytes().to_vec();
         for (at, byte) in changes {
             let at = at.index(bytes.len());
             bytes[at] = byte;
@@ -190,7 +190,7 @@ proptest! {
         if cuts {
             bytes.truncate(cut.index(bytes.len()));
         }
-        if let Ok(session) = Blob::read(bytes.into()).and_then(|blob| resume(&world, &blob)) {
+        if let Ok(session) = SessionExport::read(bytes.into()).and_then(|blob| resume(&world, &blob)) {
             world.clients[0].session = session;
             world.send(0, b"OP\r\ny NOOP\r\nz FETCH 1:* (FLAGS)\r\n");
         }

@@ -59,7 +59,7 @@ fn resync_to(world: &mut World, highest: u64, parameters: &str, expected: &str) 
 }
 
 #[test]
-fn select_tells_what_vanished_and_what_changed() {
+fn select_reports_vanished_and_changed_messages() {
     resync(
         &mut world(),
         "42 1007",
@@ -68,7 +68,7 @@ fn select_tells_what_vanished_and_what_changed() {
 }
 
 #[test]
-fn only_known_uids_are_spoken_of() {
+fn resync_is_limited_to_known_uids() {
     resync(&mut world(), "42 1007 1:3", "S: * VANISHED (EARLIER) 2");
 }
 
@@ -78,7 +78,7 @@ fn another_uidvalidity_makes_it_a_plain_select() {
 }
 
 #[test]
-fn forgotten_expunges_are_told_from_what_is_absent() {
+fn without_expunge_history_all_absent_uids_are_reported() {
     let mut forgetful = world();
     check_in(&mut forgetful, "forget INBOX");
     resync(
@@ -90,7 +90,7 @@ fn forgotten_expunges_are_told_from_what_is_absent() {
 
 /// No expunge was missed below the highest matching pair (RFC 7162 §3.2.5.2).
 #[test]
-fn sequence_match_data_shortens_what_is_told() {
+fn sequence_match_data_shortens_vanished() {
     let mut forgetful = world();
     check_in(&mut forgetful, "forget INBOX");
     let changed = "S: * 3 FETCH (UID 5 FLAGS (\\Flagged \\Recent) MODSEQ (1010))";
@@ -98,7 +98,7 @@ fn sequence_match_data_shortens_what_is_told() {
 }
 
 #[test]
-fn expunges_are_told_as_vanished_and_the_tagged_ok_has_the_modseq() {
+fn expunges_use_vanished_and_the_tagged_ok_has_the_modseq() {
     let mut world = world();
     resync(&mut world, "42 1010", "");
     check_in(
@@ -131,7 +131,7 @@ fn expunges_are_told_as_vanished_and_the_tagged_ok_has_the_modseq() {
 }
 
 #[test]
-fn the_last_message_that_a_client_knows_is_told_to_have_vanished() {
+fn vanished_includes_an_expunged_highest_uid() {
     let mut world = world();
     resync(&mut world, "42 1010", "");
     check_in(
@@ -162,7 +162,7 @@ fn vanished_needs_qresync() {
 
 /// The low bits of a mod-sequence identify its site: 1007 comes from slot 15 and 1008 from slot 0.
 #[test]
-fn a_client_that_comes_from_another_site_is_told_everything() {
+fn an_untranslatable_modseq_causes_a_full_resync() {
     let at_slot_0 = || world_at(SiteId::new(0));
     let everything = |vanished: &str| {
         format!(
@@ -213,7 +213,7 @@ fn a_client_that_comes_from_another_site_is_told_everything() {
 }
 
 #[test]
-fn a_client_that_comes_from_another_site_is_told_what_is_new_if_the_account_knows_that() {
+fn a_translated_modseq_causes_an_incremental_resync() {
     let mut world = world_at(SiteId::new(0));
     world.translations = [(1007, 1008), (2015, 1009)].into();
     let vanished = "S: * VANISHED (EARLIER) 4\n";
@@ -245,7 +245,7 @@ fn a_client_that_comes_from_another_site_is_told_what_is_new_if_the_account_know
 }
 
 #[test]
-fn an_account_that_cannot_say_what_another_site_told_keeps_no_client_from_its_mail() {
+fn a_failed_translation_does_not_fail_the_command() {
     let mut world = world_at(SiteId::new(0));
     resync(&mut world, "42 1024", "");
     check_in(

@@ -13,7 +13,7 @@ fn limited() -> World {
 }
 
 #[test]
-fn a_user_has_one_root_with_what_is_limited() {
+fn one_quota_root_lists_the_limited_resources() {
     let mut world = limited();
     world.deliver("INBOX", "x".repeat(2500).as_bytes());
     check_in(
@@ -62,7 +62,7 @@ fn without_a_limit_there_is_no_root() {
 }
 
 #[test]
-fn status_tells_what_an_expunge_would_free() {
+fn status_reports_deleted_storage() {
     let mut world = World::new();
     world.deliver("INBOX", "x".repeat(3000).as_bytes());
     check_in(

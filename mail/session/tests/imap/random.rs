@@ -58,7 +58,7 @@ struct Model {
 }
 
 impl Model {
-    fn hear(&mut self, line: &str, may_expunge: bool) {
+    fn apply(&mut self, line: &str, may_expunge: bool) {
         let Some(rest) = line.strip_prefix("* ") else { return };
         let words: Vec<&str> = rest.split_whitespace().collect();
         match words.as_slice() {
@@ -129,22 +129,22 @@ impl Run {
         let mut run = Self { world, model: Model::default() };
         run.model.messages.resize_with(4, Default::default);
         run.model.recent = 4;
-        run.say("FETCH 1:* (UID FLAGS)", true);
+        run.send("FETCH 1:* (UID FLAGS)", true);
         run
     }
 
-    fn say(&mut self, command: &str, may_expunge: bool) {
+    fn send(&mut self, command: &str, may_expunge: bool) {
         self.world.send(0, format!("t {command}\r\n").as_bytes());
-        self.listen(may_expunge);
+        self.read_responses(may_expunge);
     }
 
-    fn listen(&mut self, may_expunge: bool) {
+    fn read_responses(&mut self, may_expunge: bool) {
         let received = String::from_utf8(std::mem::take(&mut self.world.clients[0].received)).unwrap();
-        received.lines().for_each(|line| self.model.hear(line, may_expunge));
+        received.lines().for_each(|line| self.model.apply(line, may_expunge));
         assert_eq!(self.world.clients[0].closed, None);
         // Fetch the UIDs of new messages, as real clients do.
         if self.model.messages.iter().any(|(uid, _)| uid.is_none()) && !received.contains("idling") {
-            self.say("FETCH 1:* (UID FLAGS)", false);
+            self.send("FETCH 1:* (UID FLAGS)", false);
         }
     }
 
@@ -178,33 +178,33 @@ impl Run {
         let known = self.model.messages.len();
         let number = |at: usize| (known > 0).then(|| at % known + 1);
         match command {
-            Command::Noop => self.say("NOOP", true),
-            Command::Fetch if known > 0 => self.say("FETCH 1:* (FLAGS)", false),
-            Command::UidFetch => self.say("UID FETCH 1:* (FLAGS)", true),
+            Command::Noop => self.send("NOOP", true),
+            Command::Fetch if known > 0 => self.send("FETCH 1:* (FLAGS)", false),
+            Command::UidFetch => self.send("UID FETCH 1:* (FLAGS)", true),
             Command::Store(at) => {
                 if let Some(number) = number(at) {
-                    self.say(&format!("STORE {number} +FLAGS (\\Flagged)"), false);
+                    self.send(&format!("STORE {number} +FLAGS (\\Flagged)"), false);
                 }
             }
             Command::SilentStore(at) => {
                 if let Some(number) = number(at) {
                     // After a silent STORE, the client applies the change itself.
                     self.model.messages[number - 1].1.insert("\\Seen".to_owned());
-                    self.say(&format!("STORE {number} +FLAGS.SILENT (\\Seen)"), false);
+                    self.send(&format!("STORE {number} +FLAGS.SILENT (\\Seen)"), false);
                 }
             }
-            Command::Search => self.say("SEARCH ALL", false),
+            Command::Search => self.send("SEARCH ALL", false),
             Command::Idle => {
-                self.say("IDLE", true);
+                self.send("IDLE", true);
                 self.world.deliver("INBOX", b"a: b\r\n\r\nx\r\n");
                 self.world.publish();
                 self.world.send(0, b"DONE\r\n");
-                self.listen(true);
+                self.read_responses(true);
             }
-            Command::Expunge => self.say("EXPUNGE", true),
+            Command::Expunge => self.send("EXPUNGE", true),
             Command::Move(at) => {
                 if let Some(number) = number(at) {
-                    self.say(&format!("MOVE {number} Other"), true);
+                    self.send(&format!("MOVE {number} Other"), true);
                 }
             }
             Command::Fetch => {}
@@ -213,8 +213,8 @@ impl Run {
 
     /// Asserts that client and server agree after NOOP, which allows all updates.
     fn compare(&mut self) {
-        self.say("NOOP", true);
-        self.say("NOOP", true);
+        self.send("NOOP", true);
+        self.send("NOOP", true);
         let truth: Vec<(Option<u32>, BTreeSet<String>)> = self
             .world
             .mailbox("INBOX")

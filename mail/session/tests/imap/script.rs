@@ -63,11 +63,11 @@ fn expect_line(world: &mut World, client: usize, pattern: &str, line: &str) {
     let found = String::from_utf8_lossy(&received[..end]).into_owned();
     let after = String::from_utf8_lossy(&received[end + 2..]).into_owned();
     received.drain(..end + 2);
-    assert!(fits(pattern, &found), "expected `{line}`\n    came `{found}`\n    then:\n{after}");
+    assert!(line_matches(pattern, &found), "expected `{line}`\n    came `{found}`\n    then:\n{after}");
 }
 
 /// Whether the line matches the pattern, in which `...` matches any text.
-pub(crate) fn fits(pattern: &str, line: &str) -> bool {
+pub(crate) fn line_matches(pattern: &str, line: &str) -> bool {
     let mut pieces = pattern.split("...");
     let first = pieces.next().unwrap_or_default();
     let Some(mut rest) = line.strip_prefix(first) else { return false };

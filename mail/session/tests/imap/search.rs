@@ -11,7 +11,7 @@ fn three() -> World {
 }
 
 #[test]
-fn what_the_snapshot_knows_is_decided_without_reading() {
+fn keys_in_the_snapshot_need_no_reads() {
     let mut world = three();
     world.questions.clear();
     check_in(
@@ -137,7 +137,7 @@ fn esearch_returns_what_was_asked() {
 }
 
 #[test]
-fn unreadable_messages_are_not_found_and_said_to_be_unsearched() {
+fn a_message_whose_file_is_gone_does_not_match() {
     let mut world = three();
     world.gone.insert(model::Uid::new(1).unwrap());
     check_in(
@@ -151,7 +151,7 @@ fn unreadable_messages_are_not_found_and_said_to_be_unsearched() {
 }
 
 #[test]
-fn messages_are_found_by_the_day_on_which_they_came() {
+fn messages_can_be_searched_by_save_date() {
     // SAVEDATE is defined in RFC 8514.
     let mut world = selected("deliver INBOX one");
     check_in(
@@ -171,7 +171,7 @@ fn messages_are_found_by_the_day_on_which_they_came() {
 }
 
 #[test]
-fn a_search_that_takes_long_says_how_far_it_is_every_ten_seconds() {
+fn a_long_search_reports_progress_every_ten_seconds() {
     // INPROGRESS is defined in RFC 9585.
     let mut world = World::new();
     world.login();

@@ -27,7 +27,7 @@ fn select_describes_the_mailbox() {
 }
 
 #[test]
-fn recent_belongs_to_one_session_and_examine_takes_it_from_none() {
+fn one_select_claims_recent_and_examine_does_not() {
     check(
         "
         deliver INBOX one
@@ -91,7 +91,7 @@ fn a_failed_select_leaves_nothing_selected() {
 }
 
 #[test]
-fn select_finds_what_another_program_made_just_now() {
+fn select_finds_a_mailbox_created_by_another_program() {
     let mut world = World::new();
     check_in(
         &mut world,
@@ -181,7 +181,7 @@ fn renaming_the_selected_mailbox_keeps_it_selected() {
         ",
     );
     use session::Session;
-    assert_eq!(world.clients[0].session.doing().mailbox.as_deref(), Some("Play"));
+    assert_eq!(world.clients[0].session.activity().mailbox.as_deref(), Some("Play"));
 }
 
 /// Applies the transcript `events`, then selects INBOX for a logged-in client.

@@ -9,7 +9,7 @@ fn three() -> World {
 }
 
 #[test]
-fn store_tells_the_new_flags_unless_silent() {
+fn store_returns_the_new_flags_unless_silent() {
     check_in(
         &mut three(),
         "
@@ -37,7 +37,7 @@ fn store_tells_the_new_flags_unless_silent() {
 }
 
 #[test]
-fn silent_keeps_quiet_only_about_what_the_client_can_foresee() {
+fn silent_store_still_reports_concurrent_flag_changes() {
     let mut world = three();
     world.edit_flags("INBOX", 1, account::door::FlagEdit::Add, &["\\Answered"]);
     check_in(
@@ -102,7 +102,7 @@ fn expunges_wait_while_sequence_numbers_are_in_use() {
 }
 
 #[test]
-fn uid_commands_may_tell_expunges() {
+fn uid_commands_may_report_expunges() {
     check_in(
         &mut three(),
         "
@@ -123,7 +123,7 @@ fn uid_commands_may_tell_expunges() {
 }
 
 #[test]
-fn sessions_hear_of_each_other() {
+fn sessions_see_each_others_changes() {
     let mut world = three();
     check_in(
         &mut world,

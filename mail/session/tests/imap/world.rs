@@ -7,13 +7,13 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use account::Fields;
-use account::allowance::Allowance;
-use account::door::{self, FlagEdit, Numbered, Refused, Reply, Request};
-use account::metadata::Key;
+use account::allowance::QuotaLimits;
+use account::door::{self, FlagEdit, MailboxRef, Refused, Reply, Request};
+use account::metadata::MetadataKey;
 use account::search::Query;
 use account::snapshot::{MailboxEntry, MessageView, Snapshot};
 use bytes::Bytes;
-use codec::imap::Names;
+use codec::imap::MailboxNaming;
 use message::search::Needle;
 use model::{
     AccountId, ContentId, EntryId, Flag, Keyword, MailboxId, MailboxName, MessageId, ModSeq, SiteId,
@@ -22,8 +22,8 @@ use model::{
 use nfs_compat::DiskFs;
 use session::imap::{Imap, Options};
 use session::{
-    Answer, Closing, Connection, Description, Elsewhere, HandOver, Input, LoggedIn, LoginFailed, Output,
-    Question, Read, ReadFailed, Session, Ticket, Timeouts,
+    BackendReply, BackendRequest, CloseReason, Connection, Description, HandOver, Input, LoggedIn,
+    LoginFailed, Output, Read, ReadFailed, RemoteLogin, Session, Ticket, Timeouts,
 };
 use store::spool::{Incoming, Spool, Spooled};
 
@@ -38,12 +38,12 @@ pub(crate) struct World {
     begun: Instant,
     pub(crate) boxes: BTreeMap<MailboxName, Mailbox>,
     pub(crate) subscriptions: BTreeSet<MailboxName>,
-    metadata: BTreeMap<(Option<MailboxId>, Key), Arc<[u8]>>,
+    metadata: BTreeMap<(Option<MailboxId>, MetadataKey), Arc<[u8]>>,
     pub(crate) access: access::Lists,
     /// Whether the shared namespace is enabled.
     pub(crate) shares: bool,
-    pub(crate) others: visits::Others,
-    pub(crate) quota: Arc<Allowance>,
+    pub(crate) others: visits::OtherAccounts,
+    pub(crate) quota: Arc<QuotaLimits>,
     pub(crate) clients: Vec<Client>,
     /// The next account request fails with this error.
     pub(crate) refuse: Option<Refused>,
@@ -69,7 +69,7 @@ pub(crate) struct World {
     bodies: HashMap<EntryId, Vec<u8>>,
     clock: u64,
     pub(crate) site: Option<SiteId>,
-    pub(crate) names: Names,
+    pub(crate) names: MailboxNaming,
     /// Maps another site's mod-sequences to local ones.
     pub(crate) translations: BTreeMap<u64, u64>,
     spool: Spool,
@@ -80,7 +80,7 @@ pub(crate) struct World {
 pub(crate) struct Client {
     pub(crate) session: Imap,
     pub(crate) received: Vec<u8>,
-    pub(crate) closed: Option<Closing>,
+    pub(crate) closed: Option<CloseReason>,
     /// Bytes sent since the last `Drained`.
     pub(crate) under_way: usize,
     incoming: HashMap<Ticket, Incoming>,
@@ -111,7 +111,7 @@ pub(crate) fn options() -> Options {
         literal_bytes_max: 64 << 10,
         login_failures_max: 10,
         site: None,
-        names: Names::default(),
+        names: MailboxNaming::default(),
         sharing: None,
         reads_only: false,
     }
@@ -138,7 +138,7 @@ impl World {
             metadata: BTreeMap::new(),
             access: BTreeMap::new(),
             shares: false,
-            others: visits::Others::default(),
+            others: visits::OtherAccounts::default(),
             quota: Arc::default(),
             clients: Vec::new(),
             refuse: None,
@@ -158,7 +158,7 @@ impl World {
             bodies: HashMap::new(),
             clock: 1000,
             site: None,
-            names: Names::default(),
+            names: MailboxNaming::default(),
             translations: BTreeMap::new(),
             spool,
             directory,
@@ -175,10 +175,10 @@ impl World {
 
     pub(crate) fn connect(&mut self, connection: Connection) -> usize {
         let session = Imap::new(connection, self.options(), self.now, NOW_UNIX_S);
-        self.enter(session)
+        self.add_client(session)
     }
 
-    fn enter(&mut self, session: Imap) -> usize {
+    fn add_client(&mut self, session: Imap) -> usize {
         self.clients.push(Client {
             session,
             received: Vec::new(),
@@ -197,8 +197,8 @@ impl World {
         let snapshot = self.snapshot();
         let logged_in = LoggedIn { user: "ada@example.org".to_owned(), snapshot, final_data: None };
         let tag = codec::imap::Tag::new(tag.as_bytes()).unwrap();
-        let session = Imap::admitted(connection(), self.options(), self.now, NOW_UNIX_S, logged_in, &tag);
-        self.enter(session)
+        let session = Imap::handed_over(connection(), self.options(), self.now, NOW_UNIX_S, logged_in, &tag);
+        self.add_client(session)
     }
 
     pub(crate) fn login(&mut self) -> usize {
@@ -238,13 +238,13 @@ impl World {
             return false;
         }
         let Some(blob) = moving.session.export(self.now) else { return false };
-        let blob = session::blob::Blob::read(blob.bytes().clone()).unwrap();
-        let user = moving.session.doing().user.unwrap();
+        let blob = session::blob::SessionExport::read(blob.bytes().clone()).unwrap();
+        let user = moving.session.activity().user.unwrap();
         let logged_in = LoggedIn { user, snapshot, final_data: None };
         let unix_s = NOW_UNIX_S + (self.now - self.begun).as_secs() as i64;
         let resumed = Imap::resumed(connection(), options, self.now, unix_s, logged_in, &blob);
         let before = std::mem::replace(&mut moving.session, resumed.unwrap());
-        assert_eq!(moving.session.doing(), before.doing());
+        assert_eq!(moving.session.activity(), before.activity());
         self.moved += 1;
         self.run(client);
         true
@@ -280,7 +280,7 @@ impl World {
         while self.clients[client].closed.is_none() {
             let Some(output) = self.clients[client].session.poll() else {
                 let waits = self.clients[client].under_way > 0 && !self.slow;
-                if !waits && self.hear(client) {
+                if !waits && self.relay(client) {
                     continue;
                 }
                 if !waits {
@@ -310,87 +310,89 @@ impl World {
         }
     }
 
-    fn answer(&mut self, client: usize, ticket: Ticket, question: Question) -> Option<Answer> {
+    fn answer(&mut self, client: usize, ticket: Ticket, question: BackendRequest) -> Option<BackendReply> {
         self.questions.push(name_of(&question));
         let answer = match question {
-            Question::Login { user, password } => login(&user, &password.0, self.snapshot()),
-            Question::SaslStart { initial: Some(initial), .. } => sasl_plain(&initial, self.snapshot()),
-            Question::SaslStart { mechanism, initial: None } if mechanism == "PLAIN" => {
-                Answer::Sasl(Vec::new())
+            BackendRequest::Login { user, password } => login(&user, &password.0, self.snapshot()),
+            BackendRequest::SaslStart { initial: Some(initial), .. } => sasl_plain(&initial, self.snapshot()),
+            BackendRequest::SaslStart { mechanism, initial: None } if mechanism == "PLAIN" => {
+                BackendReply::Sasl(Vec::new())
             }
-            Question::SaslStart { initial: None, .. } => Answer::Sasl(b"challenge".to_vec()),
-            Question::SaslResponse(response) if response == b"scram" => Answer::LoggedIn(LoggedIn {
-                user: "ada@example.org".to_owned(),
-                snapshot: self.snapshot(),
-                final_data: Some(b"v=final".to_vec()),
-            }),
-            Question::SaslResponse(response) if response == b"scram elsewhere" => {
-                Answer::Elsewhere(Elsewhere {
+            BackendRequest::SaslStart { initial: None, .. } => BackendReply::Sasl(b"challenge".to_vec()),
+            BackendRequest::SaslResponse(response) if response == b"scram" => {
+                BackendReply::LoggedIn(LoggedIn {
+                    user: "ada@example.org".to_owned(),
+                    snapshot: self.snapshot(),
+                    final_data: Some(b"v=final".to_vec()),
+                })
+            }
+            BackendRequest::SaslResponse(response) if response == b"scram elsewhere" => {
+                BackendReply::Elsewhere(RemoteLogin {
                     user: "moved@example.org".to_owned(),
                     final_data: Some(b"v=final".to_vec()),
                 })
             }
-            Question::SaslResponse(response) => sasl_plain(&response, self.snapshot()),
-            Question::HandOver(hand_over) => {
+            BackendRequest::SaslResponse(response) => sasl_plain(&response, self.snapshot()),
+            BackendRequest::HandOver(hand_over) => {
                 self.handed_over.push((ticket, hand_over));
                 return None;
             }
-            Question::SaslCancel => return None,
-            Question::Account(request) => {
+            BackendRequest::SaslCancel => return None,
+            BackendRequest::Account(request) => {
                 let result = self.request(request);
                 let snapshot = self.snapshot();
-                self.show_others(client, &snapshot);
-                Answer::Account(result.map(|reply| door::Done { reply, snapshot }))
+                self.notify_others(client, &snapshot);
+                BackendReply::Account(result.map(|reply| door::AccountResponse { reply, snapshot }))
             }
-            Question::Read(read) => {
+            BackendRequest::Read(read) => {
                 self.now += self.reads_take;
                 self.read(read)
             }
-            Question::Visit(visit) => return self.visit(client, ticket, visit),
-            Question::Announce { mailbox, to, on } => {
+            BackendRequest::Visit(visit) => return self.shared_request(client, ticket, visit),
+            BackendRequest::Announce { mailbox, to, on } => {
                 self.others.announced.push((mailbox.to_string(), to, on));
                 return None;
             }
-            Question::SpoolBegin => {
+            BackendRequest::SpoolBegin => {
                 let incoming = self.spool.begin();
                 self.clients[client].incoming.insert(ticket, incoming);
                 return None;
             }
-            Question::SpoolWrite(bytes) => {
+            BackendRequest::SpoolWrite(bytes) => {
                 if self.spool_full && self.clients[client].failed.insert(ticket) {
                     self.clients[client].incoming.remove(&ticket);
-                    return Some(Answer::Spooled(Err(session::SpoolFailed::NoSpace)));
+                    return Some(BackendReply::Spooled(Err(session::SpoolFailed::NoSpace)));
                 }
                 if let Some(incoming) = self.clients[client].incoming.get_mut(&ticket) {
                     incoming.write(&bytes).unwrap();
                 }
                 return None;
             }
-            Question::SpoolFinish { earlier } => {
+            BackendRequest::SpoolFinish { earlier } => {
                 let spooled = Arc::new(self.clients[client].incoming.remove(&ticket)?.complete().unwrap());
                 self.spooled.push(Arc::downgrade(&spooled));
                 let octets = self.spooled.iter().filter_map(|body| body.upgrade()?.octets());
                 self.in_memory_max = self.in_memory_max.max(octets.map(|octets| octets.len()).sum());
-                earlier.iter().for_each(|body| _ = body.stable().unwrap());
-                Answer::Spooled(Ok(spooled))
+                earlier.iter().for_each(|body| _ = body.durable_path().unwrap());
+                BackendReply::Spooled(Ok(spooled))
             }
-            Question::SpoolAbandon => {
+            BackendRequest::SpoolAbandon => {
                 self.clients[client].incoming.remove(&ticket);
                 return None;
             }
-            Question::LockMaildrop
-            | Question::CheckScript(_)
-            | Question::BeginTransaction
-            | Question::SpoolPrefix(_)
-            | Question::FindRecipient { .. }
-            | Question::Deliver { .. } => {
+            BackendRequest::LockMaildrop
+            | BackendRequest::CheckScript(_)
+            | BackendRequest::BeginTransaction
+            | BackendRequest::SpoolPrefix(_)
+            | BackendRequest::FindRecipient { .. }
+            | BackendRequest::Deliver { .. } => {
                 panic!("IMAP never asks this")
             }
         };
         Some(answer)
     }
 
-    fn show_others(&mut self, asker: usize, snapshot: &Arc<Snapshot>) {
+    fn notify_others(&mut self, asker: usize, snapshot: &Arc<Snapshot>) {
         for other in (0..self.clients.len()).filter(|other| *other != asker) {
             if self.clients[other].closed.is_none() {
                 self.input(other, Input::Changed(Arc::clone(snapshot)));
@@ -401,7 +403,7 @@ impl World {
     /// Sends the current snapshot to every session.
     pub(crate) fn publish(&mut self) {
         let snapshot = self.snapshot();
-        self.show_others(usize::MAX, &snapshot);
+        self.notify_others(usize::MAX, &snapshot);
     }
 
     pub(crate) fn snapshot(&self) -> Arc<Snapshot> {
@@ -441,7 +443,7 @@ impl World {
         self.clock
     }
 
-    fn fresh(&mut self) -> [u8; 16] {
+    fn fresh_id(&mut self) -> [u8; 16] {
         self.next_id += 1;
         let mut bytes = [0; 16];
         bytes[8..].copy_from_slice(&self.next_id.to_be_bytes());
@@ -449,7 +451,7 @@ impl World {
     }
 
     pub(crate) fn create(&mut self, name: &str) -> MailboxId {
-        let id = MailboxId::from_bytes(self.fresh());
+        let id = MailboxId::from_bytes(self.fresh_id());
         let tick = self.tick();
         let mailbox = Mailbox {
             id,
@@ -482,7 +484,7 @@ impl World {
         keywords: &[Keyword],
         date: i64,
     ) -> Uid {
-        let (tick, entry, message) = (self.tick(), EntryId::from_bytes(self.fresh()), self.fresh());
+        let (tick, entry, message) = (self.tick(), EntryId::from_bytes(self.fresh_id()), self.fresh_id());
         self.bodies.insert(entry, body.to_vec());
         let mailbox = self.boxes.get_mut(name).unwrap();
         let uid = Uid::new(mailbox.uid_next).unwrap();
@@ -522,7 +524,7 @@ impl World {
     }
 
     /// Looks up a mailbox, treating it as gone if its UIDVALIDITY has changed.
-    fn numbered(&mut self, numbered: Numbered) -> Result<&mut Mailbox, Refused> {
+    fn numbered(&mut self, numbered: MailboxRef) -> Result<&mut Mailbox, Refused> {
         let mailbox = self.by_id(numbered.mailbox)?;
         let counts = numbered.uid_validity.is_none_or(|known| known == mailbox.uid_validity);
         if counts { Ok(mailbox) } else { Err(Refused::MailboxGone) }
@@ -625,7 +627,7 @@ impl World {
         }
         let mut uids = Vec::new();
         for message in append.messages {
-            let body = read_file(self.directory.path(), message.body.stable().unwrap());
+            let body = read_file(self.directory.path(), message.body.durable_path().unwrap());
             let system = message.flags.iter().filter_map(|flag| match flag {
                 Flag::System(flag) => Some(*flag),
                 Flag::Keyword(_) => None,
@@ -650,7 +652,7 @@ impl World {
         })
     }
 
-    fn copy(&mut self, from: Numbered, uids: &[Uid], to: &MailboxName) -> Result<Reply, Refused> {
+    fn copy(&mut self, from: MailboxRef, uids: &[Uid], to: &MailboxName) -> Result<Reply, Refused> {
         let sources: Vec<MessageView> = self
             .numbered(from)?
             .messages
@@ -679,19 +681,19 @@ impl World {
         Ok(&body[..end])
     }
 
-    fn read(&self, read: Read) -> Answer {
+    fn read(&self, read: Read) -> BackendReply {
         match read {
             Read::Describe { messages, fields, .. } => {
                 let describe = |view: &MessageView| {
                     let wire = self.body(view)?;
                     // Simulate a header that is too long to cache.
-                    let is_kept = |field: &Fields| fields.meets(*field);
+                    let is_kept = |field: &Fields| fields.intersects(*field);
                     let others = [Fields::STRUCTURE, Fields::PARTS].into_iter().filter(is_kept);
                     let without_header = others.fold(Fields::ENVELOPE, |all, field| all | field);
                     let fields = if self.headers_uncached { without_header } else { fields };
                     Ok(Description::new(wire, wire.len() as u64, fields, 0))
                 };
-                Answer::Described(messages.iter().map(describe).collect())
+                BackendReply::Described(messages.iter().map(describe).collect())
             }
             Read::Octets { message, offset, length, .. } => {
                 let octets = self.body(&message).map(|body| {
@@ -699,15 +701,15 @@ impl World {
                     let end = (start + length as usize).min(body.len());
                     Bytes::copy_from_slice(&body[start..end])
                 });
-                Answer::Octets(octets)
+                BackendReply::Octets(octets)
             }
             Read::Whole { messages, .. } => {
                 let bodies = messages.iter().map_while(|view| self.body(view).ok());
-                Answer::Octets(Ok(bodies.collect::<Vec<_>>().concat().into()))
+                BackendReply::Octets(Ok(bodies.collect::<Vec<_>>().concat().into()))
             }
             Read::Search { messages, query, .. } => {
-                let search = |view: &MessageView| Ok(holds(&query, view, self.body(view)?));
-                Answer::Found(messages.iter().map(search).collect())
+                let search = |view: &MessageView| Ok(evaluate(&query, view, self.body(view)?));
+                BackendReply::Found(messages.iter().map(search).collect())
             }
             Read::Place { messages, arrangement, .. } => {
                 let place = |view: &MessageView| {
@@ -716,11 +718,11 @@ impl World {
                     let mut fields = message::header::fields(wire);
                     let references = fields.find(|field| field.is(b"references"));
                     let references = references.map_or_else(Vec::new, |field| field.unfolded(usize::MAX));
-                    Ok(arrangement.place(view, Some(&message.envelope), &references))
+                    Ok(arrangement.sort_values(view, Some(&message.envelope), &references))
                 };
-                Answer::Placed(messages.iter().map(place).collect())
+                BackendReply::Placed(messages.iter().map(place).collect())
             }
-            Read::Arrange { places, arrangement } => Answer::Arranged(Ok(arrangement.arrange(places))),
+            Read::Arrange { places, arrangement } => BackendReply::Arranged(Ok(arrangement.sort(places))),
         }
     }
 }
@@ -730,45 +732,45 @@ fn read_file(_root: &Path, path: &Path) -> Vec<u8> {
     std::fs::read(path).unwrap()
 }
 
-fn name_of(question: &Question) -> &'static str {
+fn name_of(question: &BackendRequest) -> &'static str {
     match question {
-        Question::Account(Request::EditFlags(_)) => "edit flags",
-        Question::Account(_) => "account",
-        Question::Read(Read::Describe { .. }) => "describe",
-        Question::Read(Read::Octets { .. }) => "octets",
-        Question::Read(Read::Search { .. }) => "search",
+        BackendRequest::Account(Request::EditFlags(_)) => "edit flags",
+        BackendRequest::Account(_) => "account",
+        BackendRequest::Read(Read::Describe { .. }) => "describe",
+        BackendRequest::Read(Read::Octets { .. }) => "octets",
+        BackendRequest::Read(Read::Search { .. }) => "search",
         _ => "other",
     }
 }
 
-fn login(user: &[u8], password: &[u8], snapshot: Arc<Snapshot>) -> Answer {
+fn login(user: &[u8], password: &[u8], snapshot: Arc<Snapshot>) -> BackendReply {
     if (user, password) == (b"ada", b"secret") {
-        Answer::LoggedIn(LoggedIn { user: "ada@example.org".to_owned(), snapshot, final_data: None })
+        BackendReply::LoggedIn(LoggedIn { user: "ada@example.org".to_owned(), snapshot, final_data: None })
     } else if user == b"moved" {
-        Answer::Elsewhere(Elsewhere { user: "moved@example.org".to_owned(), final_data: None })
+        BackendReply::Elsewhere(RemoteLogin { user: "moved@example.org".to_owned(), final_data: None })
     } else if user == b"busy" {
-        Answer::LoginFailed(LoginFailed::TooManySessions)
+        BackendReply::LoginFailed(LoginFailed::TooManySessions)
     } else if user == b"lost" {
-        Answer::LoginFailed(LoginFailed::Unavailable("passdb".to_owned()))
+        BackendReply::LoginFailed(LoginFailed::Unavailable("passdb".to_owned()))
     } else {
-        Answer::LoginFailed(LoginFailed::Credentials)
+        BackendReply::LoginFailed(LoginFailed::Credentials)
     }
 }
 
-fn sasl_plain(message: &[u8], snapshot: Arc<Snapshot>) -> Answer {
+fn sasl_plain(message: &[u8], snapshot: Arc<Snapshot>) -> BackendReply {
     let mut parts = message.split(|byte| *byte == 0).skip(1);
     login(parts.next().unwrap_or_default(), parts.next().unwrap_or_default(), snapshot)
 }
 
-fn holds(query: &Query, view: &MessageView, wire: &[u8]) -> bool {
+fn evaluate(query: &Query, view: &MessageView, wire: &[u8]) -> bool {
     if let Some(answer) = query.decide(view) {
         return answer;
     }
     let message = message::parse(wire, &message::Limits::default());
     match query {
-        Query::And(all) => all.iter().all(|query| holds(query, view, wire)),
-        Query::Or(any) => any.iter().any(|query| holds(query, view, wire)),
-        Query::Not(query) => !holds(query, view, wire),
+        Query::And(all) => all.iter().all(|query| evaluate(query, view, wire)),
+        Query::Or(any) => any.iter().any(|query| evaluate(query, view, wire)),
+        Query::Not(query) => !evaluate(query, view, wire),
         Query::Header { name, contains } => {
             Needle::new(contains).is_in_field(message.root.header.of(wire), name.as_bytes())
         }

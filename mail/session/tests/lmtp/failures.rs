@@ -1,7 +1,7 @@
 //! LMTP under spool failures, refused deliveries, disconnects and shutdown.
 
 use account::Refused;
-use session::{Closing, Input, Session, SpoolFailed, Ticket};
+use session::{CloseReason, Input, Session, SpoolFailed, Ticket};
 
 use crate::world::{World, codes, options};
 
@@ -9,7 +9,7 @@ const MESSAGE: &str = "MAIL FROM:<a@b>\r\nRCPT TO:<ada>\r\nRCPT TO:<eve>\r\n";
 
 /// The four spool steps are the start, two writes and the finish.
 #[test]
-fn spool_trouble_at_each_step_is_told_to_each_recipient() {
+fn a_spool_failure_at_any_step_fails_every_recipient() {
     for late in [false, true] {
         for step in 0..4 {
             for (failed, code) in [(SpoolFailed::NoSpace, 452), (SpoolFailed::Failed("EIO".into()), 451)] {
@@ -32,13 +32,13 @@ fn spool_trouble_at_each_step_is_told_to_each_recipient() {
 }
 
 #[test]
-fn trouble_of_a_message_that_is_over_does_not_touch_the_next() {
+fn a_late_spool_failure_does_not_affect_the_next_message() {
     let mut world = World::new();
     world.codes(&format!("{MESSAGE}BDAT 3\r\nabc"));
     world.codes("RSET\r\n");
     world.codes(&format!("{MESSAGE}BDAT 3\r\nxyz"));
     for ticket in 0..4 {
-        let answer = session::Answer::Spooled(Err(SpoolFailed::NoSpace));
+        let answer = session::BackendReply::Spooled(Err(SpoolFailed::NoSpace));
         world.handle(Input::Answered(Ticket(ticket), answer));
     }
     assert_eq!(world.codes("BDAT 0 LAST\r\n"), [250, 250]);
@@ -46,7 +46,7 @@ fn trouble_of_a_message_that_is_over_does_not_touch_the_next() {
 }
 
 #[test]
-fn a_chunk_after_spool_trouble_is_refused_and_so_is_the_message() {
+fn chunks_after_a_spool_failure_are_refused() {
     let mut world = World::new();
     world.spool_fails = Some((1, SpoolFailed::NoSpace));
     world.codes(&format!("{MESSAGE}BDAT 6\r\nabc"));
@@ -75,22 +75,22 @@ fn refusals_are_temporary_where_trying_again_can_help() {
 }
 
 #[test]
-fn a_message_cut_off_is_no_message() {
+fn a_truncated_message_is_not_delivered() {
     for text in ["DATA\r\nhalf\r\n", "DATA\r\nhalf\r\n.\r", "BDAT 9 LAST\r\nhalf\r\n", "BDAT 4\r\nhalf"] {
         let mut world = World::new();
         world.feed(format!("{MESSAGE}{text}").as_bytes());
         world.handle(Input::Received(&[]));
-        assert_eq!(world.closed, Some(Closing::ClientHungUp));
+        assert_eq!(world.closed, Some(CloseReason::ClientHungUp));
         assert_eq!((world.delivered.len(), world.abandoned), (0, 1), "{text:?}");
     }
 }
 
 #[test]
-fn a_stopping_server_takes_no_new_command_but_ends_what_it_began() {
+fn shutdown_completes_the_current_command_and_starts_no_other() {
     let mut world = World::new();
     world.handle(Input::Stopping);
-    assert_eq!(world.takes(), "421 4.3.2 Server is stopping, try again\r\n");
-    assert_eq!(world.closed, Some(Closing::Stopping));
+    assert_eq!(world.take_output(), "421 4.3.2 Server is stopping, try again\r\n");
+    assert_eq!(world.closed, Some(CloseReason::Stopping));
 
     let mut world = World::new();
     world.codes(&format!("{MESSAGE}DATA\r\n"));
@@ -103,8 +103,8 @@ fn a_stopping_server_takes_no_new_command_but_ends_what_it_began() {
     world.holds = true;
     world.feed(b"MAIL FROM:<a@b>\r\nRCPT TO:<ada>\r\n");
     world.handle(Input::Stopping);
-    world.answers_held(false);
-    assert_eq!(codes(&world.takes()), [250, 250, 421]);
+    world.reply_to_held(false);
+    assert_eq!(codes(&world.take_output()), [250, 250, 421]);
 
     let mut world = World::new();
     world.codes(MESSAGE);
@@ -112,34 +112,34 @@ fn a_stopping_server_takes_no_new_command_but_ends_what_it_began() {
     world.feed(b"DATA\r\nx\r\n.\r\n");
     world.handle(Input::Stopping);
     assert_eq!(world.closed, None);
-    world.answers_held(false);
-    assert_eq!(codes(&world.takes()), [354, 250, 250, 421]);
+    world.reply_to_held(false);
+    assert_eq!(codes(&world.take_output()), [354, 250, 250, 421]);
 }
 
 #[test]
-fn a_session_that_is_ended_says_421_and_drops_what_came() {
+fn a_kicked_session_replies_421_and_discards_the_message() {
     let mut world = World::new();
     world.codes(&format!("{MESSAGE}DATA\r\nhalf"));
     world.handle(Input::Kicked("operator"));
-    assert_eq!(codes(&world.takes()), [421]);
-    assert_eq!((world.closed.clone(), world.abandoned), (Some(Closing::Kicked("operator")), 1));
+    assert_eq!(codes(&world.take_output()), [421]);
+    assert_eq!((world.closed.clone(), world.abandoned), (Some(CloseReason::Kicked("operator")), 1));
     // Backend replies and input after the close are ignored.
-    world.handle(Input::Answered(Ticket(3), session::Answer::Spooled(Err(SpoolFailed::NoSpace))));
+    world.handle(Input::Answered(Ticket(3), session::BackendReply::Spooled(Err(SpoolFailed::NoSpace))));
     world.handle(Input::Received(b"NOOP\r\n"));
     assert_eq!(
-        (world.takes().as_str(), world.session.deadline(), world.session.wants_input()),
+        (world.take_output().as_str(), world.session.deadline(), world.session.wants_input()),
         ("", None, false)
     );
 }
 
 #[test]
-fn silence_ends_a_conversation_but_waiting_for_us_does_not() {
+fn the_idle_timeout_excludes_time_waiting_for_the_backend() {
     let mut world = World::new();
     world.later(299);
     assert_eq!(world.closed, None);
     world.later(1);
-    assert_eq!(codes(&world.takes()), [421]);
-    assert_eq!(world.closed, Some(Closing::TimedOut("inactivity")));
+    assert_eq!(codes(&world.take_output()), [421]);
+    assert_eq!(world.closed, Some(CloseReason::TimedOut("inactivity")));
 
     let mut world = World::new();
     world.codes(MESSAGE);
@@ -147,16 +147,16 @@ fn silence_ends_a_conversation_but_waiting_for_us_does_not() {
     world.feed(b"DATA\r\nx\r\n.\r\n");
     world.later(10_000);
     assert_eq!(world.closed, None);
-    world.answers_held(false);
+    world.reply_to_held(false);
     world.later(299);
     assert_eq!(world.closed, None);
 }
 
 #[test]
-fn a_peer_that_speaks_another_language_is_hung_up_on() {
+fn a_non_lmtp_client_is_disconnected() {
     let mut world = World::with(options());
     world.feed(&b"GET / HTTP/1.1\r\n".repeat(20));
-    assert!(matches!(world.closed, Some(Closing::Misbehaved(_))));
+    assert!(matches!(world.closed, Some(CloseReason::Misbehaved(_))));
     let mut world = World::new();
     for _ in 0..100 {
         assert_eq!(world.codes("RCPT TO:<a@@b>\r\nNOOP\r\n"), [501, 250]);
@@ -164,7 +164,7 @@ fn a_peer_that_speaks_another_language_is_hung_up_on() {
 }
 
 #[test]
-fn replies_to_commands_sent_ahead_are_bounded() {
+fn pipelined_commands_use_bounded_memory() {
     let mut world = World::new();
     world.stalls = true;
     let mut fed = 0;
@@ -175,5 +175,5 @@ fn replies_to_commands_sent_ahead_are_bounded() {
     }
     world.stalls = false;
     world.drains();
-    assert_eq!(codes(&world.takes()).len(), fed * 1000);
+    assert_eq!(codes(&world.take_output()).len(), fed * 1000);
 }

@@ -2,7 +2,7 @@
 
 use proptest::prelude::*;
 use session::lmtp::{Options, TraceFields};
-use session::{Closing, Input, Session};
+use session::{CloseReason, Input, Session};
 
 use crate::world::{World, codes, options};
 
@@ -19,13 +19,13 @@ fn lmtp_answers_once_per_accepted_recipient() {
     let mut world = World::new();
     world.feed(envelope(&["ada", "nobody", "grace", "ada"]).as_bytes());
     assert_eq!(
-        world.takes(),
+        world.take_output(),
         "250 2.1.0 OK\r\n250 2.1.5 OK\r\n550 5.1.1 <nobody> User doesn't exist here\r\n250 2.1.5 OK\r\n250 2.1.5 OK\r\n"
     );
-    assert_eq!(world.says("DATA"), "354 Start mail input; end with <CRLF>.<CRLF>\r\n");
+    assert_eq!(world.command("DATA"), "354 Start mail input; end with <CRLF>.<CRLF>\r\n");
     world.feed(b"A: b\r\n\r\n..x\r\n.\r\n");
     assert_eq!(
-        world.takes(),
+        world.take_output(),
         "250 2.0.0 <ada> Saved\r\n250 2.0.0 <grace> Saved\r\n250 2.0.0 <ada> Saved\r\n"
     );
     let users: Vec<_> = world.delivered.iter().map(|(user, _)| user.as_str()).collect();
@@ -36,7 +36,7 @@ fn lmtp_answers_once_per_accepted_recipient() {
 }
 
 #[test]
-fn replies_come_in_the_order_of_recipients_whoever_is_done_first() {
+fn replies_follow_recipient_order_not_completion_order() {
     let mut world = World::new();
     world.refuses.insert("grace", || account::Refused::OverQuota {
         what: "bytes",
@@ -45,12 +45,12 @@ fn replies_come_in_the_order_of_recipients_whoever_is_done_first() {
         more: 1,
     });
     world.feed(envelope(&["ada", "grace", "eve"]).as_bytes());
-    world.takes();
+    world.take_output();
     world.holds = true;
     world.feed(b"DATA\r\nx\r\n.\r\nNOOP\r\n");
     assert_eq!((world.held.len(), world.session.deadline(), world.session.wants_input()), (3, None, false));
-    world.answers_held(true);
-    let said = world.takes();
+    world.reply_to_held(true);
+    let said = world.take_output();
     assert_eq!(codes(&said), [354, 250, 552, 250, 250]);
     assert!(
         said.contains("<ada> Saved\r\n552 5.2.2 <grace> Quota exceeded\r\n250 2.0.0 <eve> Saved\r\n"),
@@ -62,12 +62,12 @@ fn replies_come_in_the_order_of_recipients_whoever_is_done_first() {
 fn nothing_is_acknowledged_before_the_account_has_answered() {
     let mut world = World::new();
     world.feed(envelope(&["ada"]).as_bytes());
-    world.takes();
+    world.take_output();
     world.holds = true;
     world.feed(b"DATA\r\nx\r\n.\r\n");
-    assert_eq!(codes(&world.takes()), [354]);
-    world.answers_held(false);
-    assert_eq!(codes(&world.takes()), [250]);
+    assert_eq!(codes(&world.take_output()), [354]);
+    world.reply_to_held(false);
+    assert_eq!(codes(&world.take_output()), [250]);
 }
 
 #[test]
@@ -79,7 +79,7 @@ fn a_whole_session_may_come_in_one_packet() {
         envelope(&["eve", "grace"])
     );
     assert_eq!(world.codes(&text), [250, 250, 250, 354, 250, 250, 250, 250, 354, 250, 250, 221]);
-    assert_eq!(world.closed, Some(Closing::LoggedOut));
+    assert_eq!(world.closed, Some(CloseReason::LoggedOut));
     assert_eq!(world.delivered.len(), 3);
     assert_eq!(world.delivered[2], ("grace".to_owned(), b"second\r\n".to_vec()));
 }
@@ -88,7 +88,7 @@ fn a_whole_session_may_come_in_one_packet() {
 fn extensions_are_offered() {
     let mut world = World::with(options());
     assert_eq!(world.codes(MAIL), [503]);
-    let said = world.says("LHLO client.example.org");
+    let said = world.command("LHLO client.example.org");
     assert_eq!(
         said,
         "250-mx.example.org\r\n250-8BITMIME\r\n250-CHUNKING\r\n250-ENHANCEDSTATUSCODES\r\n250-PIPELINING\r\n\
@@ -109,7 +109,7 @@ fn data_needs_a_recipient() {
 }
 
 #[test]
-fn recipients_are_refused_for_their_reasons() {
+fn each_recipient_error_has_its_reply_code() {
     let text = envelope(&["nobody", "bad", "later", "ada"]) + "RCPT TO:<>\r\nRCPT TO:<a@@b>\r\n";
     assert_eq!(World::new().codes(&text), [250, 550, 553, 451, 250, 501, 501]);
 }
@@ -142,16 +142,16 @@ fn chunks_without_recipients_are_swallowed() {
 }
 
 #[test]
-fn a_chunk_of_unknown_length_ends_the_conversation() {
+fn a_malformed_bdat_closes_the_connection() {
     for line in ["BDAT", "BDAT x", "BDAT -1 LAST", "bdat 1 FIRST", "BDAT 99999999999999999999", "BDAT\t1"] {
         let mut world = World::new();
         world.feed(format!("{line}\r\nQUIT\r\n").as_bytes());
-        assert!(matches!(world.closed, Some(Closing::Misbehaved(_))), "{line}");
-        assert!(!world.takes().contains("221"), "{line}");
+        assert!(matches!(world.closed, Some(CloseReason::Misbehaved(_))), "{line}");
+        assert!(!world.take_output().contains("221"), "{line}");
     }
     let mut world = World::new();
     world.feed(b"BDAT \xff\r\nQUIT\r\n");
-    assert!(matches!(world.closed, Some(Closing::Misbehaved(_))));
+    assert!(matches!(world.closed, Some(CloseReason::Misbehaved(_))));
 }
 
 #[test]
@@ -181,7 +181,7 @@ fn a_hundred_thousand_recipients_are_bounded() {
     for _ in 0..1000 {
         world.feed("RCPT TO:<ada>\r\n".repeat(100).as_bytes());
     }
-    let said = codes(&world.takes());
+    let said = codes(&world.take_output());
     assert_eq!(said.iter().filter(|code| **code == 250).count(), 101);
     assert_eq!(said.iter().filter(|code| **code == 452).count(), 99_900);
     assert_eq!(world.codes("DATA\r\nx\r\n.\r\n").len(), 101);
@@ -189,19 +189,19 @@ fn a_hundred_thousand_recipients_are_bounded() {
 }
 
 #[test]
-fn many_recipients_are_told_as_fast_as_the_client_listens() {
+fn replies_for_many_recipients_respect_backpressure() {
     for message in ["x\r\n".to_owned(), "x".repeat(1001) + "\r\n"] {
         let mut world = World::with(Options { recipients_max: 20_000, ..options() });
-        world.says("LHLO c");
+        world.command("LHLO c");
         world.feed(MAIL.as_bytes());
         for _ in 0..100 {
             world.feed("RCPT TO:<ada>\r\n".repeat(200).as_bytes());
         }
-        world.takes();
+        world.take_output();
         world.stalls = true;
         world.feed(format!("DATA\r\n{message}.\r\nNOOP\r\n").as_bytes());
         let mut rounds = 0;
-        while world.session.doing().command == "delivering" {
+        while world.session.activity().command == "delivering" {
             assert!(!world.session.wants_input());
             world.drains();
             rounds += 1;
@@ -210,28 +210,28 @@ fn many_recipients_are_told_as_fast_as_the_client_listens() {
         assert!(rounds > 0);
         world.stalls = false;
         world.drains();
-        assert_eq!(codes(&world.takes()).len(), 20_002);
+        assert_eq!(codes(&world.take_output()).len(), 20_002);
     }
 }
 
 #[test]
-fn deliveries_are_asked_for_a_few_at_a_time() {
+fn concurrent_deliveries_are_limited() {
     let mut world = World::new();
     world.feed(envelope(&["ada"; 100]).as_bytes());
-    world.takes();
+    world.take_output();
     world.holds = true;
     world.feed(b"DATA\r\nx\r\n.\r\n");
     let mut most = 0;
     while !world.held.is_empty() {
         most = most.max(world.held.len());
-        world.answers_held(true);
+        world.reply_to_held(true);
     }
-    assert_eq!((most, codes(&world.takes()).len()), (32, 101));
+    assert_eq!((most, codes(&world.take_output()).len()), (32, 101));
 }
 
 /// A retried delivery is identified by its queue ID and recipient (L-CM2).
 #[test]
-fn a_delivery_tried_again_carries_the_same_key() {
+fn a_retried_delivery_has_the_same_key() {
     let mut world = World::new();
     let message = "Received: from a by b id 4X1y2z; now\r\nSubject: s\r\n\r\nx\r\n";
     for _ in 0..2 {
@@ -245,14 +245,14 @@ fn a_delivery_tried_again_carries_the_same_key() {
 
 /// Plaintext input must not be treated as part of the encrypted session (RFC 3207 §4.2, §5).
 #[test]
-fn commands_sent_before_tls_are_forgotten() {
+fn commands_pipelined_after_starttls_are_discarded() {
     let mut world = World::new();
     world.feed(envelope(&["ada"]).as_bytes());
-    world.takes();
+    world.take_output();
     world.feed(b"STARTTLS\r\nLHLO evil\r\nMAIL FROM:<evil@example.net>\r\n");
-    assert_eq!(codes(&world.takes()), [220]);
+    assert_eq!(codes(&world.take_output()), [220]);
     assert_eq!(world.codes("MAIL FROM:<a@b>\r\n"), [503]);
-    assert!(!world.says("LHLO client").contains("STARTTLS"));
+    assert!(!world.command("LHLO client").contains("STARTTLS"));
     assert_eq!(world.codes("STARTTLS\r\nRCPT TO:<ada>\r\n"), [503, 503]);
 }
 
@@ -287,7 +287,7 @@ const PIECES: [&str; 20] = [
     "QUIT\r\n",
 ];
 
-type Outcome = (String, Option<Closing>, Vec<(String, Vec<u8>)>);
+type Outcome = (String, Option<CloseReason>, Vec<(String, Vec<u8>)>);
 
 fn outcome(text: &[u8], cuts: &[usize]) -> Outcome {
     let mut world = World::with(options());
@@ -302,12 +302,12 @@ fn outcome(text: &[u8], cuts: &[usize]) -> Outcome {
     if world.closed.is_none() {
         world.handle(Input::Received(&[]));
     }
-    (world.takes(), world.closed, world.delivered)
+    (world.take_output(), world.closed, world.delivered)
 }
 
 proptest! {
     #[test]
-    fn it_does_not_matter_how_input_is_cut(
+    fn any_input_split_gives_the_same_outcome(
         pieces in proptest::collection::vec(0..PIECES.len(), 0..20),
         greets in any::<bool>(),
         cuts in proptest::collection::vec(any::<usize>(), 0..12),
@@ -322,7 +322,7 @@ proptest! {
     }
 
     #[test]
-    fn no_bytes_make_it_panic(text in proptest::collection::vec(any::<u8>(), 0..300), pieces in proptest::collection::vec(0..PIECES.len(), 0..9)) {
+    fn arbitrary_input_does_not_panic(text in proptest::collection::vec(any::<u8>(), 0..300), pieces in proptest::collection::vec(0..PIECES.len(), 0..9)) {
         let mut world = World::with(options());
         let pieces: String = pieces.into_iter().map(|piece| PIECES[piece]).collect();
         world.feed(pieces.as_bytes());
@@ -336,7 +336,7 @@ proptest! {
 fn trace_fields_come_in_order_and_do_not_count_against_the_size_limit() {
     let trace = TraceFields { return_path: true, delivered_to: true, received: true };
     let mut world = World::with(Options { trace, ..options() });
-    world.says("LHLO odd(name;");
+    world.command("LHLO odd(name;");
     world.later(5);
     let text = "x".repeat(1000);
     let codes =

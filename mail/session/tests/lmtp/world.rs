@@ -7,13 +7,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use account::Snapshot;
-use account::door::{Done, Refused, Reply};
+use account::door::{AccountResponse, Refused, Reply};
 use model::{AccountId, DeliveryKey, MailboxId, MailboxName, UidValidity};
 use nfs_compat::{Fs, SimFs};
 use session::lmtp::{Lmtp, Options, TraceFields};
 use session::{
-    Answer, Closing, Connection, Input, OUTPUT_HIGH, Output, Question, RecipientId, RecipientRefused,
-    Session, SpoolFailed, Ticket,
+    BackendReply, BackendRequest, CloseReason, Connection, Input, OUTPUT_HIGH, Output, RecipientId,
+    RecipientRefused, Session, SpoolFailed, Ticket,
 };
 use store::spool::{Incoming, Spool};
 
@@ -21,7 +21,7 @@ pub(crate) struct World {
     pub(crate) session: Lmtp,
     pub(crate) now: Instant,
     pub(crate) received: Vec<u8>,
-    pub(crate) closed: Option<Closing>,
+    pub(crate) closed: Option<CloseReason>,
     /// The recipient and content of each delivery, in request order.
     pub(crate) delivered: Vec<(String, Vec<u8>)>,
     pub(crate) keys: Vec<Option<DeliveryKey>>,
@@ -34,13 +34,13 @@ pub(crate) struct World {
     pub(crate) spool_fails: Option<(usize, SpoolFailed)>,
     /// If true, a spool failure is reported only at `SpoolFinish`, as with a slow disk.
     pub(crate) trouble_is_late: bool,
-    late: Vec<(Ticket, Answer)>,
+    late: Vec<(Ticket, BackendReply)>,
     spool_steps: usize,
     spool: Spool,
     incoming: Option<Incoming>,
     octets: Vec<u8>,
     pub(crate) holds: bool,
-    pub(crate) held: Vec<(Ticket, Question)>,
+    pub(crate) held: Vec<(Ticket, BackendRequest)>,
     pub(crate) stalls: bool,
     pub(crate) abandoned: usize,
     under_way: usize,
@@ -100,14 +100,14 @@ impl World {
             under_way: 0,
         };
         world.pump();
-        assert_eq!(world.takes(), "220 mx.example.org LMTP Roost ready\r\n");
+        assert_eq!(world.take_output(), "220 mx.example.org LMTP Roost ready\r\n");
         world
     }
 
     /// A session that has completed LHLO.
     pub(crate) fn new() -> Self {
         let mut world = Self::with(options());
-        world.says("LHLO client");
+        world.command("LHLO client");
         world
     }
 
@@ -128,19 +128,19 @@ impl World {
         }
     }
 
-    pub(crate) fn takes(&mut self) -> String {
+    pub(crate) fn take_output(&mut self) -> String {
         String::from_utf8(std::mem::take(&mut self.received)).unwrap()
     }
 
-    pub(crate) fn says(&mut self, line: &str) -> String {
+    pub(crate) fn command(&mut self, line: &str) -> String {
         self.feed(format!("{line}\r\n").as_bytes());
-        self.takes()
+        self.take_output()
     }
 
     /// Sends `text` in one piece and returns the reply codes.
     pub(crate) fn codes(&mut self, text: &str) -> Vec<u16> {
         self.feed(text.as_bytes());
-        codes(&self.takes())
+        codes(&self.take_output())
     }
 
     pub(crate) fn drains(&mut self) {
@@ -149,7 +149,7 @@ impl World {
     }
 
     /// Replies to the deferred requests, in reverse order if `backwards`.
-    pub(crate) fn answers_held(&mut self, backwards: bool) {
+    pub(crate) fn reply_to_held(&mut self, backwards: bool) {
         let mut held = std::mem::take(&mut self.held);
         if backwards {
             held.reverse();
@@ -172,7 +172,7 @@ impl World {
                 }
                 Some(Output::Ask(
                     ticket,
-                    question @ (Question::FindRecipient { .. } | Question::Deliver { .. }),
+                    question @ (BackendRequest::FindRecipient { .. } | BackendRequest::Deliver { .. }),
                 )) if self.holds => {
                     self.held.push((ticket, question));
                 }
@@ -192,37 +192,37 @@ impl World {
         }
     }
 
-    fn answer(&mut self, ticket: Ticket, question: Question) -> Option<Answer> {
+    fn answer(&mut self, ticket: Ticket, question: BackendRequest) -> Option<BackendReply> {
         match question {
-            Question::BeginTransaction => {
+            BackendRequest::BeginTransaction => {
                 self.found.clear();
                 None
             }
-            Question::FindRecipient { address } => Some(Answer::Recipient(self.find(address))),
-            Question::Deliver { recipient, append, envelope } => {
+            BackendRequest::FindRecipient { address } => Some(BackendReply::Recipient(self.find(address))),
+            BackendRequest::Deliver { recipient, append, envelope } => {
                 self.envelopes.push((envelope.sender.to_string(), envelope.recipient.to_string()));
                 let delivered = self.deliver(recipient, append);
-                Some(Answer::Delivered(delivered.map(drop).map_err(|why| session::refused::lmtp(&why))))
+                Some(BackendReply::Delivered(delivered.map(drop).map_err(|why| session::refused::lmtp(&why))))
             }
-            Question::SpoolBegin => {
+            BackendRequest::SpoolBegin => {
                 self.incoming = Some(self.spool.begin());
                 self.octets.clear();
                 self.spool_steps = 0;
-                self.trouble(ticket)
+                self.inject_failure(ticket)
             }
-            Question::SpoolPrefix(fields) => {
+            BackendRequest::SpoolPrefix(fields) => {
                 self.incoming.as_mut()?.prefix(&fields);
                 self.octets.extend_from_slice(&fields);
                 None
             }
-            Question::SpoolWrite(octets) => {
+            BackendRequest::SpoolWrite(octets) => {
                 // Like the real driver, discard writes after a failure.
                 self.incoming.as_mut()?.write(&octets).unwrap();
                 self.octets.extend_from_slice(&octets);
-                self.trouble(ticket)
+                self.inject_failure(ticket)
             }
-            Question::SpoolFinish { .. } => {
-                let trouble = self.trouble(ticket);
+            BackendRequest::SpoolFinish { .. } => {
+                let trouble = self.inject_failure(ticket);
                 for (ticket, answer) in std::mem::take(&mut self.late) {
                     self.session.handle(self.now, Input::Answered(ticket, answer));
                 }
@@ -230,11 +230,11 @@ impl World {
                     return trouble;
                 }
                 let Some(incoming) = self.incoming.take() else {
-                    return Some(Answer::Spooled(Err(SpoolFailed::Failed("nothing was begun".into()))));
+                    return Some(BackendReply::Spooled(Err(SpoolFailed::Failed("nothing was begun".into()))));
                 };
-                Some(Answer::Spooled(Ok(Arc::new(incoming.finish().unwrap()))))
+                Some(BackendReply::Spooled(Ok(Arc::new(incoming.finish().unwrap()))))
             }
-            Question::SpoolAbandon => {
+            BackendRequest::SpoolAbandon => {
                 self.abandoned += 1;
                 self.incoming = None;
                 None
@@ -243,12 +243,12 @@ impl World {
         }
     }
 
-    fn trouble(&mut self, ticket: Ticket) -> Option<Answer> {
+    fn inject_failure(&mut self, ticket: Ticket) -> Option<BackendReply> {
         let step = self.spool_steps;
         self.spool_steps += 1;
         let (_, failed) = self.spool_fails.clone().filter(|(fails, _)| *fails == step)?;
         self.incoming = None;
-        let answer = Answer::Spooled(Err(failed));
+        let answer = BackendReply::Spooled(Err(failed));
         if self.trouble_is_late {
             self.late.push((ticket, answer));
             return None;
@@ -268,7 +268,11 @@ impl World {
         Ok(RecipientId(self.found.len() as u32 - 1))
     }
 
-    fn deliver(&mut self, recipient: RecipientId, append: account::door::Append) -> Result<Done, Refused> {
+    fn deliver(
+        &mut self,
+        recipient: RecipientId,
+        append: account::door::Append,
+    ) -> Result<AccountResponse, Refused> {
         let user = self.found[recipient.0 as usize].clone();
         assert_eq!((append.mailbox, append.create, append.messages.len()), (MailboxName::inbox(), true, 1));
         assert_eq!(append.messages[0].body.size, self.octets.len() as u64);
@@ -296,7 +300,7 @@ impl World {
         });
         let (mailbox, uid_validity) = (MailboxId::from_bytes([7; 16]), UidValidity::new(1).unwrap());
         let reply = Reply::Appended { mailbox, uid_validity, uids: Vec::new(), entries: Vec::new() };
-        Ok(Done { reply, snapshot })
+        Ok(AccountResponse { reply, snapshot })
     }
 }
 

@@ -1,13 +1,13 @@
 //! Greeting, STARTTLS, authentication, handover and shutdown.
 
-use session::{Closing, Connection, Input};
+use session::{CloseReason, Connection, Input};
 
 use crate::world::{World, connection};
 
 #[test]
-fn the_greeting_says_what_the_server_can_do() {
+fn the_greeting_lists_the_capabilities() {
     let mut world = World::new(connection());
-    let greeting = world.takes();
+    let greeting = world.take_output();
     let lines: Vec<_> = greeting.lines().collect();
     assert!(lines[0].starts_with("\"IMPLEMENTATION\" \"Roost "), "{greeting}");
     assert!(lines[1].starts_with("\"SIEVE\" \"") && lines[1].contains("fileinto"), "{greeting}");
@@ -17,12 +17,12 @@ fn the_greeting_says_what_the_server_can_do() {
 }
 
 #[test]
-fn after_starttls_capabilities_are_told_again_and_what_came_before_is_forgotten() {
+fn starttls_resends_capabilities_and_discards_pipelined_input() {
     let mut world = World::new(connection());
-    world.takes();
-    let refused = world.says("AUTHENTICATE \"PLAIN\" \"AGFkYQBzZWNyZXQ=\"");
+    world.take_output();
+    let refused = world.command("AUTHENTICATE \"PLAIN\" \"AGFkYQBzZWNyZXQ=\"");
     assert!(refused.starts_with("NO (ENCRYPT-NEEDED) "), "{refused}");
-    let said = world.says("STARTTLS\r\nLOGOUT");
+    let said = world.command("STARTTLS\r\nLOGOUT");
     let (answer, after) = said.split_once("\r\n").unwrap();
     assert!(answer.starts_with("OK "), "{said}");
     assert!(after.contains("\"SASL\" \"SCRAM-SHA-256 PLAIN\"\r\n") && !after.contains("STARTTLS"), "{after}");
@@ -34,79 +34,82 @@ fn after_starttls_capabilities_are_told_again_and_what_came_before_is_forgotten(
 fn a_client_logs_in_with_and_without_an_initial_response() {
     World::logged_in();
     let mut world = World::new(Connection { tls: true, ..connection() });
-    world.takes();
-    assert_eq!(world.says("AUTHENTICATE \"PLAIN\""), "\"\"\r\n");
-    assert_eq!(world.says("{16+}\r\nAGFkYQBzZWNyZXQ="), "OK \"Logged in\"\r\n");
+    world.take_output();
+    assert_eq!(world.command("AUTHENTICATE \"PLAIN\""), "\"\"\r\n");
+    assert_eq!(world.command("{16+}\r\nAGFkYQBzZWNyZXQ="), "OK \"Logged in\"\r\n");
 }
 
 #[test]
-fn the_last_word_of_scram_comes_with_ok() {
+fn the_final_scram_message_is_sent_with_ok() {
     let mut world = World::new(connection());
-    world.takes();
-    assert_eq!(world.says("AUTHENTICATE \"SCRAM-SHA-256\""), "\"\"\r\n");
-    assert_eq!(world.says("\"Y2xpZW50IGZpcnN0\""), "\"c2VydmVyIGZpcnN0\"\r\n");
-    assert_eq!(world.says("\"Y2xpZW50IGZpbmFs\""), "OK (SASL \"dj14\") \"Logged in\"\r\n");
+    world.take_output();
+    assert_eq!(world.command("AUTHENTICATE \"SCRAM-SHA-256\""), "\"\"\r\n");
+    assert_eq!(world.command("\"Y2xpZW50IGZpcnN0\""), "\"c2VydmVyIGZpcnN0\"\r\n");
+    assert_eq!(world.command("\"Y2xpZW50IGZpbmFs\""), "OK (SASL \"dj14\") \"Logged in\"\r\n");
 }
 
 #[test]
-fn wrong_passwords_and_cancelled_exchanges_end_the_connection_in_the_end() {
+fn repeated_failed_or_cancelled_logins_close_the_connection() {
     let mut world = World::new(Connection { tls: true, ..connection() });
-    world.takes();
-    assert_eq!(world.says("AUTHENTICATE \"PLAIN\" \"AGFkYQB3cm9uZw==\""), "NO \"Authentication failed\"\r\n");
-    world.says("AUTHENTICATE \"PLAIN\"");
-    assert_eq!(world.says("\"*\""), "NO \"Authentication cancelled\"\r\n");
-    world.says("AUTHENTICATE \"PLAIN\"");
-    let said = world.says("\"no base64\"");
+    world.take_output();
+    assert_eq!(
+        world.command("AUTHENTICATE \"PLAIN\" \"AGFkYQB3cm9uZw==\""),
+        "NO \"Authentication failed\"\r\n"
+    );
+    world.command("AUTHENTICATE \"PLAIN\"");
+    assert_eq!(world.command("\"*\""), "NO \"Authentication cancelled\"\r\n");
+    world.command("AUTHENTICATE \"PLAIN\"");
+    let said = world.command("\"no base64\"");
     assert!(said.starts_with("NO ") && said.contains("\r\nBYE "), "{said}");
-    assert!(matches!(world.closed, Some(Closing::Misbehaved(_))));
+    assert!(matches!(world.closed, Some(CloseReason::Misbehaved(_))));
 }
 
 #[test]
-fn a_stranger_can_do_nothing_else_and_not_stay() {
+fn an_unauthenticated_client_is_refused_and_times_out() {
     let mut world = World::new(connection());
-    world.takes();
+    world.take_output();
     for command in ["LISTSCRIPTS", "GETSCRIPT \"a\"", "PUTSCRIPT \"a\" {5+}\r\nkeep;"] {
-        assert_eq!(world.says(command), "NO \"Log in first.\"\r\n");
+        assert_eq!(world.command(command), "NO \"Log in first.\"\r\n");
     }
-    assert_eq!(world.says("NOOP \"x\""), "OK (TAG \"x\") \"Done\"\r\n");
+    assert_eq!(world.command("NOOP \"x\""), "OK (TAG \"x\") \"Done\"\r\n");
     world.later(61);
-    assert!(world.takes().starts_with("BYE "));
+    assert!(world.take_output().starts_with("BYE "));
 }
 
 #[test]
 fn a_login_is_answered_by_the_node_that_has_the_account() {
     let mut world = World::new(connection());
-    world.takes();
+    world.take_output();
     world.elsewhere = true;
-    world.says("AUTHENTICATE \"SCRAM-SHA-256\"");
-    world.says("\"Y2xpZW50IGZpcnN0\"");
-    world.says("\"Y2xpZW50IGZpbmFs\"\r\nLISTSCRIPTS");
+    world.command("AUTHENTICATE \"SCRAM-SHA-256\"");
+    world.command("\"Y2xpZW50IGZpcnN0\"");
+    world.command("\"Y2xpZW50IGZpbmFs\"\r\nLISTSCRIPTS");
     assert!(
         world.asked[0].contains("ManageSieve") && world.asked[0].contains("LISTSCRIPTS"),
         "{:?}",
         world.asked
     );
     world.admit(Some(b"v=x".to_vec()));
-    assert_eq!(world.takes(), "OK (SASL \"dj14\") \"Logged in\"\r\n");
+    assert_eq!(world.take_output(), "OK (SASL \"dj14\") \"Logged in\"\r\n");
 }
 
 #[test]
-fn a_session_goes_on_at_another_node_between_two_commands() {
+fn a_session_moves_only_between_commands() {
     let mut world = World::logged_in();
-    world.puts("a", "keep;");
+    world.put_script("a", "keep;");
     assert!(world.relocate());
-    assert_eq!(world.says("LISTSCRIPTS"), "\"a\"\r\nOK \"Listscripts completed\"\r\n");
+    assert_eq!(world.command("LISTSCRIPTS"), "\"a\"\r\nOK \"Listscripts completed\"\r\n");
     world.feed(b"PUTSCRIPT \"b\" {5+}\r\nke");
     assert!(!world.relocate(), "it is in the middle of a script");
     world.feed(b"ep;\r\n");
-    assert_eq!(world.takes(), "OK \"Script stored\"\r\n");
+    assert_eq!(world.take_output(), "OK \"Script stored\"\r\n");
     assert!(world.relocate());
 }
 
 #[test]
-fn a_server_that_stops_says_when_to_come_back() {
+fn shutdown_sends_bye_trylater() {
     let mut world = World::logged_in();
     world.handle(Input::Stopping);
-    assert!(world.takes().starts_with("BYE (TRYLATER) "));
-    assert_eq!(world.closed, Some(Closing::Stopping));
+    assert!(world.take_output().starts_with("BYE (TRYLATER) "));
+    assert_eq!(world.closed, Some(CloseReason::Stopping));
 }

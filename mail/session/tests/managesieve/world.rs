@@ -5,19 +5,20 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use account::Snapshot;
-use account::door::{Done, Refused, Reply, Request};
+use account::door::{AccountResponse, Refused, Reply, Request};
 use account::scripts::{EditScript, ScriptRefused, Scripts, ShownScript};
 use model::{AccountId, Stamp};
 use session::managesieve::{ManageSieve, Options};
 use session::{
-    Answer, Closing, Connection, Elsewhere, Input, LoggedIn, LoginFailed, Output, Question, Session, Ticket,
+    BackendReply, BackendRequest, CloseReason, Connection, Input, LoggedIn, LoginFailed, Output, RemoteLogin,
+    Session, Ticket,
 };
 
 pub(crate) struct World {
     pub(crate) session: ManageSieve,
     pub(crate) now: Instant,
     received: Vec<u8>,
-    pub(crate) closed: Option<Closing>,
+    pub(crate) closed: Option<CloseReason>,
     pub(crate) scripts: Scripts,
     pub(crate) refuse: Option<Refused>,
     /// If true, another node owns the account.
@@ -25,7 +26,7 @@ pub(crate) struct World {
     pub(crate) asked: Vec<String>,
     /// If true, backend requests are saved in `held` for the test to reply to.
     pub(crate) holds: bool,
-    pub(crate) held: Vec<(Ticket, Question)>,
+    pub(crate) held: Vec<(Ticket, BackendRequest)>,
 }
 
 pub(crate) fn connection() -> Connection {
@@ -71,9 +72,9 @@ impl World {
 
     pub(crate) fn logged_in() -> Self {
         let mut world = Self::new(Connection { tls: true, ..connection() });
-        world.takes();
+        world.take_output();
         // "\0ada\0secret"
-        let said = world.says("AUTHENTICATE \"PLAIN\" \"AGFkYQBzZWNyZXQ=\"");
+        let said = world.command("AUTHENTICATE \"PLAIN\" \"AGFkYQBzZWNyZXQ=\"");
         assert_eq!(said, "OK \"Logged in\"\r\n");
         world
     }
@@ -91,7 +92,7 @@ impl World {
     /// Replaces the session with the one that the owner creates after a handover.
     pub(crate) fn admit(&mut self, final_data: Option<Vec<u8>>) {
         let logged_in = LoggedIn { final_data, ..self.user() };
-        self.session = ManageSieve::admitted(self.now, connection(), options(), logged_in);
+        self.session = ManageSieve::handed_over(self.now, connection(), options(), logged_in);
         self.pump();
     }
 
@@ -117,18 +118,18 @@ impl World {
     }
 
     /// Returns the output since the last call.
-    pub(crate) fn takes(&mut self) -> String {
+    pub(crate) fn take_output(&mut self) -> String {
         String::from_utf8(std::mem::take(&mut self.received)).unwrap()
     }
 
     /// Sends a command and returns the response.
-    pub(crate) fn says(&mut self, command: &str) -> String {
+    pub(crate) fn command(&mut self, command: &str) -> String {
         self.feed(format!("{command}\r\n").as_bytes());
-        self.takes()
+        self.take_output()
     }
 
-    pub(crate) fn puts(&mut self, name: &str, text: &str) -> String {
-        self.says(&format!("PUTSCRIPT \"{name}\" {{{}+}}\r\n{text}", text.len()))
+    pub(crate) fn put_script(&mut self, name: &str, text: &str) -> String {
+        self.command(&format!("PUTSCRIPT \"{name}\" {{{}+}}\r\n{text}", text.len()))
     }
 
     fn pump(&mut self) {
@@ -151,43 +152,47 @@ impl World {
         }
     }
 
-    fn answer(&mut self, question: Question) -> Answer {
+    fn answer(&mut self, question: BackendRequest) -> BackendReply {
         match question {
-            Question::SaslStart { initial: Some(message), .. } => self.checked(message == b"\0ada\0secret"),
-            Question::SaslStart { .. } => Answer::Sasl(Vec::new()),
-            Question::SaslResponse(response) if response == b"client first" => {
-                Answer::Sasl(b"server first".to_vec())
+            BackendRequest::SaslStart { initial: Some(message), .. } => {
+                self.login_reply(message == b"\0ada\0secret")
             }
-            Question::SaslResponse(response) if response == b"client final" => match self.checked(true) {
-                Answer::LoggedIn(logged_in) => {
-                    Answer::LoggedIn(LoggedIn { final_data: Some(b"v=x".to_vec()), ..logged_in })
+            BackendRequest::SaslStart { .. } => BackendReply::Sasl(Vec::new()),
+            BackendRequest::SaslResponse(response) if response == b"client first" => {
+                BackendReply::Sasl(b"server first".to_vec())
+            }
+            BackendRequest::SaslResponse(response) if response == b"client final" => {
+                match self.login_reply(true) {
+                    BackendReply::LoggedIn(logged_in) => {
+                        BackendReply::LoggedIn(LoggedIn { final_data: Some(b"v=x".to_vec()), ..logged_in })
+                    }
+                    other => other,
                 }
-                other => other,
-            },
-            Question::SaslResponse(response) => self.checked(response == b"\0ada\0secret"),
-            Question::SaslCancel => Answer::LoginFailed(LoginFailed::Credentials),
-            Question::HandOver(hand_over) => {
-                self.asked.push(format!("hand over {hand_over:?}"));
-                Answer::LoginFailed(LoginFailed::Unavailable("no node has the account".to_owned()))
             }
-            Question::Account(request) => Answer::Account(self.request(request)),
-            Question::CheckScript(text) => Answer::Checked(session::managesieve::check(&text)),
+            BackendRequest::SaslResponse(response) => self.login_reply(response == b"\0ada\0secret"),
+            BackendRequest::SaslCancel => BackendReply::LoginFailed(LoginFailed::Credentials),
+            BackendRequest::HandOver(hand_over) => {
+                self.asked.push(format!("hand over {hand_over:?}"));
+                BackendReply::LoginFailed(LoginFailed::Unavailable("no node has the account".to_owned()))
+            }
+            BackendRequest::Account(request) => BackendReply::Account(self.request(request)),
+            BackendRequest::CheckScript(text) => BackendReply::Checked(session::managesieve::check(&text)),
             other => panic!("ManageSieve does not ask {other:?}"),
         }
     }
 
-    fn checked(&self, known: bool) -> Answer {
+    fn login_reply(&self, known: bool) -> BackendReply {
         if !known {
-            Answer::LoginFailed(LoginFailed::Credentials)
+            BackendReply::LoginFailed(LoginFailed::Credentials)
         } else if self.elsewhere {
             let user = "ada@example.org".to_owned();
-            Answer::Elsewhere(Elsewhere { user, final_data: Some(b"v=x".to_vec()) })
+            BackendReply::Elsewhere(RemoteLogin { user, final_data: Some(b"v=x".to_vec()) })
         } else {
-            Answer::LoggedIn(self.user())
+            BackendReply::LoggedIn(self.user())
         }
     }
 
-    fn request(&mut self, request: Request) -> Result<Done, Refused> {
+    fn request(&mut self, request: Request) -> Result<AccountResponse, Refused> {
         if let Some(refused) = self.refuse.take() {
             return Err(refused);
         }
@@ -196,7 +201,7 @@ impl World {
             Request::Script(edit) => self.edit(edit).map_err(Refused::Script)?,
             other => panic!("ManageSieve does not want {other:?}"),
         }
-        Ok(Done { reply: Reply::Done, snapshot: self.snapshot() })
+        Ok(AccountResponse { reply: Reply::Done, snapshot: self.snapshot() })
     }
 
     fn edit(&mut self, edit: EditScript) -> Result<(), ScriptRefused> {

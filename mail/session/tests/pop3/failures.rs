@@ -1,7 +1,7 @@
 //! POP3 with missing messages, disk failures, disconnects and shutdown.
 
 use account::Refused;
-use session::{Closing, Input, ReadFailed, Session};
+use session::{CloseReason, Input, ReadFailed, Session};
 
 use crate::world::{World, check, message_of};
 
@@ -10,9 +10,9 @@ use crate::world::{World, check, message_of};
 #[test]
 fn hangup_without_quit_keeps_every_message() {
     let mut world = World::rfc().logged_in();
-    world.says("DELE 1");
+    world.command("DELE 1");
     world.handle(Input::Received(&[]));
-    assert_eq!(world.closed, Some(Closing::ClientHungUp));
+    assert_eq!(world.closed, Some(CloseReason::ClientHungUp));
     assert_eq!(world.removed, [0; 0]);
     let mut world = World::rfc().logged_in();
     world.feed(b"DELE 1\r\nQUI");
@@ -21,32 +21,32 @@ fn hangup_without_quit_keeps_every_message() {
 }
 
 #[test]
-fn silence_keeps_every_message() {
+fn a_timeout_keeps_every_message() {
     let mut world = World::rfc().logged_in();
-    world.says("DELE 1");
+    world.command("DELE 1");
     world.later(599);
     assert_eq!(world.closed, None);
-    world.says("NOOP");
+    world.command("NOOP");
     world.later(599);
     assert_eq!(world.closed, None);
     world.later(1);
     assert_eq!(
-        (world.closed.clone(), world.takes().as_str()),
-        (Some(Closing::TimedOut("inactivity")), "")
+        (world.closed.clone(), world.take_output().as_str()),
+        (Some(CloseReason::TimedOut("inactivity")), "")
     );
     assert_eq!(world.removed, [0; 0]);
 }
 
 #[test]
-fn quit_counts_even_if_the_client_does_not_wait_for_the_answer() {
+fn quit_deletes_messages_even_if_the_client_hangs_up() {
     let mut world = World::rfc().logged_in();
     world.holds = true;
     world.feed(b"DELE 1\r\nQUIT\r\n");
     world.handle(Input::Received(&[]));
     assert_eq!(world.closed, None);
-    world.answers_held();
+    world.reply_to_held();
     assert_eq!(world.removed, [3]);
-    assert_eq!(world.closed, Some(Closing::LoggedOut));
+    assert_eq!(world.closed, Some(CloseReason::LoggedOut));
 }
 
 #[test]
@@ -60,28 +60,28 @@ fn messages_that_cannot_be_removed_are_reported() {
     ] {
         let mut world = World::rfc().logged_in();
         world.expunge = Some(refused);
-        world.says("DELE 1");
-        let said = world.says("QUIT");
+        world.command("DELE 1");
+        let said = world.command("QUIT");
         assert!(said.starts_with(&format!("-ERR [{code}] ")), "{said}");
-        assert!(matches!(world.closed, Some(Closing::Failed(_))));
+        assert!(matches!(world.closed, Some(CloseReason::Failed(_))));
         assert_eq!(world.removed, [0; 0]);
     }
 }
 
 /// Either response could be wrong, so the session disconnects (L-CM2).
 #[test]
-fn a_deletion_of_unknown_fate_is_neither_ok_nor_err() {
+fn a_deletion_with_unknown_outcome_gets_neither_ok_nor_err() {
     let mut world = World::rfc().logged_in();
     world.expunge = Some(Refused::Unknown);
-    world.says("DELE 1");
-    assert_eq!(world.says("QUIT"), "");
-    assert_eq!(world.closed, Some(Closing::UnknownFate));
+    world.command("DELE 1");
+    assert_eq!(world.command("QUIT"), "");
+    assert_eq!(world.closed, Some(CloseReason::UnknownFate));
     let mut world = World::rfc().logged_in();
-    world.says("DELE 1");
+    world.command("DELE 1");
     world.holds = true;
-    world.says("QUIT");
+    world.command("QUIT");
     world.handle(Input::Kicked("operator"));
-    assert_eq!((world.takes().as_str(), world.closed), ("", Some(Closing::Kicked("operator"))));
+    assert_eq!((world.take_output().as_str(), world.closed), ("", Some(CloseReason::Kicked("operator"))));
 }
 
 #[test]
@@ -111,28 +111,28 @@ fn a_message_that_vanished_breaks_nothing_else() {
 }
 
 #[test]
-fn a_message_that_cannot_be_read_is_temporary_trouble() {
+fn an_unreadable_message_is_a_temporary_error() {
     for end in [Err(ReadFailed::Failed("EIO".into())), Ok(())] {
         let mut world = World::rfc().logged_in();
         world.readable.insert(3, (0, end));
-        assert_eq!(world.says("RETR 1"), "-ERR [SYS/TEMP] Message cannot be read now\r\n");
-        assert_eq!(world.says("NOOP"), "+OK\r\n");
+        assert_eq!(world.command("RETR 1"), "-ERR [SYS/TEMP] Message cannot be read now\r\n");
+        assert_eq!(world.command("NOOP"), "+OK\r\n");
     }
 }
 
 /// After a terminating dot, the client would keep the truncated copy and delete the original.
 #[test]
-fn half_a_message_is_never_passed_off_as_the_whole() {
+fn a_truncated_message_never_gets_the_terminating_dot() {
     for end in [Ok(()), Err(ReadFailed::Gone), Err(ReadFailed::Failed("EIO".into()))] {
         for (size, readable) in [(300_000, 70_000), (120, 119), (65_536, 65_535)] {
             let mut world = World::new();
             world.messages.insert(1, message_of(size));
             world.readable.insert(1, (readable, end.clone()));
             let mut world = world.logged_in();
-            let said = world.says("RETR 1");
+            let said = world.command("RETR 1");
             assert!(said.starts_with("+OK "), "{said}");
             assert!(!said.ends_with("\r\n.\r\n"));
-            assert!(matches!(world.closed, Some(Closing::Failed(_))), "{size} {end:?}");
+            assert!(matches!(world.closed, Some(CloseReason::Failed(_))), "{size} {end:?}");
         }
     }
 }
@@ -144,7 +144,7 @@ fn a_message_longer_than_announced_is_sent_to_its_end() {
         let mail = message_of(size);
         world.messages.insert(1, mail.clone());
         world.sizes.insert(1, announced);
-        let said = world.logged_in().says("RETR 1");
+        let said = world.logged_in().command("RETR 1");
         let expected = format!("+OK {announced} octets\r\n{}.\r\n", String::from_utf8(mail).unwrap());
         assert!(said == expected, "{size} {announced}");
     }
@@ -153,10 +153,10 @@ fn a_message_longer_than_announced_is_sent_to_its_end() {
 #[test]
 fn a_stopping_server_says_so_between_commands() {
     let mut world = World::rfc().logged_in();
-    world.says("DELE 1");
+    world.command("DELE 1");
     world.handle(Input::Stopping);
-    assert_eq!(world.takes(), "-ERR [SYS/TEMP] Server is stopping, try again\r\n");
-    assert_eq!(world.closed, Some(Closing::Stopping));
+    assert_eq!(world.take_output(), "-ERR [SYS/TEMP] Server is stopping, try again\r\n");
+    assert_eq!(world.closed, Some(CloseReason::Stopping));
     assert_eq!(world.removed, [0; 0]);
 }
 
@@ -171,58 +171,61 @@ fn a_stopping_server_ends_the_running_command_first() {
     assert_eq!(world.closed, None);
     world.stalls = false;
     world.drains();
-    assert!(world.takes().ends_with("x\r\n.\r\n-ERR [SYS/TEMP] Server is stopping, try again\r\n"));
-    assert_eq!(world.closed, Some(Closing::Stopping));
+    assert!(world.take_output().ends_with("x\r\n.\r\n-ERR [SYS/TEMP] Server is stopping, try again\r\n"));
+    assert_eq!(world.closed, Some(CloseReason::Stopping));
     let mut world = World::rfc().logged_in();
     world.holds = true;
     world.feed(b"DELE 1\r\nQUIT\r\n");
     world.handle(Input::Stopping);
-    world.answers_held();
-    assert!(world.takes().ends_with("+OK Bye, messages deleted\r\n"));
+    world.reply_to_held();
+    assert!(world.take_output().ends_with("+OK Bye, messages deleted\r\n"));
 }
 
 #[test]
-fn a_session_that_is_ended_within_a_message_says_nothing_more() {
+fn a_kick_mid_message_sends_no_more_output() {
     let mut world = World::new();
     world.messages.insert(1, message_of(1_000_000));
     let mut world = world.logged_in();
     world.stalls = true;
-    world.says("RETR 1");
+    world.command("RETR 1");
     world.handle(Input::Kicked("operator"));
-    assert_eq!((world.takes().as_str(), world.closed.clone()), ("", Some(Closing::Kicked("operator"))));
+    assert_eq!(
+        (world.take_output().as_str(), world.closed.clone()),
+        ("", Some(CloseReason::Kicked("operator")))
+    );
     let mut world = World::rfc().logged_in();
     world.handle(Input::Kicked("operator"));
-    assert_eq!(world.takes(), "-ERR [SYS/TEMP] This session was ended\r\n");
+    assert_eq!(world.take_output(), "-ERR [SYS/TEMP] This session was ended\r\n");
 }
 
 #[test]
-fn a_peer_that_speaks_another_language_is_hung_up_on() {
+fn a_non_lmtp_client_is_disconnected() {
     let mut world = World::rfc();
     world.feed(&b"GET / HTTP/1.1\r\n".repeat(5));
-    assert!(matches!(world.closed, Some(Closing::Misbehaved(_))));
+    assert!(matches!(world.closed, Some(CloseReason::Misbehaved(_))));
     let mut world = World::rfc().logged_in();
     world.feed(&b"XYZZY\r\n".repeat(19));
-    assert!(world.says("NOOP").ends_with("+OK\r\n"));
+    assert!(world.command("NOOP").ends_with("+OK\r\n"));
     world.feed(&b"XYZZY\r\n".repeat(19));
     assert_eq!(world.closed, None);
-    world.says("XYZZY");
-    assert!(matches!(world.closed, Some(Closing::Misbehaved(_))));
+    world.command("XYZZY");
+    assert!(matches!(world.closed, Some(CloseReason::Misbehaved(_))));
 }
 
 #[test]
-fn an_endless_line_is_one_mistake_and_not_kept() {
+fn an_overlong_line_is_discarded_with_one_error() {
     let mut world = World::rfc();
     for _ in 0..1000 {
         world.feed(&[b'x'; 4096]);
     }
-    assert_eq!(world.says(""), "-ERR Line too long.\r\n");
-    assert!(world.says("CAPA").starts_with("+OK"));
+    assert_eq!(world.command(""), "-ERR Line too long.\r\n");
+    assert!(world.command("CAPA").starts_with("+OK"));
 }
 
 #[test]
-fn an_answer_nobody_waits_for_is_ignored() {
+fn an_unsolicited_backend_reply_is_ignored() {
     let mut world = World::rfc().logged_in();
-    world.handle(Input::Answered(session::Ticket(99), session::Answer::Locked(Ok(()))));
-    assert_eq!(world.says("NOOP"), "+OK\r\n");
+    world.handle(Input::Answered(session::Ticket(99), session::BackendReply::Locked(Ok(()))));
+    assert_eq!(world.command("NOOP"), "+OK\r\n");
     assert!(world.session.wants_input());
 }

@@ -1,29 +1,29 @@
 //! Handover of a POP3 login to the node that owns the account (L-CN1, L-CN2).
 
-use session::{Answer, LockRefused, Question, Session};
+use session::{BackendReply, BackendRequest, LockRefused, Session};
 
 use crate::world::{World, check};
 
 #[test]
-fn user_and_pass_are_handed_over_unanswered_with_what_was_sent_behind_them() {
+fn a_login_is_handed_over_unanswered_with_its_pipelined_input() {
     let mut world = World::rfc();
     world.elsewhere = true;
-    world.says("USER ada");
+    world.command("USER ada");
     world.holds = true;
     world.feed(b"PASS secret\r\nSTAT\r\nLI");
     let (ticket, _) = world.held.remove(0);
     world.handle(session::Input::Answered(
         ticket,
-        Answer::Elsewhere(session::Elsewhere { user: "ada@example.org".into(), final_data: None }),
+        BackendReply::Elsewhere(session::RemoteLogin { user: "ada@example.org".into(), final_data: None }),
     ));
-    let [(_, Question::HandOver(hand_over))] = &world.held[..] else { panic!("{:?}", world.held) };
+    let [(_, BackendRequest::HandOver(hand_over))] = &world.held[..] else { panic!("{:?}", world.held) };
     assert_eq!((hand_over.user.as_str(), &hand_over.unread[..]), ("ada@example.org", &b"STAT\r\nLI"[..]));
-    assert_eq!(world.takes(), "", "the owner answers");
+    assert_eq!(world.take_output(), "", "the owner answers");
     assert!(!world.session.wants_input(), "further input goes to the owner");
 }
 
 #[test]
-fn a_session_that_no_node_takes_is_told_to_try_again() {
+fn a_failed_handover_is_a_temporary_error() {
     let mut world = World::rfc();
     world.elsewhere = true;
     check(
@@ -49,7 +49,7 @@ fn a_session_that_no_node_takes_is_told_to_try_again() {
 fn the_owner_opens_the_maildrop_and_answers_the_login() {
     let mut world = World::rfc();
     world.admit();
-    assert_eq!(world.takes(), "+OK Maildrop has 2 messages (320 octets)\r\n");
+    assert_eq!(world.take_output(), "+OK Maildrop has 2 messages (320 octets)\r\n");
     check(
         &mut world,
         "
@@ -60,10 +60,10 @@ fn the_owner_opens_the_maildrop_and_answers_the_login() {
 }
 
 #[test]
-fn the_owner_has_the_lock() {
+fn the_owner_enforces_the_maildrop_lock() {
     let mut world = World::rfc();
     world.lock = Err(LockRefused::InUse);
     world.admit();
-    assert_eq!(world.takes(), "-ERR [IN-USE] Another POP3 session has this maildrop\r\n");
+    assert_eq!(world.take_output(), "-ERR [IN-USE] Another POP3 session has this maildrop\r\n");
     assert!(world.closed.is_some());
 }

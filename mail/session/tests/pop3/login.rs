@@ -1,7 +1,7 @@
 //! AUTHORIZATION: capabilities, TLS, passwords, SASL, and opening the maildrop.
 
 use account::Refused;
-use session::{Closing, Input, LockRefused, LoginFailed, Session};
+use session::{CloseReason, Input, LockRefused, LoginFailed, Session};
 
 use crate::world::{World, check, connection, message_of, options};
 
@@ -19,18 +19,18 @@ fn user_and_pass_open_the_maildrop() {
         S: -ERR You are logged in already.
         ",
     );
-    assert_eq!(world.session.doing().user.as_deref(), Some("ada@example.org"));
+    assert_eq!(world.session.activity().user.as_deref(), Some("ada@example.org"));
 }
 
 #[test]
 fn a_password_may_have_spaces_at_both_ends() {
     let mut world = World::rfc();
-    world.says("USER eve");
-    assert!(world.says("PASS  a b ").starts_with("+OK"));
+    world.command("USER eve");
+    assert!(world.command("PASS  a b ").starts_with("+OK"));
 }
 
 #[test]
-fn a_failed_login_says_auth_and_not_which_was_wrong() {
+fn a_failed_login_does_not_reveal_whether_the_user_exists() {
     check(
         &mut World::rfc(),
         "
@@ -51,16 +51,16 @@ fn a_failed_login_says_auth_and_not_which_was_wrong() {
 }
 
 #[test]
-fn trouble_with_the_user_database_is_not_the_clients_fault() {
+fn server_side_login_failures_are_temporary() {
     for failed in [LoginFailed::Unavailable("down".into()), LoginFailed::TooManySessions] {
         let mut world = World::rfc();
         world.login = Some(failed);
-        world.says("USER ada");
-        assert!(world.says("PASS secret").starts_with("-ERR [SYS/TEMP] "));
+        world.command("USER ada");
+        assert!(world.command("PASS secret").starts_with("-ERR [SYS/TEMP] "));
         assert_eq!(world.closed, None);
         world.login = None;
-        world.says("USER ada");
-        assert!(world.says("PASS secret").starts_with("+OK"));
+        world.command("USER ada");
+        assert!(world.command("PASS secret").starts_with("+OK"));
     }
 }
 
@@ -68,17 +68,17 @@ fn trouble_with_the_user_database_is_not_the_clients_fault() {
 fn guessing_passwords_ends_after_some_tries() {
     let mut world = World::rfc();
     for _ in 0..9 {
-        world.says("USER ada");
-        world.says("PASS guess");
+        world.command("USER ada");
+        world.command("PASS guess");
     }
     assert_eq!(world.closed, None);
-    world.says("USER ada");
-    world.says("PASS guess");
-    assert!(matches!(world.closed, Some(Closing::Misbehaved(_))));
+    world.command("USER ada");
+    world.command("PASS guess");
+    assert!(matches!(world.closed, Some(CloseReason::Misbehaved(_))));
 }
 
 #[test]
-fn capabilities_say_what_can_be_done() {
+fn capa_reflects_the_connection_state() {
     let mut world = World::rfc();
     check(
         &mut world,
@@ -113,16 +113,16 @@ fn capabilities_say_what_can_be_done() {
         ",
     );
     // USER and SASL are announced identically before and after login (RFC 2449 §6).
-    let before = world.says("CAPA");
+    let before = world.command("CAPA");
     let mut world = world.logged_in();
-    assert_eq!(world.says("CAPA"), before);
+    assert_eq!(world.command("CAPA"), before);
 }
 
 #[test]
-fn no_password_goes_over_a_plain_line_where_that_is_forbidden() {
+fn plaintext_login_is_refused_without_tls_if_forbidden() {
     let plain = session::Connection { plaintext_without_tls: false, ..connection() };
     let mut world = World::with(plain, options());
-    assert!(!world.says("CAPA").contains("USER"));
+    assert!(!world.command("CAPA").contains("USER"));
     check(
         &mut world,
         "
@@ -142,27 +142,27 @@ fn no_password_goes_over_a_plain_line_where_that_is_forbidden() {
 
 /// STLS discards the user name and any pipelined commands (RFC 2595 §4).
 #[test]
-fn what_was_sent_before_tls_is_forgotten() {
+fn input_pipelined_after_starttls_is_discarded() {
     let mut world = World::rfc();
-    world.says("USER ada");
+    world.command("USER ada");
     world.feed(b"STLS\r\nUSER eve\r\nPASS  a b \r\n");
-    assert_eq!(world.takes(), "+OK Begin TLS negotiation\r\n");
-    assert_eq!(world.says("PASS secret"), "-ERR USER first.\r\n");
-    assert_eq!(world.says("STLS"), "-ERR TLS is active already.\r\n");
+    assert_eq!(world.take_output(), "+OK Begin TLS negotiation\r\n");
+    assert_eq!(world.command("PASS secret"), "-ERR USER first.\r\n");
+    assert_eq!(world.command("STLS"), "-ERR TLS is active already.\r\n");
 }
 
 #[test]
 fn stls_is_refused_after_login_and_without_certificate() {
     let mut world = World::rfc().logged_in();
-    assert!(world.says("STLS").starts_with("-ERR"));
+    assert!(world.command("STLS").starts_with("-ERR"));
     let mut world = World::with(session::Connection { tls_available: false, ..connection() }, options());
-    assert!(world.says("STLS").starts_with("-ERR"));
-    assert!(!world.says("CAPA").contains("STLS"));
+    assert!(world.command("STLS").starts_with("-ERR"));
+    assert!(!world.command("CAPA").contains("STLS"));
 }
 
 /// The client must acknowledge the final server message before `+OK` (RFC 5034 §6, RFC 5802).
 #[test]
-fn sasl_goes_back_and_forth() {
+fn a_multi_step_sasl_exchange_logs_in() {
     let mut world = World::rfc();
     check(
         &mut world,
@@ -212,7 +212,7 @@ fn plain_comes_with_or_without_initial_response() {
 #[test]
 fn an_empty_initial_response_is_not_a_missing_one() {
     let mut world = World::rfc();
-    world.says("AUTH SCRAM-SHA-256 =");
+    world.command("AUTH SCRAM-SHA-256 =");
     assert_eq!(world.asked, ["SCRAM-SHA-256 Some([])"]);
 }
 
@@ -267,29 +267,29 @@ fn only_one_session_has_the_maildrop() {
 }
 
 #[test]
-fn mail_that_another_program_left_is_seen_at_login() {
+fn external_deliveries_are_found_at_login() {
     let mut world = World::rfc();
     world.unseen.insert(9, message_of(80));
     let mut world = world.logged_in();
-    assert_eq!(world.says("STAT"), "+OK 3 400\r\n");
+    assert_eq!(world.command("STAT"), "+OK 3 400\r\n");
 }
 
 #[test]
-fn an_account_that_cannot_be_looked_at_is_not_opened() {
+fn login_fails_if_the_inbox_scan_fails() {
     let mut world = World::rfc();
     world.observe = Some(Refused::Deposed);
-    world.says("USER ada");
-    assert!(world.says("PASS secret").starts_with("-ERR [SYS/TEMP] "));
-    assert!(matches!(world.closed, Some(Closing::Failed(_))));
+    world.command("USER ada");
+    assert!(world.command("PASS secret").starts_with("-ERR [SYS/TEMP] "));
+    assert!(matches!(world.closed, Some(CloseReason::Failed(_))));
     let mut world = World::rfc();
     world.observe = Some(Refused::Unknown);
-    world.says("USER ada");
-    assert_eq!(world.says("PASS secret"), "");
+    world.command("USER ada");
+    assert_eq!(world.command("PASS secret"), "");
     assert!(world.closed.is_some());
 }
 
 #[test]
-fn silence_before_login_ends_soon_and_without_a_word() {
+fn the_login_timeout_closes_without_a_response() {
     let mut world = World::rfc();
     world.later(59);
     assert_eq!(world.closed, None);
@@ -297,23 +297,23 @@ fn silence_before_login_ends_soon_and_without_a_word() {
     world.feed(b"US");
     world.later(1);
     assert_eq!(
-        (world.closed.clone(), world.takes().as_str()),
-        (Some(Closing::TimedOut("inactivity")), "")
+        (world.closed.clone(), world.take_output().as_str()),
+        (Some(CloseReason::TimedOut("inactivity")), "")
     );
 }
 
 #[test]
-fn quit_before_login_is_goodbye() {
+fn quit_before_login_closes_the_session() {
     let mut world = World::rfc();
-    assert_eq!(world.says("quit"), "+OK Bye\r\n");
-    assert_eq!(world.closed, Some(Closing::LoggedOut));
+    assert_eq!(world.command("quit"), "+OK Bye\r\n");
+    assert_eq!(world.closed, Some(CloseReason::LoggedOut));
 }
 
 #[test]
-fn a_stopping_server_breaks_off_a_sasl_exchange() {
+fn shutdown_aborts_a_sasl_exchange() {
     let mut world = World::rfc();
-    world.says("AUTH SCRAM-SHA-256");
+    world.command("AUTH SCRAM-SHA-256");
     world.handle(Input::Stopping);
-    assert_eq!(world.takes(), "-ERR [SYS/TEMP] Server is stopping, try again\r\n");
-    assert_eq!(world.closed, Some(Closing::Stopping));
+    assert_eq!(world.take_output(), "-ERR [SYS/TEMP] Server is stopping, try again\r\n");
+    assert_eq!(world.closed, Some(CloseReason::Stopping));
 }

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use proptest::prelude::*;
-use session::{Closing, Input, OUTPUT_HIGH, Session};
+use session::{CloseReason, Input, OUTPUT_HIGH, Session};
 
 use crate::world::{World, check, connection, message_of, options};
 
@@ -56,34 +56,34 @@ fn the_examples_of_the_rfc_hold() {
         S: +OK Bye, messages deleted
         ",
     );
-    assert_eq!(world.closed, Some(Closing::LoggedOut));
+    assert_eq!(world.closed, Some(CloseReason::LoggedOut));
     assert_eq!(world.removed, [5]);
 }
 
 #[test]
-fn quit_without_deletions_asks_for_none() {
+fn quit_after_rset_deletes_nothing() {
     let mut world = World::rfc().logged_in();
-    world.says("DELE 1");
-    world.says("RSET");
-    assert_eq!(world.says("QUIT"), "+OK Bye\r\n");
+    world.command("DELE 1");
+    world.command("RSET");
+    assert_eq!(world.command("QUIT"), "+OK Bye\r\n");
     assert_eq!(world.removed, [0; 0]);
 }
 
 #[test]
 fn ok_to_quit_waits_until_the_messages_are_gone() {
     let mut world = World::rfc().logged_in();
-    world.says("DELE 1");
+    world.command("DELE 1");
     world.holds = true;
-    assert_eq!(world.says("QUIT"), "");
+    assert_eq!(world.command("QUIT"), "");
     assert_eq!((world.removed.len(), world.closed.clone(), world.held.len()), (0, None, 1));
     assert_eq!(world.session.deadline(), None);
-    world.answers_held();
-    assert_eq!(world.takes(), "+OK Bye, messages deleted\r\n");
+    world.reply_to_held();
+    assert_eq!(world.take_output(), "+OK Bye, messages deleted\r\n");
     assert_eq!(world.removed, [3]);
 }
 
 #[test]
-fn messages_come_as_they_are_with_dots_doubled() {
+fn retr_sends_messages_dot_stuffed() {
     let mut world = World::new();
     world.messages.insert(1, b"A: b\r\n\r\n.\r\n..x\r\nlast\r\n".to_vec());
     world.messages.insert(2, b"A: b\r\n\r\nno line end".to_vec());
@@ -117,7 +117,7 @@ fn messages_come_as_they_are_with_dots_doubled() {
 }
 
 #[test]
-fn top_shows_the_header_and_so_many_lines() {
+fn top_sends_the_header_and_the_requested_lines() {
     let mut world = World::new();
     world.messages.insert(1, b"A: b\r\n\r\n1\r\n.2\r\n3\r\n".to_vec());
     check(
@@ -178,31 +178,31 @@ fn unique_ids_are_the_stored_ones_or_made_by_the_format() {
     let courier = session::pop3::Options { uidl_format: "UID%u-%v".to_owned(), ..options() };
     let mut world = World::with(connection(), courier);
     world.messages.insert(3, message_of(50));
-    assert_eq!(world.logged_in().says("UIDL 1"), "+OK 1 UID3-1795319790\r\n");
+    assert_eq!(world.logged_in().command("UIDL 1"), "+OK 1 UID3-1795319790\r\n");
 }
 
 #[test]
-fn numbers_stay_what_they_are_when_mail_comes_and_goes() {
+fn message_numbers_are_stable_when_the_mailbox_changes() {
     let mut world = World::rfc().logged_in();
     let mut other = World::rfc();
     other.messages.remove(&3);
     other.messages.insert(8, message_of(99));
     world.handle(Input::Changed(other.snapshot()));
-    assert_eq!(world.says("LIST"), "+OK 2 messages (320 octets)\r\n1 120\r\n2 200\r\n.\r\n");
-    assert_eq!(world.says("LIST 3"), "-ERR No such message\r\n");
+    assert_eq!(world.command("LIST"), "+OK 2 messages (320 octets)\r\n1 120\r\n2 200\r\n.\r\n");
+    assert_eq!(world.command("LIST 3"), "-ERR No such message\r\n");
 }
 
 #[test]
 fn an_empty_maildrop_has_nothing_to_list() {
     let mut world = World::new().logged_in();
-    assert_eq!(world.says("STAT"), "+OK 0 0\r\n");
-    assert_eq!(world.says("LIST"), "+OK 0 messages (0 octets)\r\n.\r\n");
-    assert_eq!(world.says("UIDL"), "+OK Unique ids follow\r\n.\r\n");
-    assert_eq!(world.says("DELE 1"), "-ERR No such message\r\n");
+    assert_eq!(world.command("STAT"), "+OK 0 0\r\n");
+    assert_eq!(world.command("LIST"), "+OK 0 messages (0 octets)\r\n.\r\n");
+    assert_eq!(world.command("UIDL"), "+OK Unique ids follow\r\n.\r\n");
+    assert_eq!(world.command("DELE 1"), "-ERR No such message\r\n");
 }
 
 #[test]
-fn a_large_message_is_read_as_fast_as_the_client_takes_it() {
+fn a_large_message_respects_backpressure() {
     let mut world = World::new();
     let mut mail = b"A: b\r\n\r\n".to_vec();
     while mail.len() < 3_000_000 {
@@ -214,9 +214,9 @@ fn a_large_message_is_read_as_fast_as_the_client_takes_it() {
     world.feed(b"RETR 1\r\nSTAT\r\n");
     let stalled_at = world.received.len();
     assert!(stalled_at > 0 && stalled_at <= OUTPUT_HIGH);
-    assert_eq!((world.session.deadline(), world.session.doing().command), (None, "RETR"));
+    assert_eq!((world.session.deadline(), world.session.activity().command), (None, "RETR"));
     let mut rounds = 0;
-    while world.session.doing().command == "RETR" {
+    while world.session.activity().command == "RETR" {
         world.drains();
         rounds += 1;
         assert!(rounds < 1000);
@@ -225,29 +225,29 @@ fn a_large_message_is_read_as_fast_as_the_client_takes_it() {
     world.drains();
     let expected = String::from_utf8(mail.clone()).unwrap().replace("\r\n.", "\r\n..");
     let expected = format!("+OK {} octets\r\n{expected}.\r\n+OK 1 {}\r\n", mail.len(), mail.len());
-    assert!(world.takes() == expected);
+    assert!(world.take_output() == expected);
 }
 
 #[test]
-fn a_long_listing_is_made_as_fast_as_the_client_takes_it() {
+fn a_long_listing_respects_backpressure() {
     let mut world = World::new();
     world.messages = (1..=50_000).map(|uid| (uid, b"\r\n".to_vec())).collect();
     let mut world = world.logged_in();
     world.stalls = true;
     world.feed(b"UIDL\r\nLIST\r\nSTAT\r\n");
-    while world.session.doing().command != "waiting" {
+    while world.session.activity().command != "waiting" {
         assert!(world.most_under_way <= OUTPUT_HIGH);
         world.drains();
     }
     world.stalls = false;
     world.drains();
-    let said = world.takes();
+    let said = world.take_output();
     assert_eq!(said.lines().count(), 2 * 50_002 + 1);
     assert!(said.ends_with("50000 2\r\n.\r\n+OK 50000 100000\r\n"));
 }
 
 #[test]
-fn commands_sent_ahead_wait_their_turn_in_bounded_memory() {
+fn pipelined_commands_use_bounded_memory() {
     let mut world = World::rfc().logged_in();
     world.stalls = true;
     let ahead = b"UIDL\r\n".repeat(2000);
@@ -259,7 +259,7 @@ fn commands_sent_ahead_wait_their_turn_in_bounded_memory() {
     }
     world.stalls = false;
     world.drains();
-    assert_eq!(world.takes().matches("+OK Unique ids").count(), fed * 2000);
+    assert_eq!(world.take_output().matches("+OK Unique ids").count(), fed * 2000);
 }
 
 #[test]
@@ -269,11 +269,11 @@ fn a_deletion_of_many_messages_is_one_request() {
     let mut world = world.logged_in();
     for number in 1..=3000 {
         if number % 3 != 0 {
-            assert!(world.says(&format!("DELE {number}")).starts_with("+OK"));
+            assert!(world.command(&format!("DELE {number}")).starts_with("+OK"));
         }
     }
-    assert_eq!(world.says("STAT"), "+OK 1000 2000\r\n");
-    world.says("QUIT");
+    assert_eq!(world.command("STAT"), "+OK 1000 2000\r\n");
+    world.command("QUIT");
     assert_eq!(world.removed, (1..=3000).filter(|uid| uid % 3 != 0).collect::<Vec<_>>());
 }
 
@@ -302,7 +302,7 @@ const LINES: [&str; 22] = [
     "QUIT",
 ];
 
-fn outcome(text: &[u8], cuts: &[usize]) -> (String, Option<Closing>, Vec<u32>) {
+fn outcome(text: &[u8], cuts: &[usize]) -> (String, Option<CloseReason>, Vec<u32>) {
     let mut world = World::rfc();
     let mut from = 0;
     let ends = cuts.iter().map(|cut| cut % (text.len() + 1)).collect::<std::collections::BTreeSet<_>>();
@@ -315,12 +315,12 @@ fn outcome(text: &[u8], cuts: &[usize]) -> (String, Option<Closing>, Vec<u32>) {
     if world.closed.is_none() {
         world.handle(Input::Received(&[]));
     }
-    (world.takes(), world.closed, world.removed)
+    (world.take_output(), world.closed, world.removed)
 }
 
 proptest! {
     #[test]
-    fn it_does_not_matter_how_input_is_cut(
+    fn any_input_split_gives_the_same_outcome(
         lines in proptest::collection::vec(0..LINES.len(), 0..25),
         logs_in in any::<bool>(),
         cuts in proptest::collection::vec(any::<usize>(), 0..12),
@@ -339,7 +339,7 @@ proptest! {
     }
 
     #[test]
-    fn no_bytes_make_it_panic(text in proptest::collection::vec(any::<u8>(), 0..300), logs_in in any::<bool>()) {
+    fn arbitrary_input_does_not_panic(text in proptest::collection::vec(any::<u8>(), 0..300), logs_in in any::<bool>()) {
         let mut world = if logs_in { World::rfc().logged_in() } else { World::rfc() };
         world.feed(&text);
         if world.closed.is_none() {
@@ -349,7 +349,7 @@ proptest! {
 }
 
 #[test]
-fn an_old_snapshot_is_kept_only_as_far_as_it_is_needed() {
+fn the_session_does_not_retain_new_snapshots() {
     let mut world = World::rfc().logged_in();
     let snapshot = world.snapshot();
     world.handle(Input::Changed(Arc::clone(&snapshot)));

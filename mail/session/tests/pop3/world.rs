@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use account::door::{Done, Expunge, Refused, Reply, Request};
+use account::door::{AccountResponse, Expunge, Refused, Reply, Request};
 use account::snapshot::MailboxEntry;
 use account::{MailboxView, MessageView, Snapshot};
 use model::{
@@ -13,8 +13,8 @@ use model::{
 };
 use session::pop3::{Options, Pop3};
 use session::{
-    Answer, Closing, Connection, Elsewhere, Input, LockRefused, LoggedIn, LoginFailed, OUTPUT_HIGH, Output,
-    Question, Read, ReadFailed, Session, Ticket,
+    BackendReply, BackendRequest, CloseReason, Connection, Input, LockRefused, LoggedIn, LoginFailed,
+    OUTPUT_HIGH, Output, Read, ReadFailed, RemoteLogin, Session, Ticket,
 };
 
 pub(crate) const INBOX: MailboxId = MailboxId::from_bytes([7; 16]);
@@ -24,7 +24,7 @@ pub(crate) struct World {
     pub(crate) now: Instant,
     /// Output that the test has not consumed yet.
     pub(crate) received: Vec<u8>,
-    pub(crate) closed: Option<Closing>,
+    pub(crate) closed: Option<CloseReason>,
     /// Log of SASL and handover requests.
     pub(crate) asked: Vec<String>,
     pub(crate) messages: BTreeMap<u32, Vec<u8>>,
@@ -46,7 +46,7 @@ pub(crate) struct World {
     pub(crate) sizes: BTreeMap<u32, u64>,
     /// If true, backend requests are saved in `held` for the test to reply to.
     pub(crate) holds: bool,
-    pub(crate) held: Vec<(Ticket, Question)>,
+    pub(crate) held: Vec<(Ticket, BackendRequest)>,
     /// If true, the client reads its output only when the test drains it.
     pub(crate) stalls: bool,
     under_way: usize,
@@ -108,7 +108,7 @@ impl World {
             most_under_way: 0,
         };
         world.pump();
-        assert_eq!(world.takes(), "+OK mx.example.org POP3 Roost ready\r\n");
+        assert_eq!(world.take_output(), "+OK mx.example.org POP3 Roost ready\r\n");
         world
     }
 
@@ -116,7 +116,7 @@ impl World {
     pub(crate) fn admit(&mut self) {
         let logged_in =
             LoggedIn { user: "ada@example.org".to_owned(), snapshot: self.snapshot(), final_data: None };
-        self.session = Pop3::admitted(self.now, connection(), options(), logged_in);
+        self.session = Pop3::handed_over(self.now, connection(), options(), logged_in);
         self.pump();
     }
 
@@ -147,7 +147,7 @@ impl World {
 
     pub(crate) fn logged_in(mut self) -> Self {
         self.feed(b"USER ada\r\nPASS secret\r\n");
-        let said = self.takes();
+        let said = self.take_output();
         assert!(said.starts_with("+OK") && said.contains("Maildrop has"), "{said}");
         self
     }
@@ -170,14 +170,14 @@ impl World {
     }
 
     /// Returns the output since the last call.
-    pub(crate) fn takes(&mut self) -> String {
+    pub(crate) fn take_output(&mut self) -> String {
         String::from_utf8(std::mem::take(&mut self.received)).unwrap()
     }
 
     /// Sends a line and returns the response.
-    pub(crate) fn says(&mut self, line: &str) -> String {
+    pub(crate) fn command(&mut self, line: &str) -> String {
         self.feed(format!("{line}\r\n").as_bytes());
-        self.takes()
+        self.take_output()
     }
 
     pub(crate) fn drains(&mut self) {
@@ -185,7 +185,7 @@ impl World {
         self.handle(Input::Drained);
     }
 
-    pub(crate) fn answers_held(&mut self) {
+    pub(crate) fn reply_to_held(&mut self) {
         for (ticket, question) in std::mem::take(&mut self.held) {
             let answer = self.answer(question);
             self.handle(Input::Answered(ticket, answer));
@@ -218,56 +218,58 @@ impl World {
         }
     }
 
-    fn answer(&mut self, question: Question) -> Answer {
+    fn answer(&mut self, question: BackendRequest) -> BackendReply {
         match question {
-            Question::Login { user, password } => {
+            BackendRequest::Login { user, password } => {
                 let known =
                     user == b"ada" && password.0 == b"secret" || user == b"eve" && password.0 == b" a b ";
-                self.checked(known)
+                self.login_reply(known)
             }
-            Question::SaslStart { mechanism, initial } => {
+            BackendRequest::SaslStart { mechanism, initial } => {
                 self.asked.push(format!("{mechanism} {initial:?}"));
                 match (mechanism.as_str(), initial) {
-                    ("PLAIN", Some(message)) => self.checked(message == b"\0ada\0secret"),
-                    (_, _) => Answer::Sasl(Vec::new()),
+                    ("PLAIN", Some(message)) => self.login_reply(message == b"\0ada\0secret"),
+                    (_, _) => BackendReply::Sasl(Vec::new()),
                 }
             }
-            Question::SaslResponse(response) if response == b"client first" => {
-                Answer::Sasl(b"server first".to_vec())
+            BackendRequest::SaslResponse(response) if response == b"client first" => {
+                BackendReply::Sasl(b"server first".to_vec())
             }
-            Question::SaslResponse(response) if response == b"client final" => match self.checked(true) {
-                Answer::LoggedIn(logged_in) => {
-                    Answer::LoggedIn(LoggedIn { final_data: Some(b"v=yes".to_vec()), ..logged_in })
+            BackendRequest::SaslResponse(response) if response == b"client final" => match self
+                .login_reply(true)
+            {
+                BackendReply::LoggedIn(logged_in) => {
+                    BackendReply::LoggedIn(LoggedIn { final_data: Some(b"v=yes".to_vec()), ..logged_in })
                 }
-                Answer::Elsewhere(elsewhere) => {
-                    Answer::Elsewhere(Elsewhere { final_data: Some(b"v=yes".to_vec()), ..elsewhere })
+                BackendReply::Elsewhere(elsewhere) => {
+                    BackendReply::Elsewhere(RemoteLogin { final_data: Some(b"v=yes".to_vec()), ..elsewhere })
                 }
                 other => other,
             },
-            Question::SaslResponse(response) => self.checked(response == b"\0ada\0secret"),
-            Question::SaslCancel => {
+            BackendRequest::SaslResponse(response) => self.login_reply(response == b"\0ada\0secret"),
+            BackendRequest::SaslCancel => {
                 self.asked.push("cancel".to_owned());
-                Answer::LoginFailed(LoginFailed::Credentials)
+                BackendReply::LoginFailed(LoginFailed::Credentials)
             }
-            Question::HandOver(hand_over) => {
+            BackendRequest::HandOver(hand_over) => {
                 self.asked.push(format!("hand over {hand_over:?}"));
-                Answer::LoginFailed(LoginFailed::Unavailable("no node has the account".to_owned()))
+                BackendReply::LoginFailed(LoginFailed::Unavailable("no node has the account".to_owned()))
             }
-            Question::LockMaildrop => Answer::Locked(self.lock),
-            Question::Account(request) => Answer::Account(self.request(request)),
-            Question::Read(read) => self.read(read),
+            BackendRequest::LockMaildrop => BackendReply::Locked(self.lock),
+            BackendRequest::Account(request) => BackendReply::Account(self.request(request)),
+            BackendRequest::Read(read) => self.read(read),
             other => panic!("POP3 does not ask {other:?}"),
         }
     }
 
-    fn checked(&mut self, known: bool) -> Answer {
+    fn login_reply(&mut self, known: bool) -> BackendReply {
         match self.login.clone() {
             None if known && self.elsewhere => {
-                Answer::Elsewhere(Elsewhere { user: "ada@example.org".to_owned(), final_data: None })
+                BackendReply::Elsewhere(RemoteLogin { user: "ada@example.org".to_owned(), final_data: None })
             }
-            Some(failed) => Answer::LoginFailed(failed),
-            None if !known => Answer::LoginFailed(LoginFailed::Credentials),
-            None => Answer::LoggedIn(LoggedIn {
+            Some(failed) => BackendReply::LoginFailed(failed),
+            None if !known => BackendReply::LoginFailed(LoginFailed::Credentials),
+            None => BackendReply::LoggedIn(LoggedIn {
                 user: "ada@example.org".to_owned(),
                 snapshot: self.snapshot(),
                 final_data: None,
@@ -275,7 +277,7 @@ impl World {
         }
     }
 
-    fn request(&mut self, request: Request) -> Result<Done, Refused> {
+    fn request(&mut self, request: Request) -> Result<AccountResponse, Refused> {
         let (refused, reply) = match request {
             Request::Observe { mailbox } => {
                 assert_eq!(mailbox, Some(INBOX));
@@ -296,11 +298,11 @@ impl World {
         };
         match refused {
             Some(refused) => Err(refused),
-            None => Ok(Done { reply, snapshot: self.snapshot() }),
+            None => Ok(AccountResponse { reply, snapshot: self.snapshot() }),
         }
     }
 
-    fn read(&mut self, read: Read) -> Answer {
+    fn read(&mut self, read: Read) -> BackendReply {
         let Read::Octets { mailbox, message, offset, length } = read else {
             panic!("POP3 reads octets only")
         };
@@ -309,10 +311,10 @@ impl World {
         let octets = &self.messages[&uid];
         let (readable, end) = self.readable.get(&uid).cloned().unwrap_or((octets.len() as u64, Ok(())));
         if offset >= readable {
-            return Answer::Octets(end.map(|()| bytes::Bytes::new()));
+            return BackendReply::Octets(end.map(|()| bytes::Bytes::new()));
         }
         let to = readable.min(offset + u64::from(length));
-        Answer::Octets(Ok(octets[offset as usize..to as usize].to_vec().into()))
+        BackendReply::Octets(Ok(octets[offset as usize..to as usize].to_vec().into()))
     }
 
     pub(crate) fn snapshot(&self) -> Arc<Snapshot> {
@@ -367,7 +369,7 @@ pub(crate) fn message_of(octets: usize) -> Vec<u8> {
 pub(crate) fn check(world: &mut World, script: &str) {
     for line in script.lines().map(str::trim).filter(|line| !line.is_empty()) {
         if let Some(said) = line.strip_prefix("C:") {
-            let unheard = world.takes();
+            let unheard = world.take_output();
             assert_eq!(unheard, "", "before {line}");
             world.feed(format!("{}\r\n", said.strip_prefix(' ').unwrap_or(said)).as_bytes());
         } else if let Some(expected) = line.strip_prefix("S:") {
@@ -384,7 +386,7 @@ pub(crate) fn check(world: &mut World, script: &str) {
             panic!("no script line: {line}");
         }
     }
-    let rest = world.takes();
+    let rest = world.take_output();
     assert_eq!(rest, "", "after the script");
 }
 

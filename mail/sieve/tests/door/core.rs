@@ -1,22 +1,22 @@
 //! Tests of the base Sieve language (RFC 5228).
 
-use crate::{Ada, ROADRUNNER, does, holds};
+use crate::{Ada, ROADRUNNER, holds, summary};
 
 fn mail(header: &str) -> String {
     format!("{header}\r\n\r\nbody\r\n")
 }
 
 #[test]
-fn a_message_that_no_rule_takes_is_kept() {
-    assert_eq!(does("", ROADRUNNER), "INBOX");
-    assert_eq!(does("keep; keep;", ROADRUNNER), "INBOX");
-    assert_eq!(does("discard;", ROADRUNNER), "");
-    assert_eq!(does("discard; keep;", ROADRUNNER), "INBOX");
-    assert_eq!(does("stop; discard;", ROADRUNNER), "INBOX");
+fn an_unmatched_message_is_kept() {
+    assert_eq!(summary("", ROADRUNNER), "INBOX");
+    assert_eq!(summary("keep; keep;", ROADRUNNER), "INBOX");
+    assert_eq!(summary("discard;", ROADRUNNER), "");
+    assert_eq!(summary("discard; keep;", ROADRUNNER), "INBOX");
+    assert_eq!(summary("stop; discard;", ROADRUNNER), "INBOX");
 }
 
 #[test]
-fn the_example_of_section_9_files_as_it_says() {
+fn the_rfc_5228_example_files_messages_correctly() {
     let script = r#"
         # Example Sieve Filter
         # Declare any optional features or extension used by the script
@@ -54,7 +54,7 @@ fn the_example_of_section_9_files_as_it_says() {
                 # mailbox.
                 fileinto "Work";
                 }"#;
-    let does = |header: &str| does(script, &mail(header));
+    let does = |header: &str| summary(script, &mail(header));
     assert_eq!(does("Sender: owner-ietf-mta-filters@imc.org"), "Archive");
     assert_eq!(does("From: x@example.com"), "INBOX");
     assert_eq!(does("To: you@example.org"), "Junk");
@@ -95,7 +95,7 @@ fn addresses_are_compared_by_part() {
 }
 
 #[test]
-fn sizes_are_over_and_under_but_never_both() {
+fn an_exact_size_is_neither_over_nor_under() {
     // "for a message that is exactly 4,000 octets, the message is neither :over nor :under" (RFC 5228 §5.9).
     let exact = format!("X: y\r\n\r\n{}", "a".repeat(4000 - 8));
     assert!(holds("", "not anyof (size :over 4000, size :under 4000)", &exact));
@@ -103,13 +103,13 @@ fn sizes_are_over_and_under_but_never_both() {
 }
 
 #[test]
-fn the_envelope_of_a_bounce_is_the_empty_text() {
+fn the_null_sender_matches_the_empty_string() {
     let require = r#""envelope""#;
     assert!(holds(require, r#"envelope :domain "from" "desert.example.org""#, ROADRUNNER));
     assert!(holds(require, r#"envelope :all :contains "to" "acme.example""#, ROADRUNNER));
     let bounce = Ada { sender: "", ..Ada::default() };
     let script = r#"require "envelope"; if envelope :domain :is "from" "" { discard; }"#;
-    assert_eq!(bounce.does(script, ROADRUNNER), "");
+    assert_eq!(bounce.summary(script, ROADRUNNER), "");
 }
 
 #[test]
@@ -117,21 +117,21 @@ fn a_message_goes_into_each_folder_once() {
     let script = r#"require ["fileinto", "copy"];
         fileinto :copy "Work"; fileinto "work"; fileinto "Work"; redirect :copy "a@example.org"; redirect "a@example.org";"#;
     assert_eq!(
-        does(script, ROADRUNNER),
+        summary(script, ROADRUNNER),
         "Work, INBOX, to a@example.org, ! line 2: there is no folder \"work\", so the message goes to INBOX; \
          ':create' would create it"
     );
 }
 
 #[test]
-fn folders_are_found_by_the_names_of_the_server_before() {
+fn legacy_folder_names_are_resolved() {
     let script = |name: &str| format!("require \"fileinto\"; fileinto \"{name}\";");
     for name in ["Lists/Rust", "Lists.Rust", "INBOX.Lists.Rust", "INBOX/Lists/Rust"] {
-        assert_eq!(does(&script(name), ROADRUNNER), "Lists/Rust", "{name}");
+        assert_eq!(summary(&script(name), ROADRUNNER), "Lists/Rust", "{name}");
     }
     let dotted = Ada { mailboxes: vec!["a.b", "a/b"], ..Ada::default() };
-    assert_eq!(dotted.does(&script("a.b"), ROADRUNNER), "a.b");
-    assert_eq!(dotted.does(&script("inbox"), ROADRUNNER), "INBOX");
+    assert_eq!(dotted.summary(&script("a.b"), ROADRUNNER), "a.b");
+    assert_eq!(dotted.summary(&script("inbox"), ROADRUNNER), "INBOX");
 }
 
 #[test]
@@ -139,7 +139,7 @@ fn a_run_that_fails_only_keeps_the_message() {
     let script = r#"require ["fileinto", "reject"]; fileinto "Work";
         reject "no";"#;
     assert_eq!(
-        does(script, ROADRUNNER),
+        summary(script, ROADRUNNER),
         "INBOX, ! line 2: a rejected message cannot also be kept, filed, redirected or answered"
     );
 }
@@ -164,14 +164,14 @@ fn latin_1_scripts_still_find_their_folders() {
 }
 
 #[test]
-fn a_script_runs_if_the_one_before_it_leaves_the_message_to_be_kept() {
+fn a_script_runs_only_if_the_previous_one_keeps_the_message() {
     let text = mail("X-Spam: yes\r\nSubject: offer");
     let does = |scripts: &[&str]| {
         let scripts: Vec<String> = scripts
             .iter()
             .map(|script| format!("require [\"fileinto\", \"imap4flags\", \"copy\"]; {script}"))
             .collect();
-        Ada::default().does_all(&scripts.iter().map(String::as_str).collect::<Vec<_>>(), &text)
+        Ada::default().summary_of_all(&scripts.iter().map(String::as_str).collect::<Vec<_>>(), &text)
     };
     let own = "fileinto \"Work\";";
     assert_eq!(does(&["if exists \"X-Spam\" { fileinto \"Junk\"; }", own]), "Junk");

@@ -2,7 +2,7 @@
 
 use sieve::{Action, Outcome, check};
 
-use crate::{Ada, ROADRUNNER, holds, shown};
+use crate::{Ada, ROADRUNNER, describe_action, holds};
 
 const MAIL: &str = "Received: one\r\nX-A: 1\r\nX-B: folded\r\n value\r\nX-A: 2\r\nAuto-Submitted: no\r\nX-Verified: yes\r\n\
     X-A: 3\r\nSubject: old\r\n\r\nbody\r\n";
@@ -15,7 +15,7 @@ fn headers(outcome: &Outcome) -> Vec<(String, Option<String>)> {
         Action::Reject(_) | Action::Write(_) => None,
     };
     let text = |header: std::sync::Arc<[u8]>| String::from_utf8_lossy(&header).into_owned();
-    outcome.actions.iter().map(|action| (shown(action), header(action).map(text))).collect()
+    outcome.actions.iter().map(|action| (describe_action(action), header(action).map(text))).collect()
 }
 
 /// Runs the script and returns the final header, or `None` if it is unchanged.
@@ -58,7 +58,7 @@ fn fields_are_deleted_by_name_number_and_value() {
 }
 
 #[test]
-fn what_is_protected_stays_and_whoever_tries_is_not_told() {
+fn edits_to_protected_fields_are_silently_ignored() {
     let script = "deleteheader \"Received\"; deleteheader \"auto-submitted\"; deleteheader \"X-Verified\"; addheader \"x-verified\" \"2\";";
     assert_eq!(header(script, MAIL), None);
     let header = header("addheader \"Received\" \"two\"; deleteheader \"Subject\";", MAIL).unwrap();
@@ -69,7 +69,7 @@ fn what_is_protected_stays_and_whoever_tries_is_not_told() {
 }
 
 #[test]
-fn what_is_done_after_a_change_has_it_and_what_was_done_before_does_not() {
+fn an_edit_affects_only_later_actions() {
     let script = r#"require ["editheader", "fileinto", "copy"]; fileinto :copy "Work"; redirect :copy "a@example.org";
         deleteheader "Subject"; addheader "Subject" "new"; fileinto :copy "Archive"; fileinto :copy "Work";
         redirect :copy "a@example.org"; redirect :copy "b@example.org"; deleteheader "Subject";"#;
@@ -86,14 +86,14 @@ fn what_is_done_after_a_change_has_it_and_what_was_done_before_does_not() {
 }
 
 #[test]
-fn tests_and_later_scripts_see_the_message_as_it_is_by_then() {
+fn tests_and_later_scripts_see_the_edited_header() {
     let test = r#"allof (header "x-hello" "World", not exists "subject", size :over 90, address :domain "to" "new.example")"#;
     let script = format!(
         "require \"editheader\"; addheader \"X-Hello\" \"World\"; deleteheader \"Subject\"; addheader \"To\" \"a@new.example\"; \
          if {test} {{ discard; }}"
     );
     let mail = format!("Subject: x\r\n\r\n{}", "a".repeat(60));
-    assert_eq!(Ada::default().does(&script, &mail), "");
+    assert_eq!(Ada::default().summary(&script, &mail), "");
     assert!(holds("", "not size :over 90", &mail));
     let scripts = [
         "require \"editheader\"; addheader \"X\" \"1\"; keep;",
@@ -104,14 +104,14 @@ fn tests_and_later_scripts_see_the_message_as_it_is_by_then() {
 }
 
 #[test]
-fn a_script_that_fails_leaves_the_message_as_it_came() {
+fn a_failed_script_leaves_the_header_unchanged() {
     let script = "require [\"editheader\", \"ihave\"]; addheader \"X\" \"1\"; error \"no\";";
     let outcome = Ada::default().outcome(script, ROADRUNNER);
     assert_eq!(headers(&outcome), [("INBOX".to_owned(), None)]);
 }
 
 #[test]
-fn names_and_values_that_no_header_can_have_are_mistakes() {
+fn invalid_field_names_and_values_are_errors() {
     for (line, expected) in [
         ("addheader \"X:\" \"1\";", "\"X:\" is no name of a header field; write it as \"X-Spam\""),
         ("deleteheader \"X A\";", "\"X A\" is no name of a header field; write it as \"X-Spam\""),
@@ -124,14 +124,14 @@ fn names_and_values_that_no_header_can_have_are_mistakes() {
     let long = format!("require \"editheader\"; addheader \"X\" \"{}\";", "a".repeat(2049));
     assert!(check(long.as_bytes()).unwrap_err().to_string().contains("2048 octets"));
     let script = "require [\"editheader\", \"variables\"]; set \"n\" \"X:\"; addheader \"${n}\" \"1\";";
-    assert!(Ada::default().does(script, ROADRUNNER).contains("is no name of a header field"));
+    assert!(Ada::default().summary(script, ROADRUNNER).contains("is no name of a header field"));
 }
 
 #[test]
-fn a_header_that_is_seen_in_part_is_not_changed() {
+fn an_oversized_header_is_not_edited() {
     let mail = format!("{}\r\nbody", "X: 1\r\n".repeat(200_000));
     assert_eq!(
-        Ada::default().does("require \"editheader\"; addheader \"Y\" \"1\";", &mail),
+        Ada::default().summary("require \"editheader\"; addheader \"Y\" \"1\";", &mail),
         "INBOX, ! line 1: the header of the message is too long to be changed, and stays as it is"
     );
 }

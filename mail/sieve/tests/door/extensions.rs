@@ -2,14 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use crate::{Ada, ROADRUNNER, does, holds};
+use crate::{Ada, ROADRUNNER, holds, summary};
 
 #[test]
 fn copy_leaves_the_implicit_keep_alone() {
     let script = r#"require ["copy", "fileinto"]; fileinto :copy "Work";"#;
-    assert_eq!(does(script, ROADRUNNER), "Work, INBOX");
+    assert_eq!(summary(script, ROADRUNNER), "Work, INBOX");
     assert_eq!(
-        does(r#"require "copy"; redirect :copy "a@example.org";"#, ROADRUNNER),
+        summary(r#"require "copy"; redirect :copy "a@example.org";"#, ROADRUNNER),
         "to a@example.org, INBOX"
     );
 }
@@ -25,36 +25,36 @@ fn flags_are_set_added_and_removed() {
         setflag "own" "\\Seen Junk";
         if allof (hasflag "own" "\\seen", hasflag :matches "own" "j*") { fileinto :flags "${own}" "Archive"; }
         setflag "\\Recent no(flag) last"; keep;"#;
-    assert_eq!(does(script, ROADRUNNER), "Work \\Flagged $Work, Archive \\Seen Junk, INBOX last");
+    assert_eq!(summary(script, ROADRUNNER), "Work \\Flagged $Work, Archive \\Seen Junk, INBOX last");
     let count = r#"allof (hasflag :count "ge" :comparator "i;ascii-numeric" "0", not hasflag "x")"#;
     assert!(holds(r#""imap4flags", "relational", "comparator-i;ascii-numeric""#, count, ROADRUNNER));
 }
 
 #[test]
 fn the_implicit_keep_has_the_flags_too() {
-    assert_eq!(does(r#"require "imap4flags"; addflag "\\Seen";"#, ROADRUNNER), "INBOX \\Seen");
+    assert_eq!(summary(r#"require "imap4flags"; addflag "\\Seen";"#, ROADRUNNER), "INBOX \\Seen");
 }
 
 #[test]
 fn folders_are_created_only_when_asked_for() {
     let script = r#"require ["fileinto", "mailbox"];
         if mailboxexists ["Work", "New"] { discard; } elsif mailboxexists ["Work", "Junk"] { fileinto :create "New/One"; }"#;
-    assert_eq!(does(script, ROADRUNNER), "new New/One");
-    assert_eq!(does(r#"require ["fileinto", "mailbox"]; fileinto :create "Work";"#, ROADRUNNER), "Work");
+    assert_eq!(summary(script, ROADRUNNER), "new New/One");
+    assert_eq!(summary(r#"require ["fileinto", "mailbox"]; fileinto :create "Work";"#, ROADRUNNER), "Work");
 }
 
 #[test]
-fn folders_are_found_by_their_purpose() {
+fn folders_are_found_by_special_use() {
     let script = r#"require ["fileinto", "special-use", "mailbox"];
         if specialuse_exists "\\Junk" { fileinto :specialuse "\\Junk" "Spam"; }
         if specialuse_exists "Work" "\\Junk" { discard; }
         if specialuse_exists "\\Archive" { discard; }
         fileinto :specialuse "\\Archive" :create "Old";"#;
-    assert_eq!(does(script, ROADRUNNER), "Junk, new Old");
+    assert_eq!(summary(script, ROADRUNNER), "Junk, new Old");
 }
 
 #[test]
-fn details_stand_behind_the_delimiter() {
+fn subaddress_splits_at_the_delimiter() {
     let test = r#"allof (envelope :detail "to" "fast", envelope :user "to" "roadrunner", not envelope :detail "from" "x")"#;
     assert!(holds(r#""envelope", "subaddress""#, test, ROADRUNNER));
 }
@@ -77,7 +77,7 @@ fn relations_count_and_compare() {
 }
 
 #[test]
-fn variables_hold_what_was_found() {
+fn match_variables_hold_the_captures() {
     // RFC 5229 §3.2 and §4.
     let mail =
         "Subject: [acme-users] [fwd] version 1.0 is out\r\nList-ID: Rust <rust.lists.example.org>\r\n\r\n";
@@ -88,7 +88,7 @@ fn variables_hold_what_was_found() {
         set :length "b" "${a}"; set :lower "b2" "${a}"; set :upperfirst :lower "c" "${a}"; set :quotewildcard "d" "Rock*";
         if string :is ["${b} ${b2} ${c} ${d}"] "15 jumbled letters Jumbled letters Rock\\*" { fileinto :create "${name}"; }
         if not string :matches "x" "y*" { fileinto :create "still ${1}"; }"#;
-    assert_eq!(does(script, mail), "new acme-users/[fwd] version 1.0 is out, new Rust, new still Rust ");
+    assert_eq!(summary(script, mail), "new acme-users/[fwd] version 1.0 is out, new Rust, new still Rust ");
 }
 
 #[test]
@@ -97,21 +97,21 @@ fn texts_compare_as_pigeonhole_compares_them() {
     assert!(holds("", r#"header "x-folded" "a b  c""#, mail));
     assert!(holds(r#""variables""#, r#"not string "a" "A""#, mail));
     let script = r#"require "imap4flags"; setflag "a b"; if hasflag "c B" { discard; }"#;
-    assert_eq!(does(script, mail), "");
+    assert_eq!(summary(script, mail), "");
 }
 
 #[test]
 fn encoded_characters_are_decoded_before_variables() {
     let script = r#"require ["fileinto", "encoded-character", "variables", "mailbox"];
         set "name" "x"; fileinto :create "${unicode:dc}${hex:24}{name}";"#;
-    assert_eq!(does(script, ROADRUNNER), "new Üx");
+    assert_eq!(summary(script, ROADRUNNER), "new Üx");
 }
 
 #[test]
 fn regular_expressions_find_groups() {
     let script = r#"require ["fileinto", "regex", "variables", "mailbox"];
         if header :regex "subject" "(present|gift) for ([^[:space:]]+)" { fileinto :create "${1} ${2}"; }"#;
-    assert_eq!(does(script, ROADRUNNER), "new present you");
+    assert_eq!(summary(script, ROADRUNNER), "new present you");
 }
 
 #[test]
@@ -167,23 +167,23 @@ fn the_environment_says_where_the_script_runs() {
 }
 
 #[test]
-fn a_script_can_ask_what_there_is_and_do_without_it() {
+fn ihave_guards_unsupported_extensions() {
     // Without a failed `ihave`, an unknown command is still a compile error.
     assert!(sieve::check(b"require \"ihave\"; magic;").is_err());
     let script = r#"require "ihave";
         if ihave "vnd.example.magic" { magic :strong "x"; }
         elsif ihave ["fileinto", "copy"] { fileinto :copy "Work"; }
         else { error "nothing works"; }"#;
-    assert_eq!(does(script, ROADRUNNER), "Work, INBOX");
+    assert_eq!(summary(script, ROADRUNNER), "Work, INBOX");
     assert_eq!(
-        does("require \"ihave\"; if ihave \"magic\" {}\nmagic;", ROADRUNNER),
+        summary("require \"ihave\"; if ihave \"magic\" {}\nmagic;", ROADRUNNER),
         "INBOX, ! line 2: there is no command 'magic'"
     );
-    assert_eq!(does("require \"ihave\"; error \"stop it\";", ROADRUNNER), "INBOX, ! line 1: stop it");
+    assert_eq!(summary("require \"ihave\"; error \"stop it\";", ROADRUNNER), "INBOX, ! line 1: stop it");
 }
 
 #[test]
-fn scripts_include_each_other_and_share_what_is_global() {
+fn included_scripts_share_global_variables() {
     // RFC 6609 §3.5.
     let ada = Ada::default()
         .with_script(
@@ -195,7 +195,7 @@ fn scripts_include_each_other_and_share_what_is_global() {
         include :personal "spam_tests"; include :optional "missing"; include :once "spam_tests";
         if string "${found}${global.found}${own}" "yesyes" { fileinto "Junk"; }
         include "stops"; discard;"#;
-    assert_eq!(ada.does(script, ROADRUNNER), "Junk, Work");
+    assert_eq!(ada.summary(script, ROADRUNNER), "Junk, Work");
 }
 
 #[test]
@@ -212,18 +212,18 @@ fn a_script_that_cannot_be_included_is_named_with_the_reason() {
             "in script \"me\", line 1: in script \"you\", line 1: script \"me\" is included by itself",
         ),
     ] {
-        let does = ada.does(&format!("require \"include\";\n{line}"), ROADRUNNER);
+        let does = ada.summary(&format!("require \"include\";\n{line}"), ROADRUNNER);
         assert_eq!(does, format!("INBOX, ! line 2: {expected}"));
     }
 }
 
 #[test]
-fn scripts_of_the_operator_are_included_beside_the_users_of_the_same_name() {
+fn global_and_personal_scripts_can_share_a_name() {
     let mut ada = Ada::default().with_script("x", "require \"fileinto\"; fileinto \"Work\";");
     ada.global_scripts.insert("x", crate::read("require \"fileinto\"; fileinto \"Junk\";"));
     let script =
         "require \"include\"; include :once :global \"x\"; include :once \"x\"; include :once \"x\";";
-    assert_eq!(ada.does(script, ROADRUNNER), "Junk, Work");
+    assert_eq!(ada.summary(script, ROADRUNNER), "Junk, Work");
 }
 
 #[test]
@@ -233,13 +233,13 @@ fn a_message_that_came_before_is_a_duplicate() {
     let first = Ada::default().outcome(script, mail);
     assert_eq!(first.remember[0].seconds, 60);
     let known = Ada { remembered: first.remember.iter().map(|new| new.key).collect(), ..Ada::default() };
-    assert_eq!(known.does(script, mail), "Junk");
+    assert_eq!(known.summary(script, mail), "Junk");
     assert!(known.outcome(script, mail).remember.is_empty());
     let last = r#"require "duplicate"; if duplicate :last { discard; }"#;
     assert_eq!(known.outcome(last, mail).remember.len(), 1);
     let other = r#"require "duplicate"; if duplicate :header "X-Event" :handle "h" { discard; }"#;
-    assert_eq!(known.does(other, mail), "INBOX");
-    assert_eq!(known.does(script, "Subject: no id\r\n\r\n"), "INBOX");
+    assert_eq!(known.summary(other, mail), "INBOX");
+    assert_eq!(known.summary(script, "Subject: no id\r\n\r\n"), "INBOX");
     assert_ne!(BTreeSet::new(), known.remembered);
 }
 
@@ -247,12 +247,12 @@ fn a_message_that_came_before_is_a_duplicate() {
 fn a_rejected_message_is_not_kept() {
     for name in ["reject", "ereject"] {
         let script = format!("require \"{name}\"; {name} text:\r\nNo, thanks.\r\n.\r\n;");
-        assert_eq!(does(&script, ROADRUNNER), "rejected: No, thanks.\r\n");
+        assert_eq!(summary(&script, ROADRUNNER), "rejected: No, thanks.\r\n");
     }
 }
 
 #[test]
-fn body_tests_see_prologue_and_epilogue_and_no_body_where_there_is_none() {
+fn body_tests_handle_prologue_epilogue_and_missing_bodies() {
     let multipart = |body: &str| format!("Content-Type: multipart/mixed; boundary=b\r\n\r\n{body}");
     let full = multipart("first\r\n--b\r\n\r\ninner\r\n--b--\r\nlast");
     for (test, mail, expected) in [
@@ -282,14 +282,14 @@ fn a_missing_date_and_the_null_sender_count_zero() {
         ));
     }
     let script = r#"require ["envelope", "relational"]; if envelope :count "eq" "from" "0" { discard; }"#;
-    assert_eq!(crate::Ada { sender: "", ..Default::default() }.does(script, ROADRUNNER), "");
+    assert_eq!(crate::Ada { sender: "", ..Default::default() }.summary(script, ROADRUNNER), "");
 }
 
 #[test]
 fn the_zone_and_the_part_of_a_date_can_be_variables() {
     let script = r#"require ["date", "variables"]; set "z" "+0200"; set "p" "Hour";
         if date :zone "${z}" "date" "${p}" "19" { discard; }"#;
-    assert_eq!(crate::does(script, ROADRUNNER), "");
+    assert_eq!(crate::summary(script, ROADRUNNER), "");
 }
 
 #[test]

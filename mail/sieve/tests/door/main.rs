@@ -103,19 +103,19 @@ impl Ada {
     }
 
     /// Runs the script and summarizes its actions and errors in one line.
-    fn does(&self, script: &str, mail: &str) -> String {
-        self.does_all(&[script], mail)
+    fn summary(&self, script: &str, mail: &str) -> String {
+        self.summary_of_all(&[script], mail)
     }
 
-    fn does_all(&self, scripts: &[&str], mail: &str) -> String {
+    fn summary_of_all(&self, scripts: &[&str], mail: &str) -> String {
         let outcome = self.outcome_of(scripts, mail);
-        let actions = outcome.actions.iter().map(shown);
+        let actions = outcome.actions.iter().map(describe_action);
         let troubles = outcome.troubles.iter().map(|trouble| format!("! {trouble}"));
         actions.chain(troubles).collect::<Vec<_>>().join(", ")
     }
 }
 
-fn shown(action: &Action) -> String {
+fn describe_action(action: &Action) -> String {
     match action {
         Action::Store(store) => {
             let system = store.flags.iter().map(|flag| flag.as_str().to_owned());
@@ -134,14 +134,14 @@ fn read(script: &str) -> Script {
 }
 
 /// Runs the script for the default account and summarizes the outcome.
-fn does(script: &str, mail: &str) -> String {
-    Ada::default().does(script, mail)
+fn summary(script: &str, mail: &str) -> String {
+    Ada::default().summary(script, mail)
 }
 
 /// Whether a test holds for this message.
 fn holds(requires: &str, test: &str, mail: &str) -> bool {
     let requires = if requires.is_empty() { String::new() } else { format!("require [{requires}];\r\n") };
-    match does(&format!("{requires}if {test} {{ discard; }}"), mail).as_str() {
+    match summary(&format!("{requires}if {test} {{ discard; }}"), mail).as_str() {
         "" => true,
         "INBOX" => false,
         other => panic!("{test}: {other}"),

@@ -2,7 +2,7 @@
 
 use sieve::check;
 
-use crate::{Ada, does, holds, read};
+use crate::{Ada, holds, read, summary};
 
 const REQUIRE: &str = "require [\"mime\", \"foreverypart\", \"extracttext\", \"variables\", \"fileinto\", \"mailbox\", \"include\", \
                        \"relational\", \"copy\"];\r\n";
@@ -19,7 +19,7 @@ const NESTED: &str = "Subject: offer\r\nX-Part: a\r\nContent-Type: multipart/mix
 
 /// Runs the script on `NESTED` and returns the final value of `${found}`.
 fn found(script: &str) -> String {
-    let does = does(&format!("{REQUIRE}{script} fileinto :create \"<${{found}}>\";"), NESTED);
+    let does = summary(&format!("{REQUIRE}{script} fileinto :create \"<${{found}}>\";"), NESTED);
     does.trim_start_matches("new <").trim_end_matches('>').to_owned()
 }
 
@@ -37,7 +37,7 @@ fn a_block_is_run_for_the_message_and_each_of_its_parts() {
 }
 
 #[test]
-fn a_loop_ends_where_the_script_says() {
+fn break_and_stop_end_a_loop() {
     let until = |end: &str| {
         let at = "if header :mime \"X-Part\" \"c\"";
         found(&format!(
@@ -50,17 +50,17 @@ fn a_loop_ends_where_the_script_says() {
 }
 
 #[test]
-fn an_included_script_is_at_the_same_part() {
+fn an_included_script_inherits_the_current_part() {
     let ada = Ada::default()
         .with_script("part", &format!("{REQUIRE}global \"found\"; foreverypart {{ {LETTER} }} return;"));
     let script = format!(
         "{REQUIRE}global \"found\"; foreverypart {{ if header :mime \"X-Part\" \"b\" {{ include \"part\"; }} }} fileinto :create \"${{found}}\";"
     );
-    assert_eq!(ada.does(&script, NESTED), "new cd");
+    assert_eq!(ada.summary(&script, NESTED), "new cd");
 }
 
 #[test]
-fn fields_of_parts_are_compared_whole_and_by_what_stands_in_them() {
+fn mime_tests_compare_whole_fields_and_components() {
     let require = r#""mime", "relational", "comparator-i;ascii-numeric""#;
     for test in [
         r#"header :mime :anychild "X-Part" "g""#,
@@ -88,7 +88,7 @@ fn fields_of_parts_are_compared_whole_and_by_what_stands_in_them() {
 }
 
 #[test]
-fn the_text_of_a_part_is_had_in_a_variable() {
+fn extracttext_stores_the_text_of_a_part() {
     let text = |part: &str, tags: &str| {
         found(&format!(
             "foreverypart {{ if header :mime \"X-Part\" \"{part}\" {{ extracttext {tags} \"found\"; }} }}"
@@ -106,21 +106,21 @@ fn the_text_of_a_part_is_had_in_a_variable() {
     let unknown = "Content-Type: text/plain; charset=x-klingon\r\n\r\nqapla\r\n";
     let script =
         format!("{REQUIRE}foreverypart {{ extracttext \"a\"; }} if string \"${{a}}\" \"\" {{ discard; }}");
-    assert_eq!(does(&script, unknown), "");
+    assert_eq!(summary(&script, unknown), "");
 }
 
 #[test]
-fn an_attachment_of_a_kind_is_found_and_the_message_filed() {
+fn a_message_is_filed_by_its_attachment_name() {
     // Based on an example in RFC 5703 §8.
     let script = r#"require ["foreverypart", "mime", "fileinto"];
         foreverypart { if header :mime :param "filename" :matches ["Content-Type", "Content-Disposition"] ["*.com", "*.exe"] { fileinto "Junk"; break; } }"#;
-    assert_eq!(does(script, NESTED), "Junk");
+    assert_eq!(summary(script, NESTED), "Junk");
     assert!(read(script).reads_body());
     assert!(!read("require \"mime\"; if header :mime \"a\" \"b\" { keep; }").reads_body());
 }
 
 #[test]
-fn what_makes_no_sense_is_a_mistake() {
+fn misused_mime_commands_are_compile_errors() {
     for (line, expected) in [
         ("break;", "'break': it stands in no 'foreverypart'"),
         (
@@ -155,5 +155,5 @@ fn loops_over_many_parts_stop_before_they_take_too_long() {
     );
     let test = "if header :mime :anychild \"X\" \"y\" { stop; }";
     let script = format!("{REQUIRE}foreverypart {{ {} }}", test.repeat(2000));
-    assert_eq!(does(&script, &mail), "INBOX, ! line 2: the script takes too long for this message");
+    assert_eq!(summary(&script, &mail), "INBOX, ! line 2: the script takes too long for this message");
 }

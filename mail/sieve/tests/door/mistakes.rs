@@ -2,16 +2,16 @@
 
 use sieve::check;
 
-fn mistakes(script: &str) -> Vec<String> {
+fn error_lines(script: &str) -> Vec<String> {
     let mistakes = check(script.as_bytes()).expect_err(script);
     mistakes.to_string().split("\r\n").map(str::to_owned).collect()
 }
 
 #[test]
-fn each_mistake_has_its_line_and_says_what_to_write() {
+fn each_error_has_a_line_number_and_a_hint() {
     let script = "require [\"fileinto\", \"vnd.example.x\"];\nfileinto :copy \"a\";\nmagic;\nif header :is \"a\" { keep; }\n\
         redirect \"nobody\";\nsize :over 1;";
-    let found = mistakes(script);
+    let found = error_lines(script);
     assert!(
         found[0].starts_with("line 1: this server has no extension \"vnd.example.x\"; it has fileinto, "),
         "{}",
@@ -30,7 +30,7 @@ fn each_mistake_has_its_line_and_says_what_to_write() {
 }
 
 #[test]
-fn common_slips_are_named_for_what_they_are() {
+fn common_errors_have_specific_messages() {
     for (script, expected) in [
         ("stop\nkeep;", "line 1: ';' is missing after 'stop', before 'keep'"),
         ("keep;\nrequire \"copy\";", "line 2: 'require' must stand before all other commands"),
@@ -58,7 +58,7 @@ fn common_slips_are_named_for_what_they_are() {
             "line 1: 'header': \"(\" is no regular expression: unclosed group",
         ),
     ] {
-        assert_eq!(mistakes(script), [expected], "{script}");
+        assert_eq!(error_lines(script), [expected], "{script}");
     }
 }
 
@@ -74,7 +74,7 @@ fn a_pattern_that_is_too_long_is_refused_with_its_line() {
     let script = format!("require \"regex\";\nif header :regex \"a\" \"{long}\" {{}}");
     let start = "a".repeat(40);
     assert_eq!(
-        mistakes(&script),
+        error_lines(&script),
         [format!(
             "line 2: 'header': the regular expression \"{start}...\" is longer than 65536 octets; write several"
         )]

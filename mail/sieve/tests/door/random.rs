@@ -124,12 +124,12 @@ fn all_extensions() -> String {
 
 proptest! {
     #[test]
-    fn any_octets_are_a_script_or_not(text in proptest::collection::vec(any::<u8>(), 0..200), mail in proptest::collection::vec(any::<u8>(), 0..200)) {
+    fn random_octets_never_panic(text in proptest::collection::vec(any::<u8>(), 0..200), mail in proptest::collection::vec(any::<u8>(), 0..200)) {
         exercise::script(&text, &mail);
     }
 
     #[test]
-    fn any_words_are_a_script_or_not(words in proptest::collection::vec(proptest::sample::select(WORDS), 0..40)) {
+    fn random_tokens_never_panic(words in proptest::collection::vec(proptest::sample::select(WORDS), 0..40)) {
         exercise::script((all_extensions() + &words.join(" ")).as_bytes(), MAIL);
     }
 
@@ -142,7 +142,7 @@ proptest! {
     }
 
     #[test]
-    fn changed_scripts_do_no_harm(commands in proptest::collection::vec(proptest::sample::select(COMMANDS), 1..6), at in any::<proptest::sample::Index>(), octet in any::<u8>()) {
+    fn mutated_scripts_never_panic(commands in proptest::collection::vec(proptest::sample::select(COMMANDS), 1..6), at in any::<proptest::sample::Index>(), octet in any::<u8>()) {
         let mut script = (all_extensions() + &commands.join("\r\n")).into_bytes();
         let at = at.index(script.len());
         script[at] = octet;

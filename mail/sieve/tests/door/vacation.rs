@@ -1,13 +1,13 @@
 //! Tests of `vacation` (RFC 5230) and `notify` (RFC 5436).
 
-use sieve::{Action, Letter, Outcome};
+use sieve::{Action, GeneratedMail, Outcome};
 
 use crate::{Ada, ROADRUNNER};
 
 const SCRIPT: &str = r#"require ["vacation", "vacation-seconds"];
     vacation :seconds 600 :addresses "rr@acme.example.com" :subject "Über die Wüste" "Gone running";"#;
 
-fn reply(outcome: &Outcome) -> Option<&Letter> {
+fn reply(outcome: &Outcome) -> Option<&GeneratedMail> {
     outcome.actions.iter().find_map(|action| match action {
         Action::Write(reply) => Some(reply),
         Action::Store(_) | Action::Redirect { .. } | Action::Reject(_) => None,
@@ -19,26 +19,26 @@ fn answer(outcome: &Outcome) -> Option<String> {
 }
 
 #[test]
-fn who_writes_is_answered_once_in_a_while_and_the_message_is_kept() {
+fn a_sender_gets_one_reply_per_period_and_the_message_is_kept() {
     let outcome = Ada::default().outcome(SCRIPT, ROADRUNNER);
-    assert_eq!(crate::shown(&outcome.actions[0]), "wrote to coyote@desert.example.org");
-    assert_eq!(crate::shown(&outcome.actions[1]), "INBOX");
+    assert_eq!(crate::describe_action(&outcome.actions[0]), "wrote to coyote@desert.example.org");
+    assert_eq!(crate::describe_action(&outcome.actions[1]), "INBOX");
     let remembered = reply(&outcome).unwrap().remembered.unwrap();
     assert_eq!(remembered.seconds, 600);
     let text = answer(&outcome).unwrap();
     assert!(text.contains("\r\nFrom: <roadrunner+fast@acme.example.com>\r\n"), "{text}");
     assert!(text.ends_with("\r\n\r\nGone running\r\n"), "{text}");
     let again = Ada { remembered: [remembered.key].into(), ..Ada::default() };
-    assert_eq!(again.does(SCRIPT, ROADRUNNER), "INBOX");
+    assert_eq!(again.summary(SCRIPT, ROADRUNNER), "INBOX");
     assert_eq!(
-        again.does(&SCRIPT.replace("running", "flying"), ROADRUNNER),
+        again.summary(&SCRIPT.replace("running", "flying"), ROADRUNNER),
         "wrote to coyote@desert.example.org, INBOX"
     );
 }
 
 #[test]
-fn programs_lists_and_those_who_did_not_write_to_us_are_not_answered() {
-    let kept = |ada: &Ada, mail: &str| assert_eq!(ada.does(SCRIPT, mail), "INBOX", "{mail}");
+fn automated_list_and_indirect_mail_gets_no_reply() {
+    let kept = |ada: &Ada, mail: &str| assert_eq!(ada.summary(SCRIPT, mail), "INBOX", "{mail}");
     let ada = Ada::default();
     for field in [
         "Auto-Submitted: auto-generated",
@@ -58,7 +58,7 @@ fn programs_lists_and_those_who_did_not_write_to_us_are_not_answered() {
 }
 
 #[test]
-fn a_reason_can_bring_its_own_header() {
+fn a_mime_reason_supplies_its_own_header() {
     let script =
         "require \"vacation\"; vacation :mime text:\r\nContent-Type: text/html\r\n\r\n<b>Away</b>\r\n.\r\n;";
     let text = answer(&Ada::default().outcome(script, ROADRUNNER)).unwrap();
@@ -70,19 +70,22 @@ fn a_reason_can_bring_its_own_header() {
 }
 
 #[test]
-fn two_answers_to_one_message_are_a_mistake() {
+fn a_second_vacation_in_one_script_is_an_error() {
     let script = "require \"vacation\";\nvacation \"a\";\nvacation \"b\";";
     assert_eq!(
-        Ada::default().does(script, ROADRUNNER),
+        Ada::default().summary(script, ROADRUNNER),
         "INBOX, ! line 3: 'vacation' can only be executed once per script"
     );
     // Replies from two separate scripts do not conflict.
     let scripts = ["require \"vacation\"; vacation \"a\";", "require \"vacation\"; vacation \"b\";"];
-    assert_eq!(Ada::default().does_all(&scripts, ROADRUNNER), "wrote to coyote@desert.example.org, INBOX");
+    assert_eq!(
+        Ada::default().summary_of_all(&scripts, ROADRUNNER),
+        "wrote to coyote@desert.example.org, INBOX"
+    );
 }
 
 #[test]
-fn a_notification_says_who_wrote_and_is_not_told_of_itself() {
+fn a_notification_names_the_sender_and_does_not_loop() {
     // RFC 5436 §3.
     let script = r#"require ["enotify", "variables"]; set :encodeurl "s" "It's new";
         if valid_notify_method "mailto:x@example.org" {
@@ -90,8 +93,8 @@ fn a_notification_says_who_wrote_and_is_not_told_of_itself() {
         }
         if notify_method_capability "mailto:x@example.org" "online" "yes" { discard; }"#;
     let outcome = Ada::default().outcome(script, ROADRUNNER);
-    assert_eq!(crate::shown(&outcome.actions[0]), "wrote to pager@example.org");
-    assert_eq!(crate::shown(&outcome.actions[1]), "INBOX");
+    assert_eq!(crate::describe_action(&outcome.actions[0]), "wrote to pager@example.org");
+    assert_eq!(crate::describe_action(&outcome.actions[1]), "INBOX");
     let text = answer(&outcome).unwrap();
     let owner = "owner-email=\"roadrunner+fast@acme.example.com\"";
     assert!(
@@ -102,11 +105,11 @@ fn a_notification_says_who_wrote_and_is_not_told_of_itself() {
         text.ends_with("From: coyote@desert.example.org\r\nSubject: I have a present for you\r\n"),
         "{text}"
     );
-    assert_eq!(Ada::default().does(script, &text), "INBOX");
+    assert_eq!(Ada::default().summary(script, &text), "INBOX");
 }
 
 #[test]
-fn the_subject_of_a_notification_is_its_message_else_that_of_the_uri_else_the_original_one() {
+fn the_notification_subject_prefers_message_then_uri_then_original() {
     for (arguments, subject) in [
         (r#":message "one" "mailto:p@example.org?subject=two""#, "one"),
         (r#""mailto:p@example.org?subject=two""#, "two"),

@@ -14,10 +14,10 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use model::rights::{AccessList, Identifier, Right, Rights, Whom};
+use model::rights::{AccessList, AclSubject, Identifier, Right, Rights};
 use nfs_compat::{ErrorKind, Fs, Result};
 
-use super::damage::Damage;
+use super::damage::DamageLog;
 use super::former::Location;
 use super::index;
 use super::tree::Directory;
@@ -31,7 +31,7 @@ const OVERRIDE: &str = "group-override=";
 
 /// The parsed ACL file of a mailbox, independent of which user owns the mailbox.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct FormerAccess {
+pub struct LegacyAcl {
     entries: Vec<Entry>,
     /// True if all entries that match a user are combined, as in Roost. Set for Courier's lists.
     adds_up: bool,
@@ -59,13 +59,13 @@ enum Rank {
 
 impl Rank {
     /// Returns `None` for the mailbox's owner, whose rights do not depend on the ACL.
-    fn of(whom: &Whom) -> Option<Self> {
+    fn of(whom: &AclSubject) -> Option<Self> {
         match whom {
-            Whom::Owner => None,
-            Whom::Anyone => Some(Self::Anyone),
-            Whom::Authenticated => Some(Self::Authenticated),
-            Whom::Group(_) => Some(Self::Group),
-            Whom::User(_) => Some(Self::User),
+            AclSubject::Owner => None,
+            AclSubject::Anyone => Some(Self::Anyone),
+            AclSubject::Authenticated => Some(Self::Authenticated),
+            AclSubject::Group(_) => Some(Self::Group),
+            AclSubject::User(_) => Some(Self::User),
         }
     }
 }
@@ -75,38 +75,38 @@ pub(super) fn of_mailbox(
     fs: &dyn Fs,
     at: &Location,
     directory: &Directory,
-    damage: &mut Damage,
-) -> Result<FormerAccess> {
-    let called = index::below(&directory.below, FILE);
+    damage: &mut DamageLog,
+) -> Result<LegacyAcl> {
+    let called = index::join_path(&directory.below, FILE);
     let mut access = read(fs, &at.root.join(&directory.below), &called)?;
-    std::mem::take(&mut access.damage).into_iter().for_each(|line| damage.tell(line, "skipped"));
+    std::mem::take(&mut access.damage).into_iter().for_each(|line| damage.report(line, "skipped"));
     Ok(access)
 }
 
 /// Reads the ACL file in a mailbox directory, falling back to Courier's. Returns an empty ACL if neither
 /// exists. `name` is the file's name in damage reports.
-fn read(fs: &dyn Fs, directory: &Path, name: &str) -> Result<FormerAccess> {
+fn read(fs: &dyn Fs, directory: &Path, name: &str) -> Result<LegacyAcl> {
     match fs.read(&directory.join(FILE), FILE_BYTES_MAX + 1) {
         Err(error) if error.is_not_found() => {
             let courier = courier::access(fs, directory)?;
-            let read = |text: String| FormerAccess { adds_up: true, ..parse(text.as_bytes(), name) };
-            Ok(courier.map_or_else(FormerAccess::default, read))
+            let read = |text: String| LegacyAcl { adds_up: true, ..parse(text.as_bytes(), name) };
+            Ok(courier.map_or_else(LegacyAcl::default, read))
         }
         // Dovecot also denies access to other users if it cannot read the file.
         Err(error) if error.kind == ErrorKind::NotPermitted => {
-            Ok(FormerAccess { damage: vec![error.to_string()], ..FormerAccess::default() })
+            Ok(LegacyAcl { damage: vec![error.to_string()], ..LegacyAcl::default() })
         }
         // The unread part of the file might deny rights.
         Ok(bytes) if bytes.len() as u64 > FILE_BYTES_MAX => {
             let damage = vec![format!("{name}: it is longer than {FILE_BYTES_MAX} octets")];
-            Ok(FormerAccess { damage, ..FormerAccess::default() })
+            Ok(LegacyAcl { damage, ..LegacyAcl::default() })
         }
         bytes => Ok(parse(&bytes?, name)),
     }
 }
 
-fn parse(bytes: &[u8], name: &str) -> FormerAccess {
-    let mut access = FormerAccess::default();
+fn parse(bytes: &[u8], name: &str) -> LegacyAcl {
+    let mut access = LegacyAcl::default();
     let bytes = crate::text::normalized(bytes);
     for (index, line) in bytes.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii).enumerate() {
         let is_comment = line.is_empty() || line.starts_with(b"#");
@@ -157,7 +157,7 @@ fn unquoted(text: &str) -> Option<(String, &str)> {
     None
 }
 
-impl FormerAccess {
+impl LegacyAcl {
     /// Reads the ACL of the mailbox in `directory`.
     pub(crate) fn of_directory(fs: &dyn Fs, directory: &Path) -> Result<Self> {
         read(fs, directory, &directory.join(FILE).display().to_string())
@@ -165,7 +165,7 @@ impl FormerAccess {
 
     /// Converts this ACL to equivalent Roost entries for a mailbox that belongs to `owner`.
     pub fn list(&self, owner: &str) -> Vec<(Identifier, Rights)> {
-        let mut granted: BTreeMap<(Rank, Whom), Rights> = BTreeMap::new();
+        let mut granted: BTreeMap<(Rank, AclSubject), Rights> = BTreeMap::new();
         let mut taken = granted.clone();
         for entry in &self.entries {
             let Ok(Identifier { whom, takes_away }) = Identifier::of_dovecot(&entry.name, owner) else {
@@ -178,19 +178,21 @@ impl FormerAccess {
             *known = *known | entry.rights;
         }
         // Every user that Roost serves is authenticated.
-        if granted.contains_key(&(Rank::Authenticated, Whom::Authenticated)) {
-            granted.remove(&(Rank::Anyone, Whom::Anyone));
+        if granted.contains_key(&(Rank::Authenticated, AclSubject::Authenticated)) {
+            granted.remove(&(Rank::Anyone, AclSubject::Anyone));
         }
         for ((rank, whom), rights) in &granted {
             let forgotten = match rank {
                 _ if self.adds_up => Rights::NONE,
                 Rank::Override => Rights::ALL,
-                Rank::Anyone | Rank::Authenticated | Rank::Group | Rank::User => below(&granted, *rank),
+                Rank::Anyone | Rank::Authenticated | Rank::Group | Rank::User => {
+                    rights_below(&granted, *rank)
+                }
             };
             let also = taken.entry((*rank, whom.clone())).or_default();
             *also = *also | forgotten.without(*rights);
         }
-        let entries = |rights: BTreeMap<(Rank, Whom), Rights>, takes_away| {
+        let entries = |rights: BTreeMap<(Rank, AclSubject), Rights>, takes_away| {
             let identified = move |((_, whom), rights)| (Identifier { whom, takes_away }, rights);
             rights.into_iter().map(identified).filter(|(_, rights): &(_, Rights)| !rights.is_empty())
         };
@@ -199,16 +201,16 @@ impl FormerAccess {
 }
 
 /// Returns the union of the rights in entries less specific than `rank`.
-fn below(entries: &BTreeMap<(Rank, Whom), Rights>, rank: Rank) -> Rights {
+fn rights_below(entries: &BTreeMap<(Rank, AclSubject), Rights>, rank: Rank) -> Rights {
     let lower = entries.iter().filter(|((of, _), _)| *of < rank);
     lower.fold(Rights::NONE, |all, (_, rights)| all | *rights)
 }
 
 /// Formats `list` as a `dovecot-acl` file. Returns `None` if no file is needed.
 pub(super) fn text(list: &AccessList) -> Option<String> {
-    let mut entries: [BTreeMap<(Rank, Whom), Rights>; 2] = Default::default();
+    let mut entries: [BTreeMap<(Rank, AclSubject), Rights>; 2] = Default::default();
     for (identifier, rights) in list.iter() {
-        let Identifier { whom, takes_away } = Identifier::listed(identifier);
+        let Identifier { whom, takes_away } = Identifier::of_stored(identifier);
         if let Some(rank) = Rank::of(&whom) {
             entries[usize::from(takes_away)].insert((rank, whom), rights);
         }
@@ -217,19 +219,19 @@ pub(super) fn text(list: &AccessList) -> Option<String> {
         return None;
     }
     // Dovecot before 2.3 applies `anyone` to the owner too.
-    let mut text = format!("{} {}\n", Whom::Owner.dovecot(), Rights::ALL);
+    let mut text = format!("{} {}\n", AclSubject::Owner.dovecot(), Rights::ALL);
     let [granted, taken] = &entries;
     for ((rank, whom), rights) in granted {
         // Group membership is unknown here, so group rights are not added to user entries.
-        line(&mut text, "", whom, *rights | below(granted, (*rank).min(Rank::Group)));
+        line(&mut text, "", whom, *rights | rights_below(granted, (*rank).min(Rank::Group)));
     }
     for ((rank, whom), rights) in taken {
-        line(&mut text, "-", whom, *rights | below(taken, *rank));
+        line(&mut text, "-", whom, *rights | rights_below(taken, *rank));
     }
     Some(text)
 }
 
-fn line(text: &mut String, dash: &str, whom: &Whom, rights: Rights) {
+fn line(text: &mut String, dash: &str, whom: &AclSubject, rights: Rights) {
     let name = format!("{dash}{}", whom.dovecot());
     if name.contains([' ', '"', '\\']) {
         let escaped = name.replace('\\', "\\\\").replace('"', "\\\"");
@@ -241,26 +243,28 @@ fn line(text: &mut String, dash: &str, whom: &Whom, rights: Rights) {
 
 #[cfg(test)]
 mod tests {
-    use model::rights::Who;
+    use model::rights::AclPrincipal;
 
     use super::*;
 
     const ADA: &str = "ada@example.org";
 
     /// Returns each user's effective rights after `access` is imported.
-    fn may(access: &FormerAccess, users: &[(&str, &[&str])]) -> Vec<String> {
+    fn effective_rights(access: &LegacyAcl, users: &[(&str, &[&str])]) -> Vec<String> {
         let list = access.list(ADA);
         let names: Vec<_> =
             list.iter().map(|(name, rights)| (name.to_string(), rights.to_string())).collect();
         let list: AccessList = names.iter().map(|(name, rights)| (name.as_str(), rights.clone())).collect();
         let groups = |groups: &[&str]| groups.iter().map(|group| (*group).to_owned()).collect();
-        let who =
-            |(user, of): &(&str, &[&str])| Who { user: format!("{user}@example.org"), groups: groups(of) };
+        let who = |(user, of): &(&str, &[&str])| AclPrincipal {
+            user: format!("{user}@example.org"),
+            groups: groups(of),
+        };
         users.iter().map(|user| list.rights_of(&who(user)).to_string()).collect()
     }
 
     #[test]
-    fn everybody_may_what_dovecot_let_him_do() {
+    fn imported_rights_match_dovecot() {
         // The expected rights come from `doveadm acl rights` on the same file, with `acl_user` and
         // `acl_groups`.
         let text = b"owner lrwstipekxa\nanyone lr\nuser=bob l\n\"group=my staff\" lrs\n-user=eve r\n\n# x\ngroup=x lr :write-seen future\n\
@@ -275,8 +279,8 @@ mod tests {
             ("carl", &["x"]),
             ("bob", &["away"]),
         ];
-        assert_eq!(may(&access, &users), ["l", "l", "lr", "lrs", "", ""]);
-        assert_eq!(may(&parse(b"anyone lr\nauthenticated l\n", "f"), &users[..1]), ["l"]);
+        assert_eq!(effective_rights(&access, &users), ["l", "l", "lr", "lrs", "", ""]);
+        assert_eq!(effective_rights(&parse(b"anyone lr\nauthenticated l\n", "f"), &users[..1]), ["l"]);
     }
 
     #[test]
@@ -288,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn a_garbled_line_lets_nobody_in() {
+    fn a_corrupt_line_discards_the_whole_list() {
         for garbled in
             [&b"user=eve lq"[..], b"\xff", b"\"user=x lr", b"bob lr", b"user=a/b l", b"-user=eve rq"]
         {
@@ -300,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_lets_everybody_do_the_same() {
+    fn export_and_import_preserve_effective_rights() {
         let list =
             [("anyone", "l"), ("$my \"staff\"", "rs"), ("bob@example.org", "w"), ("-eve@example.org", "l")];
         let list: AccessList = list.into_iter().map(|(name, rights)| (name, rights.to_owned())).collect();
@@ -309,7 +313,7 @@ mod tests {
         assert_eq!(written, expected);
         let users: [(&str, &[&str]); 4] =
             [("bob", &[]), ("eve", &[]), ("dave", &["my \"staff\""]), ("eve", &["x"])];
-        assert_eq!(may(&parse(written.as_bytes(), "f"), &users), ["lw", "", "lrs", ""]);
+        assert_eq!(effective_rights(&parse(written.as_bytes(), "f"), &users), ["lw", "", "lrs", ""]);
         assert_eq!(text(&AccessList::default()), None);
     }
 }

@@ -20,8 +20,8 @@ use nfs_compat::{Fs, Result, SimFs};
 
 use super::dbox::window::Window;
 use super::fields::{padded, u32_at};
-use super::former::{FormerMessage, Spoilt};
-use super::index::{Index, Known, read_size};
+use super::former::{DamagedMessage, LegacyMessage};
+use super::index::{Index, KnownExtension, read_size};
 
 /// The major version and the size of a file offset in bytes.
 const VERSION: [u8; 2] = [1, 8];
@@ -45,11 +45,11 @@ const WIRE_SIZE: Field = (b"size.virtual", 8);
 const VARIABLE: u32 = u32::MAX;
 
 /// Sets the messages' save dates from the cache in `directory`. Messages without a cached date are unchanged.
-pub(super) fn take_save_dates(
+pub(super) fn apply_save_dates(
     fs: &dyn Fs,
     directory: &Path,
     index: &Index,
-    messages: &mut [FormerMessage],
+    messages: &mut [LegacyMessage],
 ) -> Result<()> {
     let uids = messages.iter().map(|message| message.uid).collect::<Vec<_>>();
     for (number, date) in values(fs, directory, index, SAVED, &uids)? {
@@ -59,7 +59,12 @@ pub(super) fn take_save_dates(
 }
 
 /// Sets the internal date and size of missing messages from the cache in `directory`.
-pub(super) fn describe_gone(fs: &dyn Fs, directory: &Path, index: &Index, all: &mut [Spoilt]) -> Result<()> {
+pub(super) fn describe_missing(
+    fs: &dyn Fs,
+    directory: &Path,
+    index: &Index,
+    all: &mut [DamagedMessage],
+) -> Result<()> {
     let mut gone: Vec<_> = all.iter_mut().filter_map(|spoilt| spoilt.indexed.as_mut()).collect();
     let uids = gone.iter().map(|message| message.uid).collect::<Vec<_>>();
     for (number, date) in values(fs, directory, index, RECEIVED, &uids)? {
@@ -87,7 +92,7 @@ fn values(
     let cache = Cache::open(Window::new(&*file)?, field)?;
     let Some(cache) = cache.filter(|cache| cache.identity == identity) else { return Ok(Vec::new()) };
     let newest = |(number, uid): (usize, &Uid)| {
-        Some((u32_at(index.message(uid.get())?.field(Known::Cache), 0)? as usize, number))
+        Some((u32_at(index.message(uid.get())?.field(KnownExtension::Cache), 0)? as usize, number))
     };
     cache.values(uids.iter().enumerate().filter_map(newest).collect())
 }
@@ -146,7 +151,7 @@ impl<'a> Cache<'a> {
                 continue;
             };
             end = offset;
-            match self.fields.wanted_among(values) {
+            match self.fields.find_value(values) {
                 Some(value) => found.push((number, value)),
                 None => records.extend(u32_at(record, 0).map(|before| (before as usize, number))),
             }
@@ -177,7 +182,7 @@ impl Fields {
         (sizes.get(wanted) == Some(&size)).then_some(Self { sizes, wanted })
     }
 
-    fn wanted_among(&self, mut values: &[u8]) -> Option<u32> {
+    fn find_value(&self, mut values: &[u8]) -> Option<u32> {
         loop {
             let field = u32_at(values, 0)? as usize;
             if field == self.wanted {
@@ -219,19 +224,19 @@ mod tests {
     const RECORDS: [u32; 18] = [0, 40, 0, 5, 2, 2, 1, 2, 2, 77, 112, 16, 1, 0, 168, 16, 1, 0];
 
     #[test]
-    fn a_date_is_found_behind_other_values_in_an_earlier_record_and_a_circle_has_none() {
+    fn finds_a_date_in_an_earlier_record_and_stops_at_a_cycle() {
         assert_eq!(dates(&cache(&RECORDS), &[168, 0, 152, 4000]), [(2, 77)]);
     }
 
     #[test]
-    fn records_are_found_in_all_pieces_of_a_large_cache_and_across_their_borders() {
+    fn finds_records_across_chunk_boundaries() {
         let records: Vec<u32> = (0..40_000).flat_map(|date| [0, 24, 1, 0, 2, date]).collect();
         let newest: Vec<usize> = (0..40_000).map(|number| 112 + 24 * number).collect();
         assert!(dates(&cache(&records), &newest).into_iter().eq((0..).zip(0..40_000)));
     }
 
     #[test]
-    fn a_cache_that_is_cut_or_has_a_wrong_octet_is_read_to_its_end() {
+    fn reading_a_truncated_or_corrupt_cache_terminates() {
         let whole = cache(&RECORDS);
         for at in 0..whole.len() {
             exercise(&whole[..at]).unwrap();

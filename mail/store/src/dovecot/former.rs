@@ -7,13 +7,13 @@ use std::sync::Arc;
 use model::{Keyword, MailboxId, MailboxName, SystemFlags, Uid};
 use nfs_compat::{Fs, Result};
 
-use super::access::FormerAccess;
-use super::place::Place;
+use super::access::LegacyAcl;
+use super::place::BodyExtent;
 use crate::format::maildir::layout::is_broken_path;
 
 /// The on-disk format of a store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum StoreKind {
     /// Many messages in a file; flags in indexes only.
     Mdbox,
     /// A file for each message; flags in indexes only.
@@ -35,7 +35,7 @@ pub enum Layout {
 /// The location of a store, equivalent to Dovecot's `mail_location` and `mail_attachment_dir`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Location {
-    pub kind: Kind,
+    pub kind: StoreKind,
     pub layout: Layout,
     pub root: PathBuf,
     /// `ALT=`. If messages are missing and this directory is absent, it is assumed to be unmounted and
@@ -59,15 +59,15 @@ impl Location {
         let has = |name: &str| inside.iter().any(|there| there == name);
         let is_mdbox = |name: &String| name.starts_with("m.") || name.starts_with("dovecot.map.index");
         let (kind, layout) = if names(fs, &root.join("storage"))?.iter().any(is_mdbox) {
-            (Kind::Mdbox, layout_of(fs, &root.join("mailboxes"), false)?)
+            (StoreKind::Mdbox, layout_of(fs, &root.join("mailboxes"), false)?)
         } else if has("mailboxes") {
-            (Kind::Sdbox, layout_of(fs, &root.join("mailboxes"), false)?)
+            (StoreKind::Sdbox, layout_of(fs, &root.join("mailboxes"), false)?)
         } else {
             let layout = layout_of(fs, root, true)?;
             if layout == Layout::MaildirPlusPlus && !has("cur") {
                 return Ok(None);
             }
-            (Kind::Maildir, layout)
+            (StoreKind::Maildir, layout)
         };
         let alternative = has(ALTERNATIVE_LINK).then(|| root.join(ALTERNATIVE_LINK));
         Ok(Some(Self { kind, layout, root: root.to_owned(), alternative, attachments: None }))
@@ -107,11 +107,11 @@ pub(crate) fn names(fs: &dyn Fs, directory: &Path) -> Result<Vec<String>> {
 
 /// All metadata read from a legacy store.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct FormerStore {
+pub struct LegacyStore {
     /// File paths are relative to this directory.
     pub root: PathBuf,
     /// Sorted by name.
-    pub mailboxes: Vec<FormerMailbox>,
+    pub mailboxes: Vec<LegacyMailbox>,
     /// May include mailboxes that no longer exist.
     pub subscriptions: Vec<MailboxName>,
     /// One report per problem, naming the file, the problem and the action taken.
@@ -119,7 +119,7 @@ pub struct FormerStore {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct FormerMailbox {
+pub struct LegacyMailbox {
     pub name: MailboxName,
     /// `None` if the UIDVALIDITY is lost, which invalidates the UIDs that clients have cached.
     pub uid_validity: Option<u32>,
@@ -139,18 +139,18 @@ pub struct FormerMailbox {
     pub first_recent: u32,
     /// True if LIST reported whether the mailbox has recent messages (RFC 3501 §7.2.2).
     pub was_marked: bool,
-    pub access: FormerAccess,
+    pub access: LegacyAcl,
     /// Sorted by UID.
-    pub messages: Vec<FormerMessage>,
+    pub messages: Vec<LegacyMessage>,
     /// Maildir messages with a pending expunge in the index log, whose files still exist. Sorted by UID.
-    pub expunged: Vec<FormerMessage>,
+    pub expunged: Vec<LegacyMessage>,
     /// Messages whose bodies are missing or truncated.
-    pub spoilt: Vec<Spoilt>,
+    pub spoilt: Vec<DamagedMessage>,
 }
 
 /// A message whose file was missing or truncated before adoption.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Spoilt {
+pub struct DamagedMessage {
     pub uid: Uid,
     /// Relative to the store's root.
     pub file: Arc<str>,
@@ -158,12 +158,12 @@ pub struct Spoilt {
     pub is_cut: bool,
     /// For a missing body, the message's index entry, if any. Its `place` is a placeholder that cannot be
     /// read.
-    pub indexed: Option<FormerMessage>,
+    pub indexed: Option<LegacyMessage>,
 }
 
-impl FormerMailbox {
+impl LegacyMailbox {
     /// True if clients may have seen UIDs at or above `uid_next`.
-    pub fn may_have_given_more(&self) -> bool {
+    pub fn may_have_higher_uids(&self) -> bool {
         self.uid_validity.is_some() && !self.is_whole && !self.is_vouched_for
     }
 
@@ -179,7 +179,7 @@ impl FormerMailbox {
             guid: None,
             first_recent: 1,
             was_marked: false,
-            access: FormerAccess::default(),
+            access: LegacyAcl::default(),
             messages: Vec::new(),
             expunged: Vec::new(),
             spoilt: Vec::new(),
@@ -188,7 +188,7 @@ impl FormerMailbox {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct FormerMessage {
+pub struct LegacyMessage {
     pub uid: Uid,
     pub flags: SystemFlags,
     /// Sorted by name.
@@ -210,5 +210,5 @@ pub struct FormerMessage {
     pub size: u64,
     /// Size in bytes with CRLF line endings, or `None` if it was never computed.
     pub wire_size: Option<u64>,
-    pub place: Place,
+    pub place: BodyExtent,
 }

@@ -28,7 +28,7 @@ pub struct Guids(HashMap<MessageId, Box<str>>);
 
 impl Guids {
     /// Durably stores the GUIDs that differ from their message ids.
-    pub fn keep<'a>(
+    pub fn save<'a>(
         fs: &dyn Fs,
         home: &Home,
         all: impl IntoIterator<Item = (MessageId, &'a str)>,
@@ -52,7 +52,10 @@ impl Guids {
             let path = directory.join(&name);
             let bytes = fs.read(&path, FILE_BYTES_MAX)?;
             if ContentId::of(&bytes).to_string() != name {
-                tracing::warn!("{} is corrupt; its messages lose their GUIDs from the previous server", path.display());
+                tracing::warn!(
+                    "{} is corrupt; its messages lose their GUIDs from the previous server",
+                    path.display()
+                );
                 continue;
             }
             let line = |line: &str| {
@@ -77,13 +80,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_garbled_file_costs_its_own_guids_and_gives_no_wrong_one() {
+    fn a_corrupt_file_loses_only_its_own_guids() {
         let (fs, path) = (SimFs::new(1), Path::new("/mail/ada"));
         let home = Home::recognise(&fs, path).unwrap();
         let [one, two] = [1, 2].map(|byte| MessageId::from_bytes([byte; 16]));
-        Guids::keep(&fs, &home, [(one, "first")]).unwrap();
+        Guids::save(&fs, &home, [(one, "first")]).unwrap();
         let file = home.guids().join(&names(&fs, &home.guids()).unwrap()[0]);
-        Guids::keep(&fs, &home, [(two, "with a space")]).unwrap();
+        Guids::save(&fs, &home, [(two, "with a space")]).unwrap();
         assert_eq!(Guids::read(&fs, path).unwrap().of(one), "first");
         fs.open_write(&file).unwrap().write_at(b"w", 33).unwrap();
         let guids = Guids::read(&fs, path).unwrap();

@@ -8,9 +8,9 @@ use std::time::UNIX_EPOCH;
 
 use nfs_compat::{Fs, Result};
 
-use super::damage::Damage;
+use super::damage::DamageLog;
 use super::fields::{array_at, u32_at, u64_at};
-use super::index::{self, Index, Known};
+use super::index::{self, Index, KnownExtension};
 
 const NAME: &str = "dovecot.list.index";
 /// Deeper than any valid name. Stops cycles of parent references.
@@ -19,7 +19,7 @@ const LEVELS_MAX: usize = 64;
 const IS_NO_MAILBOX: u8 = 0x04 | 0x10;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Listed {
+pub(super) struct ListIndexEntry {
     /// The levels of the name in their on-disk encoding.
     pub(super) levels: Vec<String>,
     pub(super) guid: [u8; 16],
@@ -31,7 +31,7 @@ pub(super) struct Listed {
     counted: [u32; 2],
 }
 
-impl Listed {
+impl ListIndexEntry {
     /// True if the counts are up to date. Dovecot's LIST returns `\Marked` or `\UnMarked` only in that case.
     /// `is_cut` means that the log is truncated, so it cannot match exactly.
     pub(super) fn is_current(&self, fs: &dyn Fs, directory: &Path, is_cut: bool) -> Result<bool> {
@@ -46,24 +46,24 @@ impl Listed {
 }
 
 /// Returns all mailboxes in the list index, or none if the index does not exist.
-pub(super) fn read(fs: &dyn Fs, root: &Path, damage: &mut Damage) -> Result<Vec<Listed>> {
+pub(super) fn read(fs: &dyn Fs, root: &Path, damage: &mut DamageLog) -> Result<Vec<ListIndexEntry>> {
     let read = index::read(fs, root, NAME, "", damage)?;
     Ok(read.map_or_else(Vec::new, |read| listed(&read.index)))
 }
 
-fn listed(index: &Index) -> Vec<Listed> {
-    let names = names(index.header(Known::Names));
-    let of_mailbox = |message: index::Message<'_>| {
-        let record = message.field(Known::Names);
-        let counts = message.field(Known::Counts);
-        let listed = Listed {
+fn listed(index: &Index) -> Vec<ListIndexEntry> {
+    let names = names(index.header(KnownExtension::Names));
+    let of_mailbox = |message: index::IndexRow<'_>| {
+        let record = message.field(KnownExtension::Names);
+        let counts = message.field(KnownExtension::Counts);
+        let listed = ListIndexEntry {
             levels: levels(index, &names, message.uid())?,
             guid: array_at(record, 8)?,
             uid_validity: u32_at(record, 24)?,
             messages: u32_at(counts, 0).unwrap_or(0),
             uid_next: u32_at(counts, 12).unwrap_or(0),
-            highest_modseq: u64_at(message.field(Known::HighestModseq), 0).unwrap_or(0),
-            counted: [0, 4].map(|at| u32_at(message.field(Known::Counted), at).unwrap_or(0)),
+            highest_modseq: u64_at(message.field(KnownExtension::HighestModseq), 0).unwrap_or(0),
+            counted: [0, 4].map(|at| u32_at(message.field(KnownExtension::Counted), at).unwrap_or(0)),
         };
         (message.flags() & IS_NO_MAILBOX == 0).then_some(listed)
     };
@@ -92,7 +92,7 @@ fn levels(index: &Index, names: &[(u32, &str)], uid: u32) -> Option<Vec<String>>
     let mut uid = uid;
     while uid != 0 {
         let message = index.message(uid).filter(|_| levels.len() < LEVELS_MAX)?;
-        let record = message.field(Known::Names);
+        let record = message.field(KnownExtension::Names);
         let name = u32_at(record, 0)?;
         let at = names.binary_search_by_key(&name, |(number, _)| *number).ok()?;
         levels.push(names[at].1.to_owned());

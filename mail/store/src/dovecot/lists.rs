@@ -1,42 +1,42 @@
-//! Reads Dovecot's metadata for one Maildir mailbox during adoption, and converts it to `FormerLists`.
+//! Reads Dovecot's metadata for one Maildir mailbox during adoption, and converts it to `LegacyLists`.
 
 use std::path::Path;
 
 use model::MailboxName;
 use nfs_compat::{Fs, Result};
 
-use super::damage::Damage;
-use super::former::{Kind, Layout, Location};
+use super::damage::DamageLog;
+use super::former::{Layout, Location, StoreKind};
 use super::tree::Directory;
 use super::{index, maildir};
-use crate::format::maildir::filename::{self, Seen};
-use crate::format::{FormerLists, FormerStatus, Marks};
+use crate::format::maildir::filename::{self, ParsedFileName};
+use crate::format::{LegacyLists, LegacyMessageState, LegacyStatus};
 
 /// Reads the UID list and index of the mailbox at `below`, a path relative to `root`.
-pub(crate) fn of_maildir(fs: &dyn Fs, root: &Path, below: String, name: &MailboxName) -> Result<FormerLists> {
+pub(crate) fn of_maildir(fs: &dyn Fs, root: &Path, below: String, name: &MailboxName) -> Result<LegacyLists> {
     let at = Location {
-        kind: Kind::Maildir,
+        kind: StoreKind::Maildir,
         layout: Layout::MaildirPlusPlus,
         root: root.to_owned(),
         alternative: None,
         attachments: None,
     };
-    let mut damage = Damage::default();
+    let mut damage = DamageLog::default();
     let directory = Directory { name: name.clone(), below, listed: None };
-    let mailbox = maildir::numbered(fs, &at, &directory, &mut damage)?;
-    let mut lists = FormerLists {
+    let mailbox = maildir::mailbox_with_uids(fs, &at, &directory, &mut damage)?;
+    let mut lists = LegacyLists {
         uid_validity: mailbox.uid_validity,
         uid_next: Some(mailbox.uid_next),
         guid: mailbox.guid,
-        damage: damage.into_sentences(),
-        ..FormerLists::default()
+        damage: damage.into_reports(),
+        ..LegacyLists::default()
     };
     let expunged = mailbox.expunged.into_iter().map(|message| (message, true));
     for (message, is_expunged) in mailbox.messages.into_iter().map(|message| (message, false)).chain(expunged)
     {
         let Some(file) = Path::new(&*message.place.file).file_name() else { continue };
-        let Seen::Message(file) = filename::read(file) else { continue };
-        let marks = Marks {
+        let ParsedFileName::Message(file) = filename::read(file) else { continue };
+        let marks = LegacyMessageState {
             system: message.flags,
             keywords: message.keywords,
             guid: message.guid,
@@ -54,9 +54,9 @@ pub(crate) fn of_maildir(fs: &dyn Fs, root: &Path, below: String, name: &Mailbox
 }
 
 /// Reads a mailbox's status from the index in `directory`.
-pub(crate) fn status(fs: &dyn Fs, directory: &Path) -> Result<Option<FormerStatus>> {
-    let read = index::read(fs, directory, "dovecot.index", "", &mut Damage::default())?;
-    Ok(read.map(|read| FormerStatus {
+pub(crate) fn status(fs: &dyn Fs, directory: &Path) -> Result<Option<LegacyStatus>> {
+    let read = index::read(fs, directory, "dovecot.index", "", &mut DamageLog::default())?;
+    Ok(read.map(|read| LegacyStatus {
         highest_modseq: read.index.highest_modseq(),
         messages: (!read.has_gap && !read.is_cut).then(|| read.index.messages().count()),
     }))

@@ -14,23 +14,23 @@ use model::{Keyword, SystemFlags, Uid};
 use nfs_compat::{EntryKind, ErrorKind, Fs, Metadata, Result};
 
 use super::access;
-use super::cache::take_save_dates;
-use super::damage::Damage;
-use super::former::{FormerMailbox, FormerMessage, Location};
-use super::index::{self, DIRTY, Index, Message, Request};
-use super::marks::{self, Expunged, Keywords};
-use super::place::Place;
+use super::cache::apply_save_dates;
+use super::damage::DamageLog;
+use super::former::{LegacyMailbox, LegacyMessage, Location};
+use super::index::{self, DIRTY, Index, IndexRow, PendingChange};
+use super::marks::{self, Keywords, PendingExpunges};
+use super::place::BodyExtent;
 use super::tree::{self, Directory};
 use crate::courier;
-use crate::format::maildir::filename::{self, Seen};
+use crate::format::maildir::filename::{self, ParsedFileName};
 use crate::format::maildir::keywords::Keywords as Letters;
-use crate::format::maildir::lists::{self, Line, Uidlist};
+use crate::format::maildir::lists::{self, Uidlist, UidlistLine};
 use crate::format::maildir::{arrival_order, layout, unix_seconds};
 
 /// Listing attempts, in case files are renamed concurrently.
 const TRIES: u32 = 5;
 
-pub(super) fn read(fs: &dyn Fs, at: &Location, damage: &mut Damage) -> Result<Vec<FormerMailbox>> {
+pub(super) fn read(fs: &dyn Fs, at: &Location, damage: &mut DamageLog) -> Result<Vec<LegacyMailbox>> {
     let directories = tree::mailboxes(fs, at, damage)?;
     directories.iter().map(|directory| mailbox(fs, at, directory, damage)).collect()
 }
@@ -47,7 +47,7 @@ struct File {
 type Files = BTreeMap<Arc<str>, File>;
 
 /// The parsed metadata files of one mailbox.
-struct Lists {
+struct MaildirMetadata {
     uidlist: Uidlist,
     letters: Letters,
     indexed: Option<Indexed>,
@@ -58,15 +58,15 @@ struct Lists {
 struct Indexed {
     index: Index,
     keywords: Keywords,
-    pending: Vec<Request>,
+    pending: Vec<PendingChange>,
 }
 
 pub(super) fn mailbox(
     fs: &dyn Fs,
     at: &Location,
     directory: &Directory,
-    damage: &mut Damage,
-) -> Result<FormerMailbox> {
+    damage: &mut DamageLog,
+) -> Result<LegacyMailbox> {
     let (mut mailbox, lists) = without_messages(fs, at, directory, damage)?;
     mailbox.access = access::of_mailbox(fs, at, directory, damage)?;
     lists.fill(fs, at, directory, &mut mailbox)?;
@@ -74,12 +74,12 @@ pub(super) fn mailbox(
 }
 
 /// Reads a mailbox without its ACL. Messages are included only if the UIDVALIDITY is known.
-pub(super) fn numbered(
+pub(super) fn mailbox_with_uids(
     fs: &dyn Fs,
     at: &Location,
     directory: &Directory,
-    damage: &mut Damage,
-) -> Result<FormerMailbox> {
+    damage: &mut DamageLog,
+) -> Result<LegacyMailbox> {
     let (mut mailbox, lists) = without_messages(fs, at, directory, damage)?;
     if mailbox.uid_validity.is_some() {
         lists.fill(fs, at, directory, &mut mailbox)?;
@@ -91,11 +91,11 @@ fn without_messages(
     fs: &dyn Fs,
     at: &Location,
     directory: &Directory,
-    damage: &mut Damage,
-) -> Result<(FormerMailbox, Lists)> {
+    damage: &mut DamageLog,
+) -> Result<(LegacyMailbox, MaildirMetadata)> {
     let path = at.root.join(&directory.below);
     let called = &directory.below;
-    let mut uidlist = lists::read_uidlist(fs, &path, &index::below(called, lists::UIDLIST))?;
+    let mut uidlist = lists::read_uidlist(fs, &path, &index::join_path(called, lists::UIDLIST))?;
     let mut letters = Letters::default();
     letters.load(fs, &path)?;
     let read = index::read(fs, &path, "dovecot.index", called, damage)?;
@@ -112,16 +112,16 @@ fn without_messages(
         });
     }
     for line in std::mem::take(&mut uidlist.damage) {
-        damage.tell(line, "skipped");
+        damage.report(line, "skipped");
     }
     if let Some(line) = uidlist.disorder.take() {
-        damage.tell(line, "sorted");
+        damage.report(line, "sorted");
     }
     let is_indexed = read.as_ref().is_some_and(|read| read.index.messages().next().is_some());
     if is_indexed && uidlist.uid_validity.is_none() && !fs.exists(&path.join(lists::UIDLIST))? {
-        damage.tell(index::below(called, lists::UIDLIST), "it is gone");
+        damage.report(index::join_path(called, lists::UIDLIST), "it is gone");
     }
-    let mut mailbox = FormerMailbox::empty(directory.name.clone());
+    let mut mailbox = LegacyMailbox::empty(directory.name.clone());
     // Dovecot stores some flags only in its index.
     let has_all_flags = courier.is_some() || read.as_ref().is_some_and(|read| !read.has_gap);
     mailbox.is_whole = has_all_flags && uidlist.uid_next.is_some();
@@ -138,7 +138,7 @@ fn without_messages(
         index: read.index,
         pending: read.pending,
     });
-    let lists = Lists { uidlist, letters, indexed, courier };
+    let lists = MaildirMetadata { uidlist, letters, indexed, courier };
     let index = lists.indexed.as_ref().map(|indexed| &indexed.index);
     let uid_validity = lists.uidlist.uid_validity.or(index.map(Index::uid_validity));
     mailbox.uid_validity = uid_validity.filter(|uid_validity| *uid_validity != 0);
@@ -160,7 +160,7 @@ fn files(fs: &dyn Fs, mailbox: &Path) -> Result<Files> {
                 entries => entries?,
             };
             for entry in entries {
-                let Seen::Message(name) = filename::read(&entry.name) else { continue };
+                let ParsedFileName::Message(name) = filename::read(&entry.name) else { continue };
                 let below = format!("{part}/{}{}", name.base, name.suffix);
                 match fs.metadata(&mailbox.join(&below)) {
                     Err(error) if error.is_not_found() => is_moving = true,
@@ -182,23 +182,24 @@ fn files(fs: &dyn Fs, mailbox: &Path) -> Result<Files> {
     }
 }
 
-impl Lists {
+impl MaildirMetadata {
     fn fill(
         &self,
         fs: &dyn Fs,
         at: &Location,
         directory: &Directory,
-        mailbox: &mut FormerMailbox,
+        mailbox: &mut LegacyMailbox,
     ) -> Result<()> {
         let path = at.root.join(&directory.below);
-        self.number(&files(fs, &path)?, &directory.below, mailbox);
+        self.assign_uids(&files(fs, &path)?, &directory.below, mailbox);
         let Some(indexed) = &self.indexed else { return Ok(()) };
-        take_save_dates(fs, &path, &indexed.index, &mut mailbox.messages)
+        apply_save_dates(fs, &path, &indexed.index, &mut mailbox.messages)
     }
 
     /// Assigns a UID to every file and adds the messages to `mailbox`.
-    fn number(&self, files: &Files, below: &str, mailbox: &mut FormerMailbox) {
-        let lines: HashMap<&str, &Line> = self.uidlist.lines.iter().map(|line| (&*line.base, line)).collect();
+    fn assign_uids(&self, files: &Files, below: &str, mailbox: &mut LegacyMailbox) {
+        let lines: HashMap<&str, &UidlistLine> =
+            self.uidlist.lines.iter().map(|line| (&*line.base, line)).collect();
         let last = self.uidlist.lines.last().map_or(0, |line| line.uid);
         let index = self.indexed.as_ref().map(|indexed| &indexed.index);
         mailbox.uid_next = last
@@ -216,7 +217,7 @@ impl Lists {
             }
         }
         unlisted.sort_by_cached_key(|base| (arrival_order(base), Arc::clone(base)));
-        match self.lost_numbers(&unlisted, files) {
+        match self.recover_uids(&unlisted, files) {
             Some(uids) => numbered.extend(uids.into_iter().zip(unlisted)),
             None => {
                 for base in unlisted {
@@ -230,20 +231,20 @@ impl Lists {
             let seen = numbered.iter().rev().find(|(_, base)| files[**base].below.starts_with("cur/"));
             mailbox.first_recent = seen.map_or(1, |(uid, _)| uid.saturating_add(1));
         }
-        self.take_in(&numbered, files, (below, &lines), mailbox);
+        self.add_messages(&numbered, files, (below, &lines), mailbox);
     }
 
     /// Recovers the UIDs of files that are missing from the UID list. Uses the UIDs that only the index has,
     /// if their count, sizes and flags match the files.
-    fn lost_numbers(&self, unlisted: &[&Arc<str>], files: &Files) -> Option<Vec<u32>> {
+    fn recover_uids(&self, unlisted: &[&Arc<str>], files: &Files) -> Option<Vec<u32>> {
         let indexed = self.indexed.as_ref()?;
         let listed: BTreeSet<u32> = self.uidlist.lines.iter().map(|line| line.uid).collect();
         let lost = indexed.index.messages().filter(|message| !listed.contains(&message.uid()));
-        let lost: Vec<Message<'_>> = lost.collect();
-        let agrees = |(message, base): (&Message<'_>, &&Arc<str>)| {
+        let lost: Vec<IndexRow<'_>> = lost.collect();
+        let agrees = |(message, base): (&IndexRow<'_>, &&Arc<str>)| {
             let file = &files[*base];
             let known = message.wire_size().zip(filename::sizes(base).1);
-            let (flags, _) = self.marks(file, Some(*message));
+            let (flags, _) = self.effective_flags(file, Some(*message));
             known.is_none_or(|(indexed, named)| indexed == named) && flags == marks::flags(message.flags())
         };
         let is_certain = !self.uidlist.lines.is_empty()
@@ -252,14 +253,14 @@ impl Lists {
         is_certain.then(|| lost.iter().map(|message| message.uid()).collect())
     }
 
-    fn take_in(
+    fn add_messages(
         &self,
         numbered: &BTreeMap<u32, &Arc<str>>,
         files: &Files,
-        (below, lines): (&str, &HashMap<&str, &Line>),
-        mailbox: &mut FormerMailbox,
+        (below, lines): (&str, &HashMap<&str, &UidlistLine>),
+        mailbox: &mut LegacyMailbox,
     ) {
-        let expunged = Expunged::of(self.indexed.as_ref().map_or(&[], |indexed| &indexed.pending));
+        let expunged = PendingExpunges::of(self.indexed.as_ref().map_or(&[], |indexed| &indexed.pending));
         let mut changes = 0;
         let indexed = |uid: u32| self.indexed.as_ref().and_then(|indexed| indexed.index.message(uid));
         for (uid, base) in numbered {
@@ -267,16 +268,16 @@ impl Lists {
             let file = &files[*base];
             let line = lines.get(&***base).copied();
             if expunged.has(uid.get()) {
-                mailbox.expunged.push(former(uid, base, line, file, below));
+                mailbox.expunged.push(legacy_message(uid, base, line, file, below));
                 continue;
             }
             let message = indexed(uid.get());
-            let (flags, mut keywords) = self.marks(file, message);
+            let (flags, mut keywords) = self.effective_flags(file, message);
             if let Some(courier) = &self.courier {
                 keywords = courier.get(*base).cloned().unwrap_or_default();
             }
             let known = self.indexed.as_ref().zip(message).map(|(indexed, message)| {
-                (marks::flags(message.flags()), indexed.keywords.on(message), message.own_modseq())
+                (marks::flags(message.flags()), indexed.keywords.of_message(message), message.own_modseq())
             });
             let modseq = match known {
                 Some((known, named, modseq)) if known == flags && named == keywords => modseq,
@@ -289,16 +290,16 @@ impl Lists {
                     None
                 }
             };
-            mailbox.messages.push(FormerMessage {
+            mailbox.messages.push(LegacyMessage {
                 uid,
                 flags,
                 keywords,
                 modseq: modseq.unwrap_or(0),
-                wire_size: wire_size(base, line).or(message.and_then(Message::wire_size)),
-                ..former(uid, base, line, file, below)
+                wire_size: wire_size(base, line).or(message.and_then(IndexRow::wire_size)),
+                ..legacy_message(uid, base, line, file, below)
             });
         }
-        let is_gone = |message: &Message<'_>| !numbered.contains_key(&message.uid());
+        let is_gone = |message: &IndexRow<'_>| !numbered.contains_key(&message.uid());
         if let Some(indexed) = &self.indexed {
             // Changes since the index was written need a modseq that no client has seen. Dovecot uses at most
             // one modseq per change, so the number of changes is a safe bound.
@@ -306,17 +307,17 @@ impl Lists {
             mailbox.highest_modseq = mailbox.highest_modseq.saturating_add(changes as u64);
             mailbox.has_last_modseqs &= changes == 0;
         }
-        expunged.raise(mailbox);
+        expunged.raise_modseq(mailbox);
         for message in mailbox.messages.iter_mut().filter(|message| message.modseq == 0) {
             message.modseq = mailbox.highest_modseq;
         }
     }
 
     /// Returns a message's flags and keywords, from its file name and the index.
-    fn marks(&self, file: &File, message: Option<Message<'_>>) -> (SystemFlags, Vec<Keyword>) {
+    fn effective_flags(&self, file: &File, message: Option<IndexRow<'_>>) -> (SystemFlags, Vec<Keyword>) {
         let (mut flags, mut keywords) = filename::flags(&file.suffix, &self.letters);
         let (Some(indexed), Some(message)) = (&self.indexed, message) else { return (flags, keywords) };
-        let known = indexed.keywords.on(message);
+        let known = indexed.keywords.of_message(message);
         if message.flags() & DIRTY != 0 {
             return (marks::flags(message.flags()), known);
         }
@@ -328,7 +329,7 @@ impl Lists {
             keywords = known;
         }
         for request in &indexed.pending {
-            marks::carry_out(request, message.uid(), &mut flags, &mut keywords);
+            marks::apply_pending(request, message.uid(), &mut flags, &mut keywords);
         }
         keywords.sort();
         keywords.dedup();
@@ -337,10 +338,16 @@ impl Lists {
 }
 
 /// Builds a message from its file and its line in the UID list.
-fn former(uid: Uid, base: &Arc<str>, line: Option<&Line>, file: &File, below: &str) -> FormerMessage {
+fn legacy_message(
+    uid: Uid,
+    base: &Arc<str>,
+    line: Option<&UidlistLine>,
+    file: &File,
+    below: &str,
+) -> LegacyMessage {
     let stored = file.metadata.length;
     let size = filename::sizes(base).0.or(line.and_then(|line| line.size)).unwrap_or(stored);
-    FormerMessage {
+    LegacyMessage {
         uid,
         flags: SystemFlags::NONE,
         keywords: Vec::new(),
@@ -352,8 +359,8 @@ fn former(uid: Uid, base: &Arc<str>, line: Option<&Line>, file: &File, below: &s
         pop3_order: line.and_then(|line| line.pop3_order),
         size,
         wire_size: None,
-        place: Place {
-            file: index::below(below, &file.below).into(),
+        place: BodyExtent {
+            file: index::join_path(below, &file.below).into(),
             is_alternative: false,
             offset: 0,
             stored,
@@ -363,6 +370,6 @@ fn former(uid: Uid, base: &Arc<str>, line: Option<&Line>, file: &File, below: &s
     }
 }
 
-fn wire_size(base: &str, line: Option<&Line>) -> Option<u64> {
+fn wire_size(base: &str, line: Option<&UidlistLine>) -> Option<u64> {
     filename::sizes(base).1.or(line.and_then(|line| line.wire_size))
 }

@@ -4,10 +4,10 @@ use std::ops::RangeInclusive;
 
 use model::{Keyword, SystemFlag, SystemFlags};
 
-use super::damage::Damage;
+use super::damage::DamageLog;
 use super::fields::u32_at;
-use super::former::FormerMailbox;
-use super::index::{Index, Known, Message, Request};
+use super::former::LegacyMailbox;
+use super::index::{Index, IndexRow, KnownExtension, PendingChange};
 
 /// Converts index flag bits. The five IMAP system flags use the same bits in every index.
 pub(super) fn flags(bits: u8) -> SystemFlags {
@@ -20,11 +20,14 @@ pub(super) struct Keywords {
 }
 
 impl Keywords {
-    pub(super) fn of(index: &Index, called: &str, damage: &mut Damage) -> Self {
+    pub(super) fn of(index: &Index, called: &str, damage: &mut DamageLog) -> Self {
         let mut name = |name: &str| {
             let keyword = Keyword::new(name);
             if keyword.is_none() {
-                damage.tell(called, format!("the keyword {name:?} is invalid; it is dropped from all messages"));
+                damage.report(
+                    called,
+                    format!("the keyword {name:?} is invalid; it is dropped from all messages"),
+                );
             }
             keyword
         };
@@ -32,7 +35,7 @@ impl Keywords {
     }
 
     /// Returns a message's keywords, sorted by name.
-    pub(super) fn on(&self, message: Message<'_>) -> Vec<Keyword> {
+    pub(super) fn of_message(&self, message: IndexRow<'_>) -> Vec<Keyword> {
         let mut all: Vec<Keyword> =
             message.keywords().filter_map(|number| self.names.get(number)?.clone()).collect();
         all.sort();
@@ -41,9 +44,14 @@ impl Keywords {
 }
 
 /// Applies a pending flag or keyword change, if it covers `uid`.
-pub(super) fn carry_out(request: &Request, uid: u32, flags: &mut SystemFlags, keywords: &mut Vec<Keyword>) {
+pub(super) fn apply_pending(
+    request: &PendingChange,
+    uid: u32,
+    flags: &mut SystemFlags,
+    keywords: &mut Vec<Keyword>,
+) {
     match request {
-        Request::Flags { uids, add, remove } if uids.contains(&uid) => {
+        PendingChange::Flags { uids, add, remove } if uids.contains(&uid) => {
             for flag in SystemFlag::ALL {
                 let is_named = |bits: &u8| bits & flag as u8 != 0;
                 if is_named(add) || is_named(remove) {
@@ -51,12 +59,15 @@ pub(super) fn carry_out(request: &Request, uid: u32, flags: &mut SystemFlags, ke
                 }
             }
         }
-        Request::Keyword { uids, name, is_added } if uids.contains(&uid) => {
+        PendingChange::Keyword { uids, name, is_added } if uids.contains(&uid) => {
             keywords.retain(|keyword| !keyword.as_str().eq_ignore_ascii_case(name));
             keywords.extend(Keyword::new(name).filter(|_| *is_added));
         }
-        Request::NoKeywords(uids) if uids.contains(&uid) => keywords.clear(),
-        Request::Expunge(_) | Request::Flags { .. } | Request::Keyword { .. } | Request::NoKeywords(_) => {}
+        PendingChange::NoKeywords(uids) if uids.contains(&uid) => keywords.clear(),
+        PendingChange::Expunge(_)
+        | PendingChange::Flags { .. }
+        | PendingChange::Keyword { .. }
+        | PendingChange::NoKeywords(_) => {}
     }
 }
 
@@ -72,8 +83,8 @@ impl Pop3 {
     const HAS_ORDERS: u8 = 2;
 
     pub(super) fn of(index: &Index) -> Self {
-        let flags = index.header(Known::DboxHeader).get(20).copied().unwrap_or(0);
-        Self { flags, last_uidl: u32_at(index.header(Known::Pop3Uidl), 0) }
+        let flags = index.header(KnownExtension::DboxHeader).get(20).copied().unwrap_or(0);
+        Self { flags, last_uidl: u32_at(index.header(KnownExtension::Pop3Uidl), 0) }
     }
 
     pub(super) fn has_uidl(&self, uid: u32) -> bool {
@@ -86,15 +97,17 @@ impl Pop3 {
 }
 
 /// Logged expunges that the next program to open the mailbox must apply.
-pub(super) struct Expunged<'a> {
+pub(super) struct PendingExpunges<'a> {
     requests: Vec<&'a RangeInclusive<u32>>,
 }
 
-impl<'a> Expunged<'a> {
-    pub(super) fn of(pending: &'a [Request]) -> Self {
-        let expunge = |request: &'a Request| match request {
-            Request::Expunge(uids) => Some(uids),
-            Request::Flags { .. } | Request::Keyword { .. } | Request::NoKeywords(_) => None,
+impl<'a> PendingExpunges<'a> {
+    pub(super) fn of(pending: &'a [PendingChange]) -> Self {
+        let expunge = |request: &'a PendingChange| match request {
+            PendingChange::Expunge(uids) => Some(uids),
+            PendingChange::Flags { .. } | PendingChange::Keyword { .. } | PendingChange::NoKeywords(_) => {
+                None
+            }
         };
         Self { requests: pending.iter().filter_map(expunge).collect() }
     }
@@ -104,7 +117,7 @@ impl<'a> Expunged<'a> {
     }
 
     /// Raises the highest modseq if any expunge is pending, because clients must learn of it.
-    pub(super) fn raise(&self, mailbox: &mut FormerMailbox) {
+    pub(super) fn raise_modseq(&self, mailbox: &mut LegacyMailbox) {
         mailbox.highest_modseq = mailbox.highest_modseq.saturating_add(u64::from(!self.requests.is_empty()));
     }
 }

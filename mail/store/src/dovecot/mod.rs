@@ -1,7 +1,7 @@
 //! Reads mdbox, sdbox and Maildir stores written by Dovecot 2.0 to 2.4, including state that only Dovecot's
 //! indexes hold. [`release`] writes such stores.
 //!
-//! [`read`] returns mailboxes and messages with all client-visible metadata, and [`Plain`] reads a message
+//! [`read`] returns mailboxes and messages with all client-visible metadata, and [`DecodedMessage`] reads a message
 //! body in place. [`read_mbox`] and [`MboxMessage`] do the same for mbox, which is not served in place.
 //! `index` parses index files and `dbox` parses message files. `mdbox`, `sdbox` and `maildir` combine these
 //! sources for each format.
@@ -35,28 +35,28 @@ mod scripts;
 mod sdbox;
 mod tree;
 
-pub use access::FormerAccess;
+pub use access::LegacyAcl;
 pub(crate) use former::names;
-pub use former::{FormerMailbox, FormerMessage, FormerStore, Kind, Layout, Location, Spoilt};
+pub use former::{DamagedMessage, Layout, LegacyMailbox, LegacyMessage, LegacyStore, Location, StoreKind};
 pub use guids::Guids;
 pub use maildirsize::MaildirQuota;
 pub use mbox::{MboxMessage, Zone, read_mbox};
-pub use place::{Attachment, Base64Lines, Place};
-pub use plain::{Plain, PlainFile};
-pub use scripts::{FormerScripts, former_scripts};
+pub use place::{Attachment, Base64Lines, BodyExtent};
+pub use plain::{DecodedFile, DecodedMessage};
+pub use scripts::{LegacyScripts, legacy_scripts};
 
 use crate::format::maildir::lists::read_subscriptions;
-use damage::Damage;
+use damage::DamageLog;
 
 /// Reads the metadata of a whole store. Messages are not opened for values that the indexes hold.
-pub fn read(fs: &dyn Fs, at: &Location) -> Result<FormerStore> {
-    let mut damage = Damage::default();
+pub fn read(fs: &dyn Fs, at: &Location) -> Result<LegacyStore> {
+    let mut damage = DamageLog::default();
     let mailboxes = match at.kind {
-        Kind::Mdbox => mdbox::read(fs, at, &mut damage)?,
-        Kind::Sdbox => sdbox::read(fs, at, &mut damage)?,
-        Kind::Maildir => maildir::read(fs, at, &mut damage)?,
+        StoreKind::Mdbox => mdbox::read(fs, at, &mut damage)?,
+        StoreKind::Sdbox => sdbox::read(fs, at, &mut damage)?,
+        StoreKind::Maildir => maildir::read(fs, at, &mut damage)?,
     };
-    let is_dotted = at.kind == Kind::Maildir && at.layout == Layout::MaildirPlusPlus;
+    let is_dotted = at.kind == StoreKind::Maildir && at.layout == Layout::MaildirPlusPlus;
     let separator = if is_dotted { '.' } else { '/' };
     let exists = |name: &_| mailboxes.iter().any(|mailbox| mailbox.name == *name);
     let subscriptions = read_subscriptions(fs, &at.root, separator, &exists)?;
@@ -64,7 +64,7 @@ pub fn read(fs: &dyn Fs, at: &Location) -> Result<FormerStore> {
         Layout::Guids => subscriptions.iter().map(tree::without_escapes).collect(),
         Layout::MaildirPlusPlus | Layout::Directories => subscriptions,
     };
-    Ok(FormerStore { root: at.root.clone(), mailboxes, subscriptions, damage: damage.into_sentences() })
+    Ok(LegacyStore { root: at.root.clone(), mailboxes, subscriptions, damage: damage.into_reports() })
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@ use std::sync::Arc;
 const NOWHERE: u64 = 1 << 62;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Place {
+pub struct BodyExtent {
     /// Path relative to the store's primary or alternative root.
     pub file: Arc<str>,
     /// True if the file was seen in the alternative storage. Readers try both storages.
@@ -27,10 +27,10 @@ pub struct Place {
     pub attachments: Vec<Attachment>,
 }
 
-impl Place {
+impl BodyExtent {
     /// Creates a placeholder for a message that was in `file` but whose position and contents are lost. It is
     /// never read.
-    pub(crate) fn nowhere_in(file: &str) -> Self {
+    pub(crate) fn missing_in(file: &str) -> Self {
         Self {
             file: file.into(),
             is_alternative: false,
@@ -41,7 +41,7 @@ impl Place {
         }
     }
 
-    pub fn is_nowhere(&self) -> bool {
+    pub fn is_missing(&self) -> bool {
         self.offset == NOWHERE
     }
 
@@ -129,7 +129,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn references_to_attachments_are_read_and_never_lead_out_of_their_directory() {
+    fn attachment_references_parse_and_cannot_escape_their_directory() {
         let read = Attachment::parse_all("595 8105 B76 a4/55/x-y 9000 5 - b/c 1 1 B72C d");
         assert_eq!((read[0].start, read[0].length, &*read[0].file), (595, 8105, "a4/55/x-y"));
         assert_eq!(read[0].base64, Some(Base64Lines { characters: 76, has_crlf: false }));

@@ -10,7 +10,7 @@ use nfs_compat::{DirEntry, EntryKind, Fs, Metadata, Result};
 
 /// The Sieve scripts left by the previous server.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct FormerScripts {
+pub struct LegacyScripts {
     /// Name and file, sorted.
     pub scripts: Vec<(String, PathBuf)>,
     pub active: Option<String>,
@@ -22,16 +22,16 @@ pub struct FormerScripts {
 const ACTIVE: &str = ".dovecot.sieve";
 const DIRECTORY: &str = "sieve";
 /// The name given to an active script that is a regular file outside `sieve/`.
-const ALONE: &str = "dovecot";
+const STANDALONE_NAME: &str = "dovecot";
 
 /// Lists the scripts in `home` and identifies the active one.
-pub fn former_scripts(fs: &dyn Fs, home: &Path) -> Result<FormerScripts> {
-    let mut former = FormerScripts::default();
+pub fn legacy_scripts(fs: &dyn Fs, home: &Path) -> Result<LegacyScripts> {
+    let mut former = LegacyScripts::default();
     let (active, directory) = (home.join(ACTIVE), home.join(DIRECTORY));
     let in_home = entries(fs, home)?;
     let kind = |name: &str| in_home.iter().find(|entry| entry.name == name).map(|entry| entry.kind);
     let active_kind = kind(ACTIVE);
-    let pointed_at = if active_kind.is_some() { found(fs, &active)? } else { None };
+    let pointed_at = if active_kind.is_some() { target_metadata(fs, &active)? } else { None };
     let in_directory = match kind(DIRECTORY) {
         Some(EntryKind::Directory) => entries(fs, &directory)?,
         Some(EntryKind::File | EntryKind::Other) => {
@@ -44,7 +44,7 @@ pub fn former_scripts(fs: &dyn Fs, home: &Path) -> Result<FormerScripts> {
         let name = entry.name.to_str().and_then(|name| name.strip_suffix(".sieve"));
         let Some(name) = name.filter(|name| !name.is_empty() && !name.starts_with('.')) else { continue };
         let path = directory.join(&entry.name);
-        let script = if entry.kind == EntryKind::File { found(fs, &path)? } else { None };
+        let script = if entry.kind == EntryKind::File { target_metadata(fs, &path)? } else { None };
         let Some(script) = script else {
             former.passed_over.push(path);
             continue;
@@ -56,7 +56,7 @@ pub fn former_scripts(fs: &dyn Fs, home: &Path) -> Result<FormerScripts> {
     }
     if former.active.is_none() {
         match active_kind {
-            Some(EntryKind::File) => former.add_alone(active),
+            Some(EntryKind::File) => former.add_standalone(active),
             Some(EntryKind::Directory | EntryKind::Other) => former.passed_over.push(active),
             None => {}
         }
@@ -65,10 +65,10 @@ pub fn former_scripts(fs: &dyn Fs, home: &Path) -> Result<FormerScripts> {
     Ok(former)
 }
 
-impl FormerScripts {
+impl LegacyScripts {
     /// Adds the active script under a unique name.
-    fn add_alone(&mut self, path: PathBuf) {
-        let mut name = ALONE.to_owned();
+    fn add_standalone(&mut self, path: PathBuf) {
+        let mut name = STANDALONE_NAME.to_owned();
         while self.scripts.iter().any(|(known, _)| *known == name) {
             name.push('_');
         }
@@ -86,7 +86,7 @@ fn entries(fs: &dyn Fs, directory: &Path) -> Result<Vec<DirEntry>> {
 }
 
 /// Returns the metadata of `path`, following symlinks, or `None` if the target does not exist.
-fn found(fs: &dyn Fs, path: &Path) -> Result<Option<Metadata>> {
+fn target_metadata(fs: &dyn Fs, path: &Path) -> Result<Option<Metadata>> {
     match fs.metadata(path) {
         Err(error) if error.is_not_found() => Ok(None),
         found => found.map(Some),
@@ -102,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn links_are_followed_to_no_script_and_only_tell_which_is_active() {
+    fn symlinks_only_identify_the_active_script() {
         let directory = tempfile::tempdir().unwrap();
         let (fs, home) = (DiskFs::new(), directory.path().join("ada"));
         let at = |name: &str| home.join(name);
@@ -114,14 +114,14 @@ mod tests {
         symlink(&secret, at("sieve/theirs.sieve")).unwrap();
         symlink("gone", at("sieve/gone.sieve")).unwrap();
         symlink("sieve/work.sieve", at(".dovecot.sieve")).unwrap();
-        let mut former = former_scripts(&fs, &home).unwrap();
+        let mut former = legacy_scripts(&fs, &home).unwrap();
         former.passed_over.sort();
         assert_eq!(former.scripts, [("work".to_owned(), at("sieve/work.sieve"))]);
         assert_eq!(former.active.as_deref(), Some("work"));
         assert_eq!(former.passed_over, [at("sieve/gone.sieve"), at("sieve/theirs.sieve")]);
         fs.unlink(&at(".dovecot.sieve")).unwrap();
         symlink(&secret, at(".dovecot.sieve")).unwrap();
-        let former = former_scripts(&fs, &home).unwrap();
+        let former = legacy_scripts(&fs, &home).unwrap();
         assert_eq!((former.scripts.len(), former.active), (1, None));
     }
 }

@@ -12,36 +12,41 @@ use model::{MailboxId, Uid};
 use nfs_compat::{Fs, Result};
 
 use super::access;
-use super::cache::{describe_gone, take_save_dates};
-use super::damage::Damage;
+use super::cache::{apply_save_dates, describe_missing};
+use super::damage::DamageLog;
 use super::dbox::scan::scan;
 use super::dbox::window::Window;
-use super::dbox::{self, Marks, Source};
-use super::former::{FormerMailbox, FormerMessage, Location, names};
-use super::index::{self, Read};
-use super::marks::Expunged;
+use super::dbox::{self, IndexContext, SourceFile};
+use super::former::{LegacyMailbox, LegacyMessage, Location, names};
+use super::index::{self, LoadedIndex};
+use super::marks::PendingExpunges;
 use super::tree::{self, Directory};
 use crate::format::maildir::unix_seconds;
 
-pub(super) fn read(fs: &dyn Fs, at: &Location, damage: &mut Damage) -> Result<Vec<FormerMailbox>> {
+pub(super) fn read(fs: &dyn Fs, at: &Location, damage: &mut DamageLog) -> Result<Vec<LegacyMailbox>> {
     let directories = tree::mailboxes(fs, at, damage)?;
     directories.iter().map(|directory| mailbox(fs, at, directory, damage)).collect()
 }
 
-fn mailbox(fs: &dyn Fs, at: &Location, directory: &Directory, damage: &mut Damage) -> Result<FormerMailbox> {
+fn mailbox(
+    fs: &dyn Fs,
+    at: &Location,
+    directory: &Directory,
+    damage: &mut DamageLog,
+) -> Result<LegacyMailbox> {
     let path = at.root.join(&directory.below);
     let read = index::read(fs, &path, "dovecot.index", &directory.below, damage)?;
     if read.is_none() {
-        damage.tell(&directory.below, "it has no index any more; flags of its messages are lost");
+        damage.report(&directory.below, "it has no index any more; flags of its messages are lost");
     }
     let files = files(fs, at, directory)?;
     let mut mailbox = dbox::mailbox(fs, &at.root, directory, read.as_ref())?;
     mailbox.access = access::of_mailbox(fs, at, directory, damage)?;
-    let marks = Marks::of(read.as_ref(), directory, damage);
-    let expunged = Expunged::of(read.as_ref().map_or(&[], |read| &read.pending));
+    let marks = IndexContext::of(read.as_ref(), directory, damage);
+    let expunged = PendingExpunges::of(read.as_ref().map_or(&[], |read| &read.pending));
     let mut lost = Vec::new();
     if let Some(read) = &read {
-        note_unknown(&mut mailbox, read, &files, directory, damage);
+        report_unindexed(&mut mailbox, read, &files, directory, damage);
     }
     for uid in uids(read.as_ref(), &files).into_iter().filter(|uid| !expunged.has(uid.get())) {
         let message = match files.get(&uid.get()) {
@@ -52,11 +57,11 @@ fn mailbox(fs: &dyn Fs, at: &Location, directory: &Directory, damage: &mut Damag
         let Some(mut message) = message else {
             lost.push(uid.get());
             let file = format!("{}/u.{uid}", directory.below);
-            mailbox.spoilt.push(dbox::gone(uid, &file, indexed.zip(marks.as_ref())));
+            mailbox.spoilt.push(dbox::missing_message(uid, &file, indexed.zip(marks.as_ref())));
             continue;
         };
         match (indexed, &marks) {
-            (Some(indexed), Some(marks)) => dbox::mark(&mut message, indexed, marks),
+            (Some(indexed), Some(marks)) => dbox::apply_index(&mut message, indexed, marks),
             (None | Some(_), None | Some(_)) => message.modseq = mailbox.highest_modseq,
         }
         mailbox.messages.push(message);
@@ -65,40 +70,43 @@ fn mailbox(fs: &dyn Fs, at: &Location, directory: &Directory, damage: &mut Damag
     if let Some((last, _)) = files.last_key_value().filter(|(last, _)| **last >= mailbox.uid_next) {
         (mailbox.uid_next, mailbox.is_vouched_for) = (last.saturating_add(1), false);
     }
-    expunged.raise(&mut mailbox);
+    expunged.raise_modseq(&mut mailbox);
     if let Some(read) = &read {
-        take_save_dates(fs, &path, &read.index, &mut mailbox.messages)?;
-        describe_gone(fs, &path, &read.index, &mut mailbox.spoilt)?;
+        apply_save_dates(fs, &path, &read.index, &mut mailbox.messages)?;
+        describe_missing(fs, &path, &read.index, &mut mailbox.spoilt)?;
     }
     if lost.iter().any(|uid| !files.contains_key(uid)) {
-        dbox::is_mounted(fs, at.alternative.as_deref())?;
+        dbox::check_mounted(fs, at.alternative.as_deref())?;
     }
     if !lost.is_empty() {
-        damage.tell(&directory.below, format!("lost with their files: {}", dbox::named(&lost)));
+        damage.report(&directory.below, format!("lost with their files: {}", dbox::format_uids(&lost)));
     }
     Ok(mailbox)
 }
 
 /// Reports files beyond the end of the index, and marks the mailbox as incomplete if there are any.
-fn note_unknown(
-    mailbox: &mut FormerMailbox,
-    read: &Read,
+fn report_unindexed(
+    mailbox: &mut LegacyMailbox,
+    read: &LoadedIndex,
     files: &BTreeMap<u32, bool>,
     directory: &Directory,
-    damage: &mut Damage,
+    damage: &mut DamageLog,
 ) {
     let unknown: Vec<u32> = files.range(read.index.uid_next()..).map(|(uid, _)| *uid).collect();
     if !unknown.is_empty() {
         mailbox.is_whole = false;
-        damage.tell(
+        damage.report(
             &directory.below,
-            format!("adopted without flags, since the index ends before them: {}", dbox::named(&unknown)),
+            format!(
+                "adopted without flags, since the index ends before them: {}",
+                dbox::format_uids(&unknown)
+            ),
         );
     }
 }
 
 /// Returns the UIDs in the index, followed by those of files beyond its end.
-fn uids(read: Option<&Read>, files: &BTreeMap<u32, bool>) -> Vec<Uid> {
+fn uids(read: Option<&LoadedIndex>, files: &BTreeMap<u32, bool>) -> Vec<Uid> {
     let indexed = read.into_iter().flat_map(|read| read.index.messages()).map(|message| message.uid());
     let unknown = files.range(read.map_or(1, |read| read.index.uid_next())..).map(|(uid, _)| *uid);
     indexed.chain(unknown).filter_map(Uid::new).collect()
@@ -123,10 +131,10 @@ fn files(fs: &dyn Fs, at: &Location, directory: &Directory) -> Result<BTreeMap<u
 fn message(
     fs: &dyn Fs,
     at: &Location,
-    mailbox: &mut FormerMailbox,
+    mailbox: &mut LegacyMailbox,
     (directory, uid, is_alternative): (&Directory, Uid, bool),
-    damage: &mut Damage,
-) -> Result<Option<FormerMessage>> {
+    damage: &mut DamageLog,
+) -> Result<Option<LegacyMessage>> {
     let file: Arc<str> = format!("{}/u.{uid}", directory.below).into();
     let root = at.alternative.as_ref().filter(|_| is_alternative).unwrap_or(&at.root);
     let open = match fs.open(&root.join(&*file)) {
@@ -135,8 +143,8 @@ fn message(
     };
     let stored = scan(&mut Window::new(&*open)?, &file, damage)?;
     let Some(stored) = stored.first() else { return Ok(None) };
-    let mut message = dbox::message(uid, stored, &Source { file, is_alternative });
-    mailbox.spoilt.extend(dbox::cut(&message, stored));
+    let mut message = dbox::message(uid, stored, &SourceFile { file, is_alternative });
+    mailbox.spoilt.extend(dbox::truncated_message(&message, stored));
     let times = open.metadata()?;
     message.save_date = Some(unix_seconds(times.changed));
     if stored.metadata.received.is_none() {

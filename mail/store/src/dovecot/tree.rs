@@ -11,10 +11,10 @@ use model::utf7::decode_utf7;
 use model::{ContentId, MailboxId, MailboxName};
 use nfs_compat::{Fs, Result};
 
-use super::damage::Damage;
-use super::former::{Kind, Layout, Location};
-use super::index::{self, Known};
-use super::listed::{self, Listed};
+use super::damage::DamageLog;
+use super::former::{Layout, Location, StoreKind};
+use super::index::{self, KnownExtension};
+use super::listed::{self, ListIndexEntry};
 use crate::format::maildir::layout;
 
 /// The subdirectory that marks a dbox mailbox when directories are named after mailboxes.
@@ -31,22 +31,22 @@ pub(super) struct Directory {
     /// Path relative to the store's root.
     pub(super) below: String,
     /// The mailbox's entry in the mailbox list index.
-    pub(super) listed: Option<Listed>,
+    pub(super) listed: Option<ListIndexEntry>,
 }
 
 /// Returns all mailboxes of a store, sorted by name.
-pub(super) fn mailboxes(fs: &dyn Fs, at: &Location, damage: &mut Damage) -> Result<Vec<Directory>> {
+pub(super) fn mailboxes(fs: &dyn Fs, at: &Location, damage: &mut DamageLog) -> Result<Vec<Directory>> {
     let (top, mark) = match at.kind {
-        Kind::Mdbox | Kind::Sdbox => ("mailboxes", MAILS),
-        Kind::Maildir => ("", "cur"),
+        StoreKind::Mdbox | StoreKind::Sdbox => ("mailboxes", MAILS),
+        StoreKind::Maildir => ("", "cur"),
     };
     let mut found = match at.layout {
         Layout::MaildirPlusPlus => {
             let below = |path: &Path| path.strip_prefix(&at.root).map(|below| below.display().to_string());
             let scanned = layout::scan(fs, &at.root)?.into_iter();
             let found = scanned.map(|(name, path)| (name, below(&path).unwrap_or_default()));
-            for directory in layout::unnamed(fs, &at.root)? {
-                damage.tell(below(&directory).unwrap_or_default(), "not a valid mailbox name; left out");
+            for directory in layout::unmapped_directories(fs, &at.root)? {
+                damage.report(below(&directory).unwrap_or_default(), "not a valid mailbox name; left out");
             }
             found.map(|(name, below)| Directory { name, below, listed: None }).collect()
         }
@@ -63,23 +63,23 @@ fn by_names(
     fs: &dyn Fs,
     root: &Path,
     (top, mark): (&str, &str),
-    damage: &mut Damage,
+    damage: &mut DamageLog,
 ) -> Result<Vec<Directory>> {
     let list = listed::read(fs, root, damage)?;
     let list: HashMap<_, _> = list.iter().rev().map(|listed| (&listed.levels[..], listed)).collect();
-    let mut names = Names::default();
+    let mut names = NameAllocator::default();
     let mut found = Vec::new();
     let mut waiting: Vec<Vec<String>> = vec![Vec::new()];
     while let Some(levels) = waiting.pop() {
-        let here = index::below(top, &levels.join("/"));
+        let here = index::join_path(top, &levels.join("/"));
         let inside = directories(fs, &root.join(&here), &here, damage)?;
         if inside.iter().any(|name| name == mark) {
-            let below = if mark == MAILS { index::below(&here, MAILS) } else { here };
+            let below = if mark == MAILS { index::join_path(&here, MAILS) } else { here };
             // A Maildir's root is INBOX.
             let inbox = ["INBOX".to_owned()];
             let levels = if levels.is_empty() { &inbox } else { &levels[..] };
             let listed = list.get(levels).copied().cloned();
-            found.push(Directory { name: names.give(levels, &below, damage), below, listed });
+            found.push(Directory { name: names.assign(levels, &below, damage), below, listed });
         }
         if levels.len() < LEVELS_MAX {
             let is_level = |name: &String| match mark {
@@ -94,26 +94,26 @@ fn by_names(
 }
 
 /// Finds mailboxes when directories are named by GUID. The names come from the mailbox list index.
-fn by_guids(fs: &dyn Fs, root: &Path, top: &str, damage: &mut Damage) -> Result<Vec<Directory>> {
+fn by_guids(fs: &dyn Fs, root: &Path, top: &str, damage: &mut DamageLog) -> Result<Vec<Directory>> {
     let list = listed::read(fs, root, damage)?;
     let list: HashMap<_, _> = list.iter().rev().map(|listed| (listed.guid, listed)).collect();
-    let mut names = Names::default();
+    let mut names = NameAllocator::default();
     let mut found = Vec::new();
     for directory in directories(fs, &root.join(top), top, damage)? {
         let Some(guid) = MailboxId::parse_hex(&directory) else { continue };
-        let below = index::below(top, &directory);
+        let below = index::join_path(top, &directory);
         let listed = list.get(guid.as_bytes()).copied().cloned();
         let levels = match &listed {
             Some(listed) => listed.levels.clone(),
             None => own_name(fs, root, &below)?,
         };
-        found.push(Directory { name: names.give(&levels, &below, damage), below, listed });
+        found.push(Directory { name: names.assign(&levels, &below, damage), below, listed });
     }
     Ok(found)
 }
 
 /// Lists the subdirectories of `path`, sorted.
-fn directories(fs: &dyn Fs, path: &Path, called: &str, damage: &mut Damage) -> Result<Vec<String>> {
+fn directories(fs: &dyn Fs, path: &Path, called: &str, damage: &mut DamageLog) -> Result<Vec<String>> {
     let entries = match fs.read_dir(path) {
         Err(error) if error.is_not_found() => return Ok(Vec::new()),
         entries => entries?,
@@ -124,7 +124,8 @@ fn directories(fs: &dyn Fs, path: &Path, called: &str, damage: &mut Damage) -> R
         match entry.name.into_string() {
             Ok(name) if is_directory => names.push(name),
             Err(name) if is_directory => {
-                damage.tell(format!("{called}/{}", name.display()), "the name is not valid UTF-8; left out");
+                damage
+                    .report(format!("{called}/{}", name.display()), "the name is not valid UTF-8; left out");
             }
             Ok(_) | Err(_) => {}
         }
@@ -136,21 +137,22 @@ fn directories(fs: &dyn Fs, path: &Path, called: &str, damage: &mut Damage) -> R
 /// Reads a mailbox's name from its own index.
 fn own_name(fs: &dyn Fs, root: &Path, below: &str) -> Result<Vec<String>> {
     // Damage in this index is reported later, when the mailbox is read.
-    let read = index::read(fs, &root.join(below), "dovecot.index", below, &mut Damage::default())?;
-    let name = read.map(|read| String::from_utf8_lossy(read.index.header(Known::BoxName)).into_owned());
+    let read = index::read(fs, &root.join(below), "dovecot.index", below, &mut DamageLog::default())?;
+    let name =
+        read.map(|read| String::from_utf8_lossy(read.index.header(KnownExtension::BoxName)).into_owned());
     Ok(name.unwrap_or_default().split('\0').filter(|level| !level.is_empty()).map(str::to_owned).collect())
 }
 
 /// Assigns unique names to mailboxes.
 #[derive(Default)]
-pub(super) struct Names {
+pub(super) struct NameAllocator {
     given: HashSet<MailboxName>,
 }
 
-impl Names {
+impl NameAllocator {
     /// Decodes a mailbox name from its on-disk levels, in modified UTF-7 or UTF-8. Returns a substitute if
     /// the name is invalid or taken.
-    pub(super) fn give(&mut self, levels: &[String], below: &str, damage: &mut Damage) -> MailboxName {
+    pub(super) fn assign(&mut self, levels: &[String], below: &str, damage: &mut DamageLog) -> MailboxName {
         if let Some(name) = name(levels).filter(|name| !self.given.contains(name)) {
             self.given.insert(name.clone());
             return name;
@@ -158,8 +160,7 @@ impl Names {
         let hash = ContentId::of(below.as_bytes()).to_string();
         let substitute = MailboxName::new(&format!("Recovered/{}", &hash[..8]));
         let substitute = substitute.unwrap_or_else(|_| unreachable!("letters and digits form a valid name"));
-        damage
-            .tell(below, format!("the name is invalid or a duplicate; it is now called {substitute}"));
+        damage.report(below, format!("the name is invalid or a duplicate; it is now called {substitute}"));
         self.given.insert(substitute.clone());
         substitute
     }

@@ -8,12 +8,12 @@ use model::{AccountId, Dot, EntryId, Epoch};
 use nfs_compat::{Fs, Result, SimFs};
 
 use super::{octets, put};
-use crate::dovecot::{self, Kind, Location};
-use crate::format::dbox::{Dbox, Files, Origin, altmove};
-use crate::format::inherited::Inherited;
+use crate::dovecot::{self, Location, StoreKind};
+use crate::format::dbox::{Dbox, DboxKind, Origin, altmove};
+use crate::format::inherited::AdoptedStore;
 use crate::format::{self, Format as _};
 use crate::paths::{self, Home, LOCATION};
-use crate::stated::Stated;
+use crate::stated::ConfiguredLocation;
 
 const HOME: &str = "/mail/ada";
 
@@ -24,7 +24,8 @@ const HOME: &str = "/mail/ada";
 /// If an invariant of this crate is violated: reading terminates, a corrupt location file is not treated as
 /// absent, and no list causes mail loss.
 pub fn notes(data: &[u8]) {
-    let read = [location(data), claim(data), volume(data), counted(data), expunged(data).map(drop)];
+    let read =
+        [location(data), claim(data), volume(data), read_commit_marker(data), expunged(data).map(drop)];
     read.into_iter().collect::<Result<()>>().unwrap_or_else(|error| panic!("{error}"));
 }
 
@@ -41,11 +42,11 @@ pub fn expunged(list: &[u8]) -> Result<u64> {
     let Some(at) = Location::recognise(&*fs, &root)? else { panic!("the store must be recognised") };
     let store = dovecot::read(&*fs, &at)?;
     let stays = &store.mailboxes[0].messages[0];
-    let base = Inherited::base_of(EntryId::new(Dot::unpack(1), 0), stays, stays.place.plain);
+    let base = AdoptedStore::base_of(EntryId::new(Dot::unpack(1), 0), stays, stays.place.plain);
     let home = Home::recognise(&*fs, Path::new(HOME))?;
-    let dbox = Dbox::new(Arc::clone(&fs), &home, (Files::OfMany, Origin::Adopted), Epoch::new(1, 1));
-    dbox.arrange(&[], &|_| false, 0)?;
-    let free = dbox.purge_former_now(1, 0, &|| vec![Arc::clone(&base)])?;
+    let dbox = Dbox::new(Arc::clone(&fs), &home, (DboxKind::OfMany, Origin::Adopted), Epoch::new(1, 1));
+    dbox.reconcile_mailboxes(&[], &|_| false, 0)?;
+    let free = dbox.purge_legacy_now(1, 0, &|| vec![Arc::clone(&base)])?;
     assert_eq!(octets(&*fs, &at, &stays.place)?, b"stays");
     Ok(free)
 }
@@ -53,11 +54,11 @@ pub fn expunged(list: &[u8]) -> Result<u64> {
 fn location(note: &[u8]) -> Result<()> {
     let fs = volume_with(&format!(".roost/{LOCATION}"), note);
     let Ok(home) = Home::recognise(&*fs, Path::new(HOME)) else { return Ok(()) };
-    assert!(home.stated().is_some(), "ignoring the location file would start an empty account");
+    assert!(home.configured_store().is_some(), "ignoring the location file would start an empty account");
     drop(home.check_mounted(&*fs));
     drop(
-        format::of_account(&fs, &home, Kind::Maildir, Epoch::new(1, 1))
-            .and_then(|format| format.former_store()),
+        format::of_account(&fs, &home, StoreKind::Maildir, Epoch::new(1, 1))
+            .and_then(|format| format.legacy_store()),
     );
     Ok(())
 }
@@ -66,10 +67,11 @@ fn claim(claim: &[u8]) -> Result<()> {
     let (fs, root, account) = (SimFs::new(1), "/var/mail/ada", AccountId::from_bytes([7; 16]));
     fs.create_dir_all(&Path::new(root).join("cur"))?;
     put(&fs, &Path::new("/claims").join(blake3::hash(root.as_bytes()).to_hex().as_str()), claim);
-    let stated = Stated { kind: Kind::Maildir, layout: None, root: root.into(), alternative: None };
+    let stated =
+        ConfiguredLocation { kind: StoreKind::Maildir, layout: None, root: root.into(), alternative: None };
     let home = stated.apply(&fs, Path::new(HOME), account, Path::new("/claims"))?;
     assert_eq!(
-        home.stated().is_some(),
+        home.configured_store().is_some(),
         claim == format!("{account}\n").as_bytes(),
         "only the account named in the claim may use the store"
     );
@@ -85,11 +87,15 @@ fn volume(mark: &[u8]) -> Result<()> {
 }
 
 /// Reads `text` as a commit marker. Prepends the correct hash, which a fuzzer would never find.
-fn counted(text: &[u8]) -> Result<()> {
+fn read_commit_marker(text: &[u8]) -> Result<()> {
     let fs = volume_with("mdbox/counted", &[format!("{}\n", blake3::hash(text)).as_bytes(), text].concat());
-    let ours =
-        format::of_account(&fs, &Home::recognise(&*fs, Path::new(HOME))?, Kind::Mdbox, Epoch::new(1, 1))?;
-    ours.note_counted(None, false)
+    let ours = format::of_account(
+        &fs,
+        &Home::recognise(&*fs, Path::new(HOME))?,
+        StoreKind::Mdbox,
+        Epoch::new(1, 1),
+    )?;
+    ours.write_commit_marker(None, false)
 }
 
 /// Creates a volume whose home directory contains only this file.

@@ -51,7 +51,7 @@ impl Hold {
     }
 
     /// Moves a message file into the hold, named after its base.
-    pub(super) fn take(&self, from: &Path, base: &str, now_unix_s: i64) -> Result<()> {
+    pub(super) fn move_in(&self, from: &Path, base: &str, now_unix_s: i64) -> Result<()> {
         let to = self.free_name(&self.slot(now_unix_s)?, base, ':')?;
         let taken = self.fs.rename(from, &to);
         if taken.is_err() {
@@ -61,7 +61,7 @@ impl Hold {
     }
 
     /// Moves a whole mailbox directory into the hold.
-    pub(super) fn take_directory(&self, from: &Path, id: MailboxId, now_unix_s: i64) -> Result<()> {
+    pub(super) fn move_in_directory(&self, from: &Path, id: MailboxId, now_unix_s: i64) -> Result<()> {
         let to = self.free_name(&self.slot(now_unix_s)?, &format!("mailbox-{id}"), '-')?;
         self.fs.rename(from, &to)
     }
@@ -108,10 +108,10 @@ impl Hold {
             return Ok(path);
         }
         let _still = self.moving.read().unwrap_or_else(PoisonError::into_inner);
-        self.look_for(base)?.ok_or_else(|| missing("find message", &self.directory.join(base)))
+        self.search(base)?.ok_or_else(|| missing("find message", &self.directory.join(base)))
     }
 
-    fn look_for(&self, base: &str) -> Result<Option<PathBuf>> {
+    fn search(&self, base: &str) -> Result<Option<PathBuf>> {
         for (_, slot) in self.slots()? {
             let entries = match self.fs.read_dir(&slot) {
                 Err(error) if error.is_not_found() => continue,
@@ -121,12 +121,12 @@ impl Hold {
                 entries.into_iter().partition(|entry| entry.kind == EntryKind::Directory);
             let named = files.iter().filter_map(|entry| entry.name.to_str());
             let alone = named.map(|name| (base_of(name).to_owned(), slot.join(name))).collect();
-            if let Some(path) = self.note(alone, base) {
+            if let Some(path) = self.cache_on_hit(alone, base) {
                 return Ok(Some(path));
             }
             for mailbox in mailboxes {
                 let all = self.list_mailbox(&slot.join(&mailbox.name))?;
-                if let Some(path) = self.note(all, base) {
+                if let Some(path) = self.cache_on_hit(all, base) {
                     return Ok(Some(path));
                 }
             }
@@ -135,7 +135,7 @@ impl Hold {
     }
 
     /// If `all` contains `base`, caches all of its paths and returns the match.
-    fn note(&self, all: HashMap<String, PathBuf>, base: &str) -> Option<PathBuf> {
+    fn cache_on_hit(&self, all: HashMap<String, PathBuf>, base: &str) -> Option<PathBuf> {
         let path = all.get(base)?.clone();
         let mut known = lock(&self.known);
         if known.len() + all.len() > KNOWN_MAX {
@@ -147,7 +147,7 @@ impl Hold {
 
     /// Returns the subset of `bases` that is in the hold, including inside mailbox directories. Lists each
     /// directory once.
-    pub(super) fn among(&self, bases: &HashSet<Arc<str>>) -> Result<HashSet<Arc<str>>> {
+    pub(super) fn find_all(&self, bases: &HashSet<Arc<str>>) -> Result<HashSet<Arc<str>>> {
         let mut held = HashSet::new();
         for (_, slot) in self.slots()? {
             for entry in self.fs.read_dir(&slot)? {
@@ -230,12 +230,12 @@ impl Hold {
                 EntryKind::Directory => self.free_name(&to, &name, '-')?,
                 EntryKind::File | EntryKind::Other => self.free_name(&to, base_of(&name), ':')?,
             };
-            gone_is_done(self.fs.rename(&from.join(&entry.name), &free))?;
+            ignore_missing(self.fs.rename(&from.join(&entry.name), &free))?;
         }
         self.fs.sync_dir(&to)?;
-        gone_is_done(self.fs.sync_dir(from))?;
+        ignore_missing(self.fs.sync_dir(from))?;
         if entries.len() <= most {
-            gone_is_done(self.fs.remove_dir(from))?;
+            ignore_missing(self.fs.remove_dir(from))?;
         }
         Ok(entries.len().min(most))
     }
@@ -247,15 +247,15 @@ impl Hold {
             if entry.kind == EntryKind::Directory {
                 swept.add(self.remove_tree(&path, may_go)?);
             } else if may_go(base_of(&entry.name.to_string_lossy())) {
-                swept.removed += u64::from(gone_is_done(self.fs.unlink(&path))?);
+                swept.removed += u64::from(ignore_missing(self.fs.unlink(&path))?);
             } else {
                 swept.kept += 1;
             }
         }
         if swept.kept == 0 {
             // Sync first, so that a file moved out of here is not lost with the directory in a power failure.
-            gone_is_done(self.fs.sync_dir(directory))?;
-            gone_is_done(self.fs.remove_dir(directory))?;
+            ignore_missing(self.fs.sync_dir(directory))?;
+            ignore_missing(self.fs.remove_dir(directory))?;
         }
         Ok(swept)
     }
@@ -276,7 +276,7 @@ impl Swept {
 }
 
 /// Maps a not-found error to false, because another owner may be sweeping concurrently.
-fn gone_is_done(removed: Result<()>) -> Result<bool> {
+fn ignore_missing(removed: Result<()>) -> Result<bool> {
     match removed {
         Ok(()) => Ok(true),
         Err(error) if error.is_not_found() => Ok(false),

@@ -5,7 +5,7 @@
 //! layout. An mdbox or sdbox account without a Maildir keeps its format ([`super::dbox`]) and uses this
 //! module only for reading.
 //!
-//! The base of an adopted message encodes the position of its body ([`Inherited::base_of`]), so no other
+//! The base of an adopted message encodes the position of its body ([`AdoptedStore::base_of`]), so no other
 //! state about the legacy store is needed.
 //!
 //! Invariants:
@@ -23,25 +23,25 @@ use nfs_compat::{Error, ErrorKind, File, Fs, Result};
 
 use super::maildir::{self, Maildir};
 use super::{
-    Examined, Flags, Format, FormerLists, FormerStatus, FoundMailbox, IsOurs, Lists, New, Observed, Source,
-    examine, missing, stage_named,
+    Examined, Flags, Format, FoundMailbox, LegacyLists, LegacyStatus, MailboxLists, NewBody, Observed,
+    OwnFlagsCheck, Source, examine, missing, stage_named,
 };
 use crate::body::Body;
 use crate::dovecot::{
-    self, Attachment, FormerAccess, FormerMessage, FormerStore, Kind, Layout, Location, MaildirQuota, Place,
-    Plain, PlainFile,
+    self, Attachment, BodyExtent, DecodedFile, DecodedMessage, Layout, LegacyAcl, LegacyMessage, LegacyStore,
+    Location, MaildirQuota, StoreKind,
 };
 use crate::paths::Home;
 
 /// The prefix of bases that encode a position. No file name starts with it.
-const MARK: &str = "in ";
+const REFERENCE_PREFIX: &str = "in ";
 /// Path prefix for Roost's own files in the home. Earlier releases resolve all paths from the legacy store's
 /// root, and this prefix lets them find these files too.
-pub(super) const BESIDE: &str = "../";
+pub(super) const HOME_PREFIX: &str = "../";
 /// Octets copied at a time.
 const COPY_BYTES: usize = 1 << 20;
 
-pub struct Inherited {
+pub struct AdoptedStore {
     ours: Maildir,
     fs: Arc<dyn Fs>,
     home: Home,
@@ -52,7 +52,7 @@ pub struct Inherited {
 /// The decoded form of a base that points into a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Reference {
-    pub(super) place: Place,
+    pub(super) place: BodyExtent,
     /// True if the message is stored in wire format.
     pub(super) is_wire: bool,
 }
@@ -60,55 +60,55 @@ pub(super) struct Reference {
 impl Reference {
     /// Encodes the base. The file name comes last, because it can contain any character.
     pub(super) fn base(&self, entry: EntryId) -> Arc<str> {
-        let Self { place: Place { file, is_alternative, offset, stored, plain, attachments }, is_wire } =
+        let Self { place: BodyExtent { file, is_alternative, offset, stored, plain, attachments }, is_wire } =
             self;
         let flags = [(*is_wire, 'w'), (*is_alternative, 'a')];
         let flags: String = flags.into_iter().filter(|(is_so, _)| *is_so).map(|(_, letter)| letter).collect();
         let attached: Vec<String> = attachments.iter().map(Attachment::to_string).collect();
         let attached = attached.join(",");
-        format!("{MARK}{entry} {flags} {offset} {stored} {plain} {attached} {file}").into()
+        format!("{REFERENCE_PREFIX}{entry} {flags} {offset} {stored} {plain} {attached} {file}").into()
     }
 
     pub(super) fn of(base: &str) -> Option<Self> {
-        let mut words = base.strip_prefix(MARK)?.splitn(7, ' ').skip(1);
+        let mut words = base.strip_prefix(REFERENCE_PREFIX)?.splitn(7, ' ').skip(1);
         let flags = words.next()?;
         let mut number = || words.next()?.parse().ok();
         let (offset, stored, plain) = (number()?, number()?, number()?);
         let attached = words.next()?.split(',').filter(|word| !word.is_empty());
         let attachments = attached.map(|word| word.parse().ok()).collect::<Option<_>>()?;
         let (is_alternative, file) = (flags.contains('a'), words.next()?.into());
-        let place = Place { file, is_alternative, offset, stored, plain, attachments };
+        let place = BodyExtent { file, is_alternative, offset, stored, plain, attachments };
         Some(Self { place, is_wire: flags.contains('w') })
     }
 }
 
 /// The usual locations of legacy stores, relative to the home. The last is the home itself.
-const FORMER: [&str; 5] = ["mdbox", "sdbox", "mail", "Maildir", ""];
+const LEGACY_ROOTS: [&str; 5] = ["mdbox", "sdbox", "mail", "Maildir", ""];
 
 /// True if the store is read in place while new mail goes elsewhere. A Maildir++ in the standard location is
 /// served directly.
 fn is_read_only(name: &str, found: &Location, ours: &Path) -> bool {
     match (name, found.kind) {
-        ("Maildir" | "", Kind::Maildir) => found.root == ours && found.layout != Layout::MaildirPlusPlus,
-        ("Maildir", Kind::Mdbox | Kind::Sdbox) => false,
-        (_, Kind::Maildir | Kind::Mdbox | Kind::Sdbox) => true,
+        ("Maildir" | "", StoreKind::Maildir) => found.root == ours && found.layout != Layout::MaildirPlusPlus,
+        ("Maildir", StoreKind::Mdbox | StoreKind::Sdbox) => false,
+        (_, StoreKind::Maildir | StoreKind::Mdbox | StoreKind::Sdbox) => true,
     }
 }
 
-impl Inherited {
+impl AdoptedStore {
     pub fn new(fs: Arc<dyn Fs>, home: &Home) -> Self {
         let ours = Maildir::new(Arc::clone(&fs), home);
         Self { ours, fs, home: home.clone(), location: OnceLock::new() }
     }
 
     /// Builds the base of a legacy message whose wire size has been measured.
-    pub fn base_of(entry: EntryId, message: &FormerMessage, wire_size: u64) -> Arc<str> {
+    pub fn base_of(entry: EntryId, message: &LegacyMessage, wire_size: u64) -> Arc<str> {
         let place = message.place.clone();
         Reference { is_wire: wire_size == place.plain, place }.base(entry)
     }
 
     /// Decodes the body position from a base, if it has one.
-    pub fn place_of(base: &str) -> Option<Place> {
+    pub fn extent_of(base: &str) -> Option<BodyExtent> {
         Reference::of(base).map(|reference| reference.place)
     }
 
@@ -117,7 +117,7 @@ impl Inherited {
         if let Some(known) = self.location.get() {
             return Ok(Some(known));
         }
-        for name in FORMER {
+        for name in LEGACY_ROOTS {
             if let Some(mut found) = self.store_at(name)? {
                 let attachments = self.home.home().join("attachments");
                 found.attachments = self.fs.exists(&attachments)?.then_some(attachments);
@@ -129,7 +129,7 @@ impl Inherited {
 
     fn store_at(&self, name: &str) -> Result<Option<Location>> {
         // The configured location takes precedence.
-        if let Some(at) = self.home.stated() {
+        if let Some(at) = self.home.configured_store() {
             return Ok(Some(at.clone()).filter(|at| at.layout != Layout::MaildirPlusPlus));
         }
         let home = self.home.home();
@@ -144,7 +144,7 @@ impl Inherited {
 
     /// Finds a second store with mail in the home, which makes it ambiguous which one was in use.
     fn other_with_mail(&self, at: &Location) -> Result<Option<PathBuf>> {
-        for other in FORMER {
+        for other in LEGACY_ROOTS {
             let Some(other) = self.store_at(other)?.filter(|other| other.root != at.root) else { continue };
             if has_messages(&dovecot::read(&*self.fs, &other)?) {
                 return Ok(Some(other.root));
@@ -154,7 +154,7 @@ impl Inherited {
     }
 
     /// True if the Maildir for new mail already contains unadopted mail.
-    fn has_own_mail(&self, at: &Location) -> Result<bool> {
+    fn has_unadopted_mail(&self, at: &Location) -> Result<bool> {
         let ours = self.home.maildir();
         if at.root == ours {
             return Ok(false);
@@ -170,24 +170,28 @@ impl Inherited {
             .any(|part| maildir::layout::files(&*self.fs, &part).is_ok_and(|inside| !inside.is_empty())))
     }
 
-    fn plain(&self, Reference { place, .. }: &Reference) -> Result<Plain> {
-        let Some(at) = self.location()?.filter(|_| !place.is_nowhere()) else {
+    fn open_decoded(&self, Reference { place, .. }: &Reference) -> Result<DecodedMessage> {
+        let Some(at) = self.location()?.filter(|_| !place.is_missing()) else {
             return Err(missing("find message", &self.home.home().join(&*place.file)));
         };
         // Roost wrote this file next to the legacy store before the account had a Maildir.
-        if let Some(file) = place.file.strip_prefix(BESIDE) {
+        if let Some(file) = place.file.strip_prefix(HOME_PREFIX) {
             let home = Location { root: self.home.home().to_owned(), alternative: None, ..at.clone() };
-            return Plain::open(&*self.fs, &home, &Place { file: file.into(), ..place.clone() });
+            return DecodedMessage::open(
+                &*self.fs,
+                &home,
+                &BodyExtent { file: file.into(), ..place.clone() },
+            );
         }
-        Plain::open(&*self.fs, at, place)
+        DecodedMessage::open(&*self.fs, at, place)
     }
 
     fn body(&self, reference: &Reference) -> Result<Body> {
-        let plain = self.plain(reference)?;
+        let plain = self.open_decoded(reference)?;
         plain.check_length()?;
         // The mtime is a placeholder, because the journal has the date.
         let path = PathBuf::from(&*reference.place.file);
-        let file = PlainFile::new(plain, path, SystemTime::UNIX_EPOCH);
+        let file = DecodedFile::new(plain, path, SystemTime::UNIX_EPOCH);
         Ok(Body::new(Box::new(file), reference.is_wire))
     }
 
@@ -197,7 +201,7 @@ impl Inherited {
         let directory = self.home.hold();
         self.fs.create_dir_all(&directory)?;
         let path = directory.join(format!("copy-{base}"));
-        let file = self.fs.create_own(&path)?;
+        let file = self.fs.create_unique(&path)?;
         let copied = copy(&body, &*file).and_then(|()| self.ours.stage(mailbox, base, Source::File(&path)));
         // The temporary name is no longer needed, whether or not staging succeeded.
         let removed = self.fs.unlink(&path);
@@ -205,7 +209,7 @@ impl Inherited {
     }
 }
 
-fn has_messages(store: &FormerStore) -> bool {
+fn has_messages(store: &LegacyStore) -> bool {
     store.mailboxes.iter().any(|mailbox| !mailbox.messages.is_empty())
 }
 
@@ -221,16 +225,16 @@ pub(super) fn copy(from: &Body, to: &dyn File) -> Result<()> {
     }
 }
 
-impl Format for Inherited {
-    fn former_store(&self) -> Result<Option<FormerStore>> {
+impl Format for AdoptedStore {
+    fn legacy_store(&self) -> Result<Option<LegacyStore>> {
         let Some(at) = self.location()? else { return Ok(None) };
-        if self.home.stated().is_some() && Location::recognise(&*self.fs, &at.root)?.is_none() {
+        if self.home.configured_store().is_some() && Location::recognise(&*self.fs, &at.root)?.is_none() {
             let what = "the store that the account began with is not there: mount its volume, or put it back";
             return Err(Error::new("take over", &at.root, std::io::Error::other(what)));
         }
         let mut store = dovecot::read(&*self.fs, at)?;
         let other = match self.other_with_mail(at)? {
-            None if self.has_own_mail(at)? => {
+            None if self.has_unadopted_mail(at)? => {
                 // The directory only resembles a store.
                 if !has_messages(&store) {
                     return Ok(None);
@@ -251,10 +255,10 @@ impl Format for Inherited {
     }
 
     fn is_listed(&self, base: &str) -> bool {
-        !base.starts_with(MARK)
+        !base.starts_with(REFERENCE_PREFIX)
     }
 
-    fn stage_new(&self, mailbox: MailboxId, new: New, source: Source<'_>) -> Result<Arc<str>> {
+    fn stage_new(&self, mailbox: MailboxId, new: NewBody, source: Source<'_>) -> Result<Arc<str>> {
         match source {
             Source::Spooled { .. } | Source::File(_) => self.ours.stage_new(mailbox, new, source),
             Source::Message { .. } => {
@@ -271,7 +275,7 @@ impl Format for Inherited {
         }
         // A removed message is being restored, and its body is still in the legacy store.
         if let Some(reference) = Reference::of(base) {
-            return self.plain(&reference).map(drop);
+            return self.open_decoded(&reference).map(drop);
         }
         self.ours.stage(mailbox, base, source)
     }
@@ -292,7 +296,7 @@ impl Format for Inherited {
         mailbox: MailboxId,
         base: &str,
         flags: Flags<'_>,
-        ours: IsOurs<'_>,
+        ours: OwnFlagsCheck<'_>,
         now_unix_s: i64,
     ) -> Result<bool> {
         if self.is_listed(base) {
@@ -323,7 +327,7 @@ impl Format for Inherited {
 
     fn has(&self, mailbox: MailboxId, base: &str) -> Result<bool> {
         let Some(reference) = Reference::of(base) else { return self.ours.has(mailbox, base) };
-        super::found(self.plain(&reference))
+        super::found(self.open_decoded(&reference))
     }
 
     fn examine(&self, mailbox: MailboxId, base: &str) -> Result<Examined> {
@@ -336,8 +340,8 @@ impl Format for Inherited {
         self.ours.mailboxes(now_unix_us)
     }
 
-    fn unnamed(&self) -> Result<Vec<PathBuf>> {
-        self.ours.unnamed()
+    fn unmapped_directories(&self) -> Result<Vec<PathBuf>> {
+        self.ours.unmapped_directories()
     }
 
     /// Accepts any name if there is a legacy store, because clients may know names that Maildir++ cannot
@@ -347,30 +351,30 @@ impl Format for Inherited {
         self.ours.check_name(name).or_else(|why| self.location().ok().flatten().map(drop).ok_or(why))
     }
 
-    fn arrange(
+    fn reconcile_mailboxes(
         &self,
         wanted: &[(MailboxId, MailboxName)],
         is_gone: &dyn Fn(MailboxId) -> bool,
         now_unix_s: i64,
     ) -> Result<Vec<MailboxId>> {
-        self.ours.arrange(wanted, is_gone, now_unix_s)
+        self.ours.reconcile_mailboxes(wanted, is_gone, now_unix_s)
     }
 
-    fn rearrange(
+    fn reconcile_changed(
         &self,
         moved: &[(MailboxId, Option<MailboxName>)],
         is_gone: &dyn Fn(MailboxId) -> bool,
         now_unix_s: i64,
         made: &mut Vec<MailboxId>,
     ) -> Result<bool> {
-        self.ours.rearrange(moved, is_gone, now_unix_s, made)
+        self.ours.reconcile_changed(moved, is_gone, now_unix_s, made)
     }
 
     fn adopt(&self, found: &MailboxName, id: MailboxId) -> Result<()> {
         self.ours.adopt(found, id)
     }
 
-    fn base(&self, new: New) -> Arc<str> {
+    fn base(&self, new: NewBody) -> Arc<str> {
         self.ours.base(new)
     }
 
@@ -422,19 +426,19 @@ impl Format for Inherited {
         self.ours.list(mailbox)
     }
 
-    fn list_anew(&self, mailbox: MailboxId) -> Result<Vec<Arc<str>>> {
-        self.ours.list_anew(mailbox)
+    fn list_uncached(&self, mailbox: MailboxId) -> Result<Vec<Arc<str>>> {
+        self.ours.list_uncached(mailbox)
     }
 
-    fn held(&self, bases: &HashSet<Arc<str>>) -> Result<HashSet<Arc<str>>> {
-        self.ours.held(bases)
+    fn in_hold(&self, bases: &HashSet<Arc<str>>) -> Result<HashSet<Arc<str>>> {
+        self.ours.in_hold(bases)
     }
 
-    fn know_keywords(&self, keywords: Vec<Keyword>) {
-        self.ours.know_keywords(keywords);
+    fn set_keyword_order(&self, keywords: Vec<Keyword>) {
+        self.ours.set_keyword_order(keywords);
     }
 
-    fn write_lists(&self, mailbox: MailboxId, lists: &Lists) -> Result<()> {
+    fn write_lists(&self, mailbox: MailboxId, lists: &MailboxLists) -> Result<()> {
         self.ours.write_lists(mailbox, lists)
     }
 
@@ -442,32 +446,32 @@ impl Format for Inherited {
         self.ours.write_subscriptions(names)
     }
 
-    fn former_lists(&self, mailbox: &MailboxName) -> Result<FormerLists> {
-        self.ours.former_lists(mailbox)
+    fn legacy_lists(&self, mailbox: &MailboxName) -> Result<LegacyLists> {
+        self.ours.legacy_lists(mailbox)
     }
 
-    fn former_knowledge(&self, mailbox: &MailboxName) -> Result<FormerLists> {
-        self.ours.former_knowledge(mailbox)
+    fn legacy_metadata(&self, mailbox: &MailboxName) -> Result<LegacyLists> {
+        self.ours.legacy_metadata(mailbox)
     }
 
-    fn former_status(&self, mailbox: &MailboxName) -> Result<Option<FormerStatus>> {
-        self.ours.former_status(mailbox)
+    fn legacy_status(&self, mailbox: &MailboxName) -> Result<Option<LegacyStatus>> {
+        self.ours.legacy_status(mailbox)
     }
 
-    fn former_quota(&self) -> Result<Option<MaildirQuota>> {
+    fn legacy_quota(&self) -> Result<Option<MaildirQuota>> {
         let root = match self.location()? {
-            Some(at) if !self.has_own_mail(at)? => &at.root,
+            Some(at) if !self.has_unadopted_mail(at)? => &at.root,
             Some(_) | None => self.home.maildir(),
         };
         MaildirQuota::read(&*self.fs, root)
     }
 
-    fn former_subscriptions(&self) -> Result<Vec<MailboxName>> {
-        self.ours.former_subscriptions()
+    fn legacy_subscriptions(&self) -> Result<Vec<MailboxName>> {
+        self.ours.legacy_subscriptions()
     }
 
-    fn former_access(&self, mailbox: &MailboxName) -> Result<FormerAccess> {
-        self.ours.former_access(mailbox)
+    fn legacy_acl(&self, mailbox: &MailboxName) -> Result<LegacyAcl> {
+        self.ours.legacy_acl(mailbox)
     }
 }
 
@@ -478,11 +482,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_base_says_where_the_bytes_are_whatever_the_file_is_called() {
+    fn a_base_round_trips_with_any_file_name() {
         let attached = ["595 8105 B76 a4/55/x-y", "9000 5 B72C b/c", "9100 6 - d"];
         let attachments: Vec<Attachment> =
             attached.map(|text| text.replace(' ', ":").parse().unwrap()).into();
-        let place = |file: &str, attachments: &[Attachment]| Place {
+        let place = |file: &str, attachments: &[Attachment]| BodyExtent {
             file: file.into(),
             is_alternative: true,
             offset: 40,
@@ -492,7 +496,7 @@ mod tests {
         };
         for place in [place("storage/m.7", &attachments), place("mailboxes/a b, c:d/dbox-Mails/u.1", &[])] {
             let entry = EntryId::new(Dot::new(ReplicaId::new(SiteId::new(1).unwrap(), 0), 1).unwrap(), 9);
-            let message = FormerMessage {
+            let message = LegacyMessage {
                 uid: Uid::FIRST,
                 flags: SystemFlags::NONE,
                 keywords: Vec::new(),
@@ -506,7 +510,7 @@ mod tests {
                 wire_size: None,
                 place,
             };
-            let base = Inherited::base_of(entry, &message, 9106);
+            let base = AdoptedStore::base_of(entry, &message, 9106);
             let reference = Reference::of(&base).unwrap();
             assert_eq!((reference.place, reference.is_wire), (message.place, true));
         }

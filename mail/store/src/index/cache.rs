@@ -22,7 +22,7 @@ use foldhash::HashMap;
 use model::EntryId;
 use nfs_compat::{File, Fs, Result};
 
-use crate::healed::{Harm, Healed};
+use crate::healed::{DamageKind, Healed};
 
 /// Maximum size of the cache file.
 pub const FILE_BYTES_MAX: u64 = 1 << 30;
@@ -40,7 +40,7 @@ const CHUNK_BYTES: usize = 1 << 20;
 /// were written.
 const AHEAD_BYTES: usize = 64 << 10;
 /// The minimum reclaimable space that justifies rewriting the file.
-const ROOM_MIN: u64 = 64 << 10;
+const RECLAIM_BYTES_MIN: u64 = 64 << 10;
 
 /// Idle checks before the in-memory index is dropped. Rebuilding it reads the whole file, so short pauses
 /// must not trigger this.
@@ -67,7 +67,7 @@ struct Inner {
     end: u64,
     /// The end offset of the last record read.
     last: u64,
-    ahead: Ahead,
+    ahead: ReadAheadBuffer,
     is_garbled: bool,
     /// Consecutive idle checks without a request. `at` is cleared when this reaches [`UNUSED_MAX`].
     unused: u32,
@@ -75,12 +75,12 @@ struct Inner {
 
 /// The read-ahead buffer.
 #[derive(Default)]
-struct Ahead {
+struct ReadAheadBuffer {
     at: u64,
     octets: Bytes,
 }
 
-impl Ahead {
+impl ReadAheadBuffer {
     fn get(&self, offset: u64, length: usize) -> Option<Bytes> {
         let from = usize::try_from(offset.checked_sub(self.at)?).ok()?;
         let to = from.checked_add(length)?;
@@ -119,7 +119,8 @@ impl Cache {
     pub fn take_damage(&self) -> Option<Healed> {
         let is_news = self.has_damage() && !self.is_told.swap(true, Ordering::Relaxed);
         let done = "its values are parsed from the messages again on demand";
-        is_news.then(|| Healed::new(Harm::Cache, self.path.display(), "the field cache is garbled", done))
+        is_news
+            .then(|| Healed::new(DamageKind::Cache, self.path.display(), "the field cache is garbled", done))
     }
 
     /// Stores values with one write, and returns true if all were stored. A failure is harmless, because the
@@ -137,20 +138,20 @@ impl Cache {
 
     /// True if about half of the file is superseded or belongs to removed messages.
     pub fn is_half_dead(&self, is_live: &dyn Fn(EntryId) -> bool) -> bool {
-        self.as_it_is().filter(|inner| inner.unused < UNUSED_MAX).is_some_and(|inner| {
+        self.lock_if_open().filter(|inner| inner.unused < UNUSED_MAX).is_some_and(|inner| {
             let lengths = || inner.at.iter().map(|(entry, (_, length))| (*entry, u64::from(*length)));
             let sum = |lengths: &mut dyn Iterator<Item = (EntryId, u64)>| {
                 lengths.map(|(_, length)| length).sum::<u64>()
             };
             let live = sum(&mut lengths().take(SAMPLE).filter(|(entry, _)| is_live(*entry)));
             let kept = sum(&mut lengths()) * live / sum(&mut lengths().take(SAMPLE)).max(1);
-            inner.end.saturating_sub(kept) >= kept.max(ROOM_MIN)
+            inner.end.saturating_sub(kept) >= kept.max(RECLAIM_BYTES_MIN)
         })
     }
 
     /// Call periodically. Frees the cache's memory after [`UNUSED_MAX`] consecutive calls without a request.
-    pub fn let_go_if_unused(&self) {
-        let Some(mut inner) = self.as_it_is() else { return };
+    pub fn unload_if_idle(&self) {
+        let Some(mut inner) = self.lock_if_open() else { return };
         inner.unused = inner.unused.saturating_add(1);
         if inner.unused == UNUSED_MAX {
             (inner.at, inner.ahead) = Default::default();
@@ -186,7 +187,7 @@ impl Cache {
             opened.inspect_err(|error| tracing::warn!(%error, "cannot open the field cache; messages will be parsed on each request")).ok().map(Mutex::new)
         };
         self.inner.get_or_init(open);
-        let mut inner = self.as_it_is()?;
+        let mut inner = self.lock_if_open()?;
         if inner.unused >= UNUSED_MAX {
             *inner = Inner::open(&*self.fs, &self.path, &self.magic).ok()?;
         }
@@ -194,7 +195,7 @@ impl Cache {
         Some(inner)
     }
 
-    fn as_it_is(&self) -> Option<MutexGuard<'_, Inner>> {
+    fn lock_if_open(&self) -> Option<MutexGuard<'_, Inner>> {
         Some(self.inner.get()?.as_ref()?.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
@@ -256,7 +257,7 @@ impl Inner {
             at: HashMap::default(),
             end: MAGIC_BYTES as u64,
             last: 0,
-            ahead: Ahead::default(),
+            ahead: ReadAheadBuffer::default(),
             is_garbled: false,
             unused: 0,
         }
@@ -267,8 +268,10 @@ impl Inner {
         let is_read = read.is_ok();
         // Check the entry id too, because two caches can briefly write the same file when an account is
         // reopened.
-        let Some(mut record) =
-            read.ok().flatten().filter(|record| is_whole(record) && record.starts_with(entry.as_bytes()))
+        let Some(mut record) = read
+            .ok()
+            .flatten()
+            .filter(|record| has_valid_checksum(record) && record.starts_with(entry.as_bytes()))
         else {
             self.at.remove(&entry);
             self.is_garbled |= is_read;
@@ -341,7 +344,7 @@ impl Inner {
         let Some(octets) = self.read(offset, left.min(AHEAD_BYTES.max(length)), room)? else {
             return Ok(None);
         };
-        self.ahead = Ahead { at: offset, octets };
+        self.ahead = ReadAheadBuffer { at: offset, octets };
         Ok(self.ahead.get(offset, length))
     }
 
@@ -366,7 +369,7 @@ fn crc_of(parts: &[&[u8]]) -> u32 {
 }
 
 /// True if the record's checksum is correct.
-fn is_whole(record: &[u8]) -> bool {
+fn has_valid_checksum(record: &[u8]) -> bool {
     let Some((head, value)) = record.split_first_chunk::<ENTRY_BYTES>() else { return false };
     let (head, crc) = head.split_at(ENTRY_BYTES - 4);
     crc_of(&[head, value]).to_le_bytes() == crc

@@ -20,9 +20,9 @@ use nfs_compat::{Fs, Result};
 use serde::{Deserialize, Serialize};
 
 const MAGIC: &[u8; 8] = b"RoostCkp";
-const WHOLE: u32 = 1;
-const RUN: u32 = 2;
-const TWIN: &str = ".twin";
+const VERSION_FULL: u32 = 1;
+const VERSION_INCREMENTAL: u32 = 2;
+const MIRROR_SUFFIX: &str = ".twin";
 const REFERENCE_BYTES: usize = 32;
 const HEADER_BYTES: usize = 8 + 4 + 8 + 4;
 /// Far larger than any account. Bounds the read size for a corrupt length.
@@ -61,7 +61,7 @@ pub fn parse_name(text: &str) -> Option<(Epoch, u64)> {
 
 /// A checkpoint to be written.
 #[derive(Clone, Copy, Debug)]
-pub struct New<'a> {
+pub struct NewCheckpoint<'a> {
     pub payload: &'a [u8],
     /// The checkpoints that this one depends on, oldest first. Empty for a full checkpoint.
     pub rests_on: &'a [CheckpointRef],
@@ -79,13 +79,19 @@ pub struct Chain {
 }
 
 /// Writes a checkpoint, durably. The name must be free.
-pub fn write(fs: &dyn Fs, directory: &Path, epoch: Epoch, lsn: u64, new: New<'_>) -> Result<CheckpointRef> {
+pub fn write(
+    fs: &dyn Fs,
+    directory: &Path,
+    epoch: Epoch,
+    lsn: u64,
+    new: NewCheckpoint<'_>,
+) -> Result<CheckpointRef> {
     fs.create_dir_all(directory)?;
     let (name, bytes) = (name(epoch, lsn), encode(new));
-    let paths = [Some(directory.join(&name)), new.bears.then(|| twin_of(directory, &name))];
+    let paths = [Some(directory.join(&name)), new.bears.then(|| mirror_path(directory, &name))];
     let mut made = Vec::new();
     let written = paths.iter().flatten().try_for_each(|path| {
-        let file = fs.create_own(path)?;
+        let file = fs.create_unique(path)?;
         made.push(path);
         file.write_at(&bytes, 0).and_then(|()| file.sync())
     });
@@ -100,18 +106,18 @@ pub fn write(fs: &dyn Fs, directory: &Path, epoch: Epoch, lsn: u64, new: New<'_>
 }
 
 /// Removes a checkpoint's mirror, if it has one.
-pub fn remove_twin(fs: &dyn Fs, directory: &Path, name: &str) -> Result<()> {
-    fs.unlink(&twin_of(directory, name))
+pub fn remove_mirror(fs: &dyn Fs, directory: &Path, name: &str) -> Result<()> {
+    fs.unlink(&mirror_path(directory, name))
         .or_else(|error| if error.is_not_found() { Ok(()) } else { Err(error) })
 }
 
 /// Returns the paths of a checkpoint and its optional mirror.
 pub fn files(directory: &Path, name: &str) -> [PathBuf; 2] {
-    [directory.join(name), twin_of(directory, name)]
+    [directory.join(name), mirror_path(directory, name)]
 }
 
 /// True if both the checkpoint and its mirror exist with the expected length.
-pub fn bears(fs: &dyn Fs, directory: &Path, wanted: &CheckpointRef) -> bool {
+pub fn is_mirrored(fs: &dyn Fs, directory: &Path, wanted: &CheckpointRef) -> bool {
     files(directory, &wanted.name)
         .iter()
         .all(|path| fs.metadata(path).is_ok_and(|found| found.length == wanted.length))
@@ -119,12 +125,12 @@ pub fn bears(fs: &dyn Fs, directory: &Path, wanted: &CheckpointRef) -> bool {
 
 /// Reads a checkpoint's dependencies without verifying them. Use the result only to decide which files to
 /// keep.
-pub fn rests_on(fs: &dyn Fs, directory: &Path, name: &str) -> Result<Vec<CheckpointRef>> {
+pub fn dependencies(fs: &dyn Fs, directory: &Path, name: &str) -> Result<Vec<CheckpointRef>> {
     let most = HEADER_BYTES + 1 + usize::from(u8::MAX) * REFERENCE_BYTES;
     let read = |path: PathBuf| fs.read(&path, most as u64);
-    let mut bytes = Bytes::from(read(directory.join(name)).or_else(|_| read(twin_of(directory, name)))?);
-    let is_run =
-        bytes.len() >= HEADER_BYTES && bytes.split_to(HEADER_BYTES).get(8..12) == Some(&RUN.to_le_bytes());
+    let mut bytes = Bytes::from(read(directory.join(name)).or_else(|_| read(mirror_path(directory, name)))?);
+    let is_run = bytes.len() >= HEADER_BYTES
+        && bytes.split_to(HEADER_BYTES).get(8..12) == Some(&VERSION_INCREMENTAL.to_le_bytes());
     Ok(is_run.then(|| references(&mut bytes)).flatten().unwrap_or_default())
 }
 
@@ -132,11 +138,11 @@ pub fn rests_on(fs: &dyn Fs, directory: &Path, name: &str) -> Result<Vec<Checkpo
 pub fn read(fs: &dyn Fs, directory: &Path, wanted: &CheckpointRef) -> Result<Chain, CheckpointError> {
     let mut chain = Chain::default();
     let (rests_on, payload) = chain.read(fs, directory, wanted)?;
-    chain.completed(fs, directory, rests_on, (wanted.clone(), payload))
+    chain.with_dependencies(fs, directory, rests_on, (wanted.clone(), payload))
 }
 
 /// Reads a checkpoint's own payload, without its dependencies.
-pub fn read_alone(fs: &dyn Fs, directory: &Path, wanted: &CheckpointRef) -> Result<Bytes, CheckpointError> {
+pub fn read_payload(fs: &dyn Fs, directory: &Path, wanted: &CheckpointRef) -> Result<Bytes, CheckpointError> {
     Ok(Chain::default().read(fs, directory, wanted)?.1)
 }
 
@@ -155,15 +161,15 @@ pub fn read_unpinned(fs: &dyn Fs, directory: &Path, name: &str) -> Result<Chain,
         decode(path, bytes).map(|(rests_on, payload)| (rests_on, (found, payload)))
     };
     let mut chain = Chain::default();
-    let (rests_on, last) = chain.either(directory, name, read)?;
-    chain.completed(fs, directory, rests_on, last)
+    let (rests_on, last) = chain.read_or_mirror(directory, name, read)?;
+    chain.with_dependencies(fs, directory, rests_on, last)
 }
 
 /// A checkpoint's dependencies and its own payload.
 type Decoded = (Vec<CheckpointRef>, Bytes);
 
 impl Chain {
-    fn completed(
+    fn with_dependencies(
         mut self,
         fs: &dyn Fs,
         directory: &Path,
@@ -184,7 +190,7 @@ impl Chain {
         directory: &Path,
         wanted: &CheckpointRef,
     ) -> Result<Decoded, CheckpointError> {
-        self.either(directory, &wanted.name, |path| {
+        self.read_or_mirror(directory, &wanted.name, |path| {
             let bytes = read_file(fs, path, wanted.length.saturating_add(1))?;
             // Check the hash before parsing, so that a stale cached page is not mistaken for a different
             // version.
@@ -199,13 +205,13 @@ impl Chain {
     }
 
     /// Reads the named file, falling back to its mirror.
-    fn either<T>(
+    fn read_or_mirror<T>(
         &mut self,
         directory: &Path,
         name: &str,
         read: impl Fn(&Path) -> Result<T, CheckpointError>,
     ) -> Result<T, CheckpointError> {
-        read(&directory.join(name)).or_else(|damage| match (&damage, read(&twin_of(directory, name))) {
+        read(&directory.join(name)).or_else(|damage| match (&damage, read(&mirror_path(directory, name))) {
             (_, Ok(twin)) => {
                 self.twinned.push(directory.join(name));
                 Ok(twin)
@@ -220,8 +226,8 @@ impl Chain {
     }
 }
 
-fn twin_of(directory: &Path, name: &str) -> PathBuf {
-    directory.join(format!("{name}{TWIN}"))
+fn mirror_path(directory: &Path, name: &str) -> PathBuf {
+    directory.join(format!("{name}{MIRROR_SUFFIX}"))
 }
 
 /// Reads up to `most` bytes of a file.
@@ -232,7 +238,7 @@ fn read_file(fs: &dyn Fs, path: &Path, most: u64) -> Result<Vec<u8>, CheckpointE
     }
 }
 
-fn encode(New { payload, rests_on, .. }: New<'_>) -> Vec<u8> {
+fn encode(NewCheckpoint { payload, rests_on, .. }: NewCheckpoint<'_>) -> Vec<u8> {
     let mut references = Vec::new();
     for CheckpointRef { name, length, hash } in rests_on {
         let (epoch, lsn) = parse_name(name).map_or((0, 0), |(epoch, lsn)| (epoch.get(), lsn));
@@ -248,7 +254,7 @@ fn encode(New { payload, rests_on, .. }: New<'_>) -> Vec<u8> {
     let length = references.len() + payload.len();
     let mut bytes = Vec::with_capacity(HEADER_BYTES + length);
     bytes.put_slice(MAGIC);
-    bytes.put_u32_le(if rests_on.is_empty() { WHOLE } else { RUN });
+    bytes.put_u32_le(if rests_on.is_empty() { VERSION_FULL } else { VERSION_INCREMENTAL });
     bytes.put_u64_le(length as u64);
     bytes.put_u32_le(crc.finalize());
     bytes.put_slice(&references);
@@ -267,7 +273,7 @@ fn decode(path: &Path, bytes: Vec<u8>) -> Result<Decoded, CheckpointError> {
     }
     let (version, length, crc) = (bytes.get_u32_le(), bytes.get_u64_le(), bytes.get_u32_le());
     match version {
-        WHOLE | RUN => {}
+        VERSION_FULL | VERSION_INCREMENTAL => {}
         0 => return Err(garbled("it has no version")),
         newer => return Err(CheckpointError::Newer(path.to_owned(), newer)),
     }
@@ -277,7 +283,7 @@ fn decode(path: &Path, bytes: Vec<u8>) -> Result<Decoded, CheckpointError> {
     if crc32fast::hash(&bytes) != crc {
         return Err(garbled("its checksum is wrong"));
     }
-    let rests_on = if version == RUN { references(&mut bytes) } else { Some(Vec::new()) };
+    let rests_on = if version == VERSION_INCREMENTAL { references(&mut bytes) } else { Some(Vec::new()) };
     Ok((rests_on.ok_or_else(|| garbled("its dependency list is invalid"))?, bytes))
 }
 

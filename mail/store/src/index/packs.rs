@@ -32,11 +32,11 @@ const SUFFIX: &str = ".pages";
 const PIECE_BYTES: u64 = 1 << 20;
 
 /// Epoch and position of a checkpoint.
-pub type Name = (Epoch, u64);
+pub type PackName = (Epoch, u64);
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pack {
-    pub name: Name,
+    pub name: PackName,
     /// The range of spill file offsets in this pack.
     pub octets: Range<u64>,
 }
@@ -46,7 +46,7 @@ pub struct Packs {
     fs: Arc<dyn Fs>,
     directory: PathBuf,
     /// Open packs, cached because opening one takes a round trip to the file server.
-    open: Mutex<BTreeMap<Name, Arc<SpillFile>>>,
+    open: Mutex<BTreeMap<PackName, Arc<SpillFile>>>,
 }
 
 impl Packs {
@@ -54,7 +54,7 @@ impl Packs {
         Self { fs, directory, open: Mutex::default() }
     }
 
-    pub fn path(&self, (epoch, lsn): Name) -> PathBuf {
+    pub fn path(&self, (epoch, lsn): PackName) -> PathBuf {
         self.directory.join(checkpoint::name(epoch, lsn) + SUFFIX)
     }
 
@@ -66,7 +66,7 @@ impl Packs {
     }
 
     /// Returns a checkpoint's page table, or `None` if it is missing or unreadable.
-    pub fn table(&self, name: Name) -> Option<Vec<u8>> {
+    pub fn table(&self, name: PackName) -> Option<Vec<u8>> {
         self.file(name)?.root(Root::Table).filter(|table| !table.is_empty())
     }
 
@@ -76,7 +76,7 @@ impl Packs {
         self.file(pack.name)?.octets(offset, usize::try_from(octets.end.checked_sub(octets.start)?).ok()?)
     }
 
-    fn file(&self, name: Name) -> Option<Arc<SpillFile>> {
+    fn file(&self, name: PackName) -> Option<Arc<SpillFile>> {
         if let Some(file) = lock(&self.open).get(&name) {
             return Some(Arc::clone(file));
         }
@@ -87,24 +87,24 @@ impl Packs {
     }
 
     /// Closes all open packs.
-    pub fn let_go(&self) {
+    pub fn close_all(&self) {
         let open = std::mem::take(&mut *lock(&self.open));
         drop(open);
     }
 
-    fn remove(&self, name: Name) {
+    fn remove(&self, name: PackName) {
         if let Err(error) = self.fs.unlink(&self.path(name)) {
             tracing::debug!(%error, "cannot remove a page pack");
         }
     }
 
     /// Removes packs that are older than the `newest` checkpoint and not in `needed`.
-    pub fn trim(&self, newest: Name, needed: &[Pack]) {
-        self.let_go();
+    pub fn trim(&self, newest: PackName, needed: &[Pack]) {
+        self.close_all();
         let files = self.fs.read_dir(&self.directory).unwrap_or_default();
         let names =
             files.iter().filter_map(|file| checkpoint::parse_name(file.name.to_str()?.strip_suffix(SUFFIX)?));
-        let is_spare = |name: &Name| *name < newest && needed.iter().all(|pack| pack.name != *name);
+        let is_spare = |name: &PackName| *name < newest && needed.iter().all(|pack| pack.name != *name);
         names.filter(is_spare).for_each(|name| self.remove(name));
     }
 }

@@ -57,7 +57,7 @@ impl SpillFile {
     }
 
     /// Invalidates the file, so that the next open ignores the pages and reads the checkpoint.
-    pub fn spoil(fs: &dyn Fs, path: &Path) {
+    pub fn invalidate(fs: &dyn Fs, path: &Path) {
         if fs.open_write(path).and_then(|file| file.write_at(&[0; MAGIC.len()], 0)).is_err() {
             drop(fs.unlink(path));
         }
@@ -100,7 +100,7 @@ impl SpillFile {
 
     /// Returns `None` if the read fails or the checksum does not match.
     pub fn read(&self, at: Extent) -> Option<Vec<u8>> {
-        self.octets(at.offset, at.length as usize).filter(|octets| is_at(octets, at))
+        self.octets(at.offset, at.length as usize).filter(|octets| matches_extent(octets, at))
     }
 
     pub fn set_root(&self, root: Root, octets: &[u8]) -> Result<()> {
@@ -141,6 +141,6 @@ impl SpillFile {
 }
 
 /// True if `octets` has the extent's length and checksum.
-pub fn is_at(octets: &[u8], at: Extent) -> bool {
+pub fn matches_extent(octets: &[u8], at: Extent) -> bool {
     octets.len() == at.length as usize && crc32fast::hash(octets) == at.checksum
 }

@@ -8,7 +8,7 @@ use model::{EntryId, Epoch};
 use nfs_compat::{DiskFs, Fs};
 
 use super::cache::{Cache, UNUSED_MAX};
-use super::checkpoint::{self, CheckpointError, New};
+use super::checkpoint::{self, CheckpointError, NewCheckpoint};
 
 fn garble(fs: &dyn Fs, path: &Path, at: u64) {
     let file = fs.open_write(path).unwrap();
@@ -35,7 +35,7 @@ impl Cache {
 fn every_flipped_byte_of_a_checkpoint_is_noticed() {
     let dir = tempfile::tempdir().unwrap();
     let fs = DiskFs::new();
-    let whole = |payload| New { payload, rests_on: &[], bears: false };
+    let whole = |payload| NewCheckpoint { payload, rests_on: &[], bears: false };
     let wanted =
         checkpoint::write(&fs, dir.path(), Epoch::new(1, 2), 77, whole(b"state of the account")).unwrap();
     assert_eq!(checkpoint::parse_name(&wanted.name), Some((Epoch::new(1, 2), 77)));
@@ -57,15 +57,15 @@ fn every_flipped_byte_of_a_checkpoint_is_noticed() {
 }
 
 #[test]
-fn a_run_is_read_with_what_it_rests_on_as_long_as_one_file_of_each_is_whole() {
+fn a_checkpoint_chain_is_readable_while_one_copy_of_each_link_is_intact() {
     let dir = tempfile::tempdir().unwrap();
     let (fs, mut chain) = (DiskFs::new(), Vec::new());
     let payloads = ["whole", "first run", "second run"];
     for (payload, lsn) in payloads.into_iter().zip(1..) {
-        let new = New { payload: payload.as_bytes(), rests_on: &chain, bears: true };
+        let new = NewCheckpoint { payload: payload.as_bytes(), rests_on: &chain, bears: true };
         chain.push(checkpoint::write(&fs, dir.path(), Epoch::new(1, 2), lsn, new).unwrap());
     }
-    assert_eq!(checkpoint::rests_on(&fs, dir.path(), &chain[2].name).unwrap(), chain[..2]);
+    assert_eq!(checkpoint::dependencies(&fs, dir.path(), &chain[2].name).unwrap(), chain[..2]);
     let read = || {
         [
             checkpoint::read(&fs, dir.path(), &chain[2]),
@@ -80,12 +80,12 @@ fn a_run_is_read_with_what_it_rests_on_as_long_as_one_file_of_each_is_whole() {
         }
     }
     fs.unlink(&dir.path().join(&chain[1].name)).unwrap();
-    let again = New { payload: b"other", rests_on: &[], bears: true };
+    let again = NewCheckpoint { payload: b"other", rests_on: &[], bears: true };
     assert!(checkpoint::write(&fs, dir.path(), Epoch::new(1, 2), 2, again).is_err());
     assert!(read().iter().all(Result::is_ok), "the name of a twin is taken, and the twin stays");
-    assert!(checkpoint::bears(&fs, dir.path(), &chain[0]));
-    checkpoint::remove_twin(&fs, dir.path(), &chain[0].name).unwrap();
-    assert!(!checkpoint::bears(&fs, dir.path(), &chain[0]));
+    assert!(checkpoint::is_mirrored(&fs, dir.path(), &chain[0]));
+    checkpoint::remove_mirror(&fs, dir.path(), &chain[0].name).unwrap();
+    assert!(!checkpoint::is_mirrored(&fs, dir.path(), &chain[0]));
     assert!(read().iter().all(|found| matches!(found, Err(CheckpointError::Garbled(..)))));
 }
 
@@ -124,7 +124,7 @@ fn the_cache_returns_what_was_put_and_never_garbage() {
 }
 
 #[test]
-fn values_are_the_same_in_whatever_order_they_are_asked_for() {
+fn values_are_correct_in_any_lookup_order() {
     let dir = tempfile::tempdir().unwrap();
     let cache = open(&dir.path().join("cache"), 1);
     let entry = |number: u8| EntryId::from_bytes([number; 16]);
@@ -142,7 +142,7 @@ fn values_are_the_same_in_whatever_order_they_are_asked_for() {
 }
 
 #[test]
-fn a_cache_with_values_of_another_version_begins_again() {
+fn a_cache_with_another_value_version_is_reset() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("cache");
     let entry = EntryId::from_bytes([1; 16]);
@@ -154,7 +154,7 @@ fn a_cache_with_values_of_another_version_begins_again() {
 }
 
 #[test]
-fn garbage_in_a_cache_is_told_once_and_another_version_or_a_lost_tail_is_none() {
+fn corruption_is_reported_once_but_version_changes_and_torn_tails_are_not() {
     let dir = tempfile::tempdir().unwrap();
     let (fs, path) = (DiskFs::new(), dir.path().join("cache"));
     let entry = EntryId::from_bytes([1; 16]);
@@ -198,7 +198,7 @@ fn a_cache_forgets_removed_messages_when_they_are_half_of_it() {
 }
 
 #[test]
-fn a_cache_that_nobody_uses_forgets_where_its_values_lie_and_finds_them_again() {
+fn an_idle_cache_unloads_its_index_and_reloads_it() {
     let dir = tempfile::tempdir().unwrap();
     let (path, entry) = (dir.path().join("ada.cache"), |number| EntryId::from_bytes([number; 16]));
     let cache = open(&path, 1);
@@ -206,7 +206,7 @@ fn a_cache_that_nobody_uses_forgets_where_its_values_lie_and_finds_them_again() 
     // The first cache sees this value only after it reloads the file.
     open(&path, 1).put(entry(2), b"two");
     for (pause, found) in [(UNUSED_MAX - 1, None), (UNUSED_MAX - 1, None), (UNUSED_MAX, Some("two".into()))] {
-        (0..pause).for_each(|_| cache.let_go_if_unused());
+        (0..pause).for_each(|_| cache.unload_if_idle());
         assert_eq!(cache.get_all([entry(1), entry(2)]), [Some("one".into()), found]);
     }
 }

@@ -6,7 +6,7 @@ use std::time::SystemTime;
 
 use nix::errno::Errno;
 
-use super::handles::{Change, OpenFile};
+use super::handles::{OpenFile, SetAttributes};
 use crate::sim::fault::Operation;
 use crate::{Error, File, Metadata, Result};
 
@@ -54,7 +54,7 @@ impl File for NfsFile {
     }
 
     fn set_modified(&self, to: SystemTime) -> Result<()> {
-        let change = Change { modified: Some(to), ..Change::default() };
+        let change = SetAttributes { modified: Some(to), ..SetAttributes::default() };
         self.usable(Operation::SetModified)?.change_attributes(&change)
     }
 

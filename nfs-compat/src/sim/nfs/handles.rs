@@ -16,19 +16,19 @@ use nix::errno::Errno;
 
 use super::{Host, NfsClient, NfsVersion};
 use crate::sim::fault::Operation;
-use crate::sim::world::{FileBytes, InodeNumber, Names, Node, Rights, Slot, World};
-use crate::sim::{Gone, Refused};
+use crate::sim::world::{FileBytes, FilePermissions, InodeNumber, Names, Node, Slot, World};
+use crate::sim::{CallFailure, ProcessGone};
 use crate::{DirEntry, Error, ErrorKind, Metadata, Result};
 
 /// A name in a directory. `path` is used only for errors and for matching planned faults.
 #[derive(Clone, Copy, Debug)]
-pub struct Name<'a> {
+pub struct NameInDir<'a> {
     pub directory: u64,
     pub name: &'a OsStr,
     pub path: &'a Path,
 }
 
-impl Name<'_> {
+impl NameInDir<'_> {
     fn slot(&self) -> Slot {
         (self.directory, self.name.to_owned())
     }
@@ -38,12 +38,12 @@ impl Name<'_> {
 #[derive(Clone, Copy, Debug)]
 pub struct Attributes {
     pub metadata: Metadata,
-    pub rights: Rights,
+    pub rights: FilePermissions,
 }
 
 /// Attributes to set. `None` leaves an attribute unchanged.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Change {
+pub struct SetAttributes {
     pub length: Option<u64>,
     pub modified: Option<SystemTime>,
     pub mode: Option<u16>,
@@ -51,14 +51,14 @@ pub struct Change {
     pub gid: Option<u32>,
 }
 
-impl Change {
+impl SetAttributes {
     fn apply(&self, world: &mut World, file: InodeNumber) -> Result<(), Errno> {
         if let Some(length) = self.length {
             world.set_length(file, length)?;
         }
         let inode = world.inode_mut(file)?;
         let before = inode.rights;
-        inode.rights = Rights {
+        inode.rights = FilePermissions {
             mode: self.mode.unwrap_or(before.mode),
             uid: self.uid.unwrap_or(before.uid),
             gid: self.gid.unwrap_or(before.gid),
@@ -74,14 +74,15 @@ pub const ROOT_HANDLE: u64 = crate::sim::world::ROOT;
 
 impl NfsClient {
     /// Resolves a name through the host's caches.
-    pub fn look_up(&self, at: Name<'_>) -> Result<Attributes> {
+    pub fn look_up(&self, at: NameInDir<'_>) -> Result<Attributes> {
         let mut host = self.host();
         let (name, missing) = (at.name.to_owned(), || Error::new("look up", at.path, Errno::ENOENT.into()));
         let file = self.lookup(&mut host, at.directory, &name, at.path)?.ok_or_else(missing)?;
         let found = match self.attributes(&mut host, file, at.path) {
             // Another host removed the file, and the name may now refer to a different one.
             Err(error) if error.kind == ErrorKind::Stale => {
-                let file = self.lookup_there(&mut host, at.directory, &name, at.path)?.ok_or_else(missing)?;
+                let file =
+                    self.server_lookup(&mut host, at.directory, &name, at.path)?.ok_or_else(missing)?;
                 self.attributes(&mut host, file, at.path)
             }
             found => found,
@@ -97,8 +98,8 @@ impl NfsClient {
     }
 
     /// Fetches a file's attributes from the server, as opening a file or directory does.
-    pub fn ask_about(&self, file: u64, path: &Path) -> Result<Attributes> {
-        self.ask(&mut self.host(), file, path).map(Attributes::from)
+    pub fn fetch_attributes(&self, file: u64, path: &Path) -> Result<Attributes> {
+        self.getattr(&mut self.host(), file, path).map(Attributes::from)
     }
 
     /// Flushes and drops a file's cached pages, so that the next read goes to the server.
@@ -109,35 +110,40 @@ impl NfsClient {
         Ok(())
     }
 
-    pub fn change_attributes(&self, file: u64, change: &Change, path: &Path) -> Result<Attributes> {
+    pub fn change_attributes(&self, file: u64, change: &SetAttributes, path: &Path) -> Result<Attributes> {
         let mut host = self.host();
         self.flush(&mut host, file, path)?;
         let told = self.rpc(&mut host, Operation::SetModified, path, |world| {
-            self.attributes_there(world, file)?;
+            self.server_attributes(world, file)?;
             change.apply(world, file)?;
-            self.attributes_there(world, file)
+            self.server_attributes(world, file)
         })?;
         if change.length.is_some() {
             host.pages.remove(&file);
         }
-        Ok(self.learn(&mut host, file, told).into())
+        Ok(self.cache_attributes(&mut host, file, told).into())
     }
 
     /// Opens and revalidates a file (close-to-open). NFS 4 opens by name: if the name now refers to another
     /// file, this returns `ESTALE` and the caller must repeat the lookup.
-    pub fn open_file(&self, file: u64, named: Option<Name<'_>>, path: &Path) -> Result<OpenFile> {
+    pub fn open_file(&self, file: u64, named: Option<NameInDir<'_>>, path: &Path) -> Result<OpenFile> {
         let mut host = self.host();
         if let Some(at) = named.filter(|_| self.options.version == NfsVersion::V4)
-            && self.lookup_there(&mut host, at.directory, &at.name.to_owned(), path)? != Some(file)
+            && self.server_lookup(&mut host, at.directory, &at.name.to_owned(), path)? != Some(file)
         {
             return Err(Error::new("open", path, Errno::ESTALE.into()));
         }
-        self.ask(&mut host, file, path)?;
+        self.getattr(&mut host, file, path)?;
         self.opened(&mut host, path, file)
     }
 
     /// Creates and opens a file. A non-exclusive create opens an existing file.
-    pub fn create_file(&self, at: Name<'_>, rights: Rights, is_exclusive: bool) -> Result<OpenFile> {
+    pub fn create_file(
+        &self,
+        at: NameInDir<'_>,
+        rights: FilePermissions,
+        is_exclusive: bool,
+    ) -> Result<OpenFile> {
         let mut host = self.host();
         let is_old = self.options.version == NfsVersion::V3 && is_exclusive;
         let slot = at.slot();
@@ -147,7 +153,7 @@ impl NfsClient {
                 world.add_at(there.clone(), Node::File(FileBytes::default()), rights).map(drop)
             };
             let made = world.change(make);
-            let inode = world.taken(&there)?;
+            let inode = world.inode_at(&there)?;
             match (made, inode) {
                 (Ok(()), Some(inode)) if is_old => {
                     world.verifiers.insert(inode, self.identity);
@@ -169,7 +175,7 @@ impl NfsClient {
         Ok(file)
     }
 
-    pub fn create_directory(&self, at: Name<'_>, rights: Rights) -> Result<()> {
+    pub fn create_directory(&self, at: NameInDir<'_>, rights: FilePermissions) -> Result<()> {
         self.change(&mut self.host(), Operation::CreateDir, &[&at.slot()], at.path, |world| {
             let there = world.slot_in(at.directory, at.name)?;
             world.change(|world| {
@@ -178,31 +184,31 @@ impl NfsClient {
         })
     }
 
-    pub fn link_file(&self, file: u64, to: Name<'_>) -> Result<()> {
+    pub fn link_file(&self, file: u64, to: NameInDir<'_>) -> Result<()> {
         let mut host = self.host();
         // A real reply carries the file's attributes even on failure, so drop the cached ones.
         host.attributes.remove(&file);
         self.change(&mut host, Operation::Link, &[&to.slot()], to.path, |world| {
-            self.attributes_there(world, file)?;
+            self.server_attributes(world, file)?;
             let there = world.slot_in(to.directory, to.name)?;
             world.change(|world| world.link_at(file, there.clone()))
         })
     }
 
-    pub fn rename_name(&self, from: Name<'_>, to: Name<'_>) -> Result<()> {
+    pub fn rename_name(&self, from: NameInDir<'_>, to: NameInDir<'_>) -> Result<()> {
         let mut host = self.host();
         let moved = self.lookup(&mut host, from.directory, &from.name.to_owned(), from.path)?;
         if moved.is_some() {
             // The replaced file must stay readable if this host has it open.
-            self.keep_open(&mut host, to, moved)?;
+            self.silly_rename(&mut host, to, moved)?;
         }
         self.move_name(&mut host, &from.slot(), &to.slot(), from.path)
     }
 
     /// Removes a name, or an empty directory.
-    pub fn remove_name(&self, at: Name<'_>, is_directory: bool) -> Result<()> {
+    pub fn remove_name(&self, at: NameInDir<'_>, is_directory: bool) -> Result<()> {
         let mut host = self.host();
-        if !is_directory && self.keep_open(&mut host, at, None)? {
+        if !is_directory && self.silly_rename(&mut host, at, None)? {
             return Ok(());
         }
         self.remove_slot(&mut host, &at.slot(), is_directory, at.path)
@@ -249,8 +255,8 @@ impl NfsClient {
 
     /// Gives a file that is about to lose its name a `.nfs` name if this host has it open. Returns true if it
     /// did.
-    fn keep_open(&self, host: &mut Host, at: Name<'_>, moved: Option<InodeNumber>) -> Result<bool> {
-        let found = self.lookup_there(host, at.directory, &at.name.to_owned(), at.path)?;
+    fn silly_rename(&self, host: &mut Host, at: NameInDir<'_>, moved: Option<InodeNumber>) -> Result<bool> {
+        let found = self.server_lookup(host, at.directory, &at.name.to_owned(), at.path)?;
         let Some(inode) = found.filter(|inode| Some(*inode) != moved) else { return Ok(false) };
         if !host.opens.contains_key(&inode) || host.silly.contains_key(&inode) {
             return Ok(false);
@@ -262,8 +268,8 @@ impl NfsClient {
     }
 }
 
-impl From<super::Cached> for Attributes {
-    fn from(cached: super::Cached) -> Self {
+impl From<super::CachedAttributes> for Attributes {
+    fn from(cached: super::CachedAttributes) -> Self {
         Self { metadata: cached.told.metadata, rights: cached.told.rights }
     }
 }
@@ -289,7 +295,7 @@ impl OpenFile {
     pub(super) fn host(&self, operation: Operation) -> Result<MutexGuard<'_, Host>> {
         let host = self.client.host();
         if host.boot != self.boot {
-            return Err(Refused::Gone(Gone::Crashed).at(operation, &self.path));
+            return Err(CallFailure::Gone(ProcessGone::Crashed).into_error(operation, &self.path));
         }
         Ok(host)
     }
@@ -339,7 +345,7 @@ impl OpenFile {
         self.client.attributes_of(self.inode, &self.path)
     }
 
-    pub fn change_attributes(&self, change: &Change) -> Result<()> {
+    pub fn change_attributes(&self, change: &SetAttributes) -> Result<()> {
         drop(self.host(Operation::SetModified)?);
         self.client.change_attributes(self.inode, change, &self.path).map(drop)
     }

@@ -24,27 +24,27 @@ pub struct Lock {
 }
 
 impl Lock {
-    fn meets(&self, other: &Self) -> bool {
+    fn overlaps(&self, other: &Self) -> bool {
         self.first <= other.last && other.first <= self.last
     }
 }
 
-struct Held {
+struct GrantedLock {
     file: InodeNumber,
     host: u64,
     lock: Lock,
 }
 
 #[derive(Default)]
-pub(in crate::sim) struct Locks(Vec<Held>);
+pub(in crate::sim) struct Locks(Vec<GrantedLock>);
 
 impl Locks {
-    fn in_the_way(&self, file: InodeNumber, host: u64, wanted: &Lock) -> Option<Lock> {
+    fn conflicting(&self, file: InodeNumber, host: u64, wanted: &Lock) -> Option<Lock> {
         let others = self
             .0
             .iter()
             .filter(|held| held.file == file && (held.host, held.lock.owner) != (host, wanted.owner));
-        let mut others = others.filter(|held| held.lock.meets(wanted));
+        let mut others = others.filter(|held| held.lock.overlaps(wanted));
         others.find(|held| held.lock.is_exclusive || wanted.is_exclusive).map(|held| held.lock)
     }
 
@@ -52,13 +52,13 @@ impl Locks {
     fn clear(&mut self, file: InodeNumber, host: u64, gone: &Lock) {
         let mut rest = Vec::new();
         self.0.retain(|held| {
-            let is_it =
-                (held.file, held.host, held.lock.owner) == (file, host, gone.owner) && held.lock.meets(gone);
+            let is_it = (held.file, held.host, held.lock.owner) == (file, host, gone.owner)
+                && held.lock.overlaps(gone);
             if is_it {
                 let before = gone.first.checked_sub(1).map(|last| Lock { last, ..held.lock });
                 let after = gone.last.checked_add(1).map(|first| Lock { first, ..held.lock });
                 let parts = before.into_iter().chain(after).filter(|part| part.first <= part.last);
-                rest.extend(parts.map(|lock| Held { file, host, lock }));
+                rest.extend(parts.map(|lock| GrantedLock { file, host, lock }));
             }
             !is_it
         });
@@ -72,10 +72,10 @@ impl NfsClient {
         let mut host = self.host();
         self.flush(&mut host, file, path)?;
         let is_free = self.rpc(&mut host, Operation::Lock, path, |world| {
-            let is_free = world.locks.in_the_way(file, self.identity, &lock).is_none();
+            let is_free = world.locks.conflicting(file, self.identity, &lock).is_none();
             if is_free {
                 world.locks.clear(file, self.identity, &lock);
-                world.locks.0.push(Held { file, host: self.identity, lock });
+                world.locks.0.push(GrantedLock { file, host: self.identity, lock });
             }
             Ok(is_free)
         })?;
@@ -83,7 +83,7 @@ impl NfsClient {
             return Err(Error::new("lock", path, Errno::EAGAIN.into()));
         }
         host.pages.remove(&file);
-        self.ask(&mut host, file, path).map(drop)
+        self.getattr(&mut host, file, path).map(drop)
     }
 
     pub fn unlock(&self, file: u64, lock: Lock, path: &Path) -> Result<()> {
@@ -97,14 +97,14 @@ impl NfsClient {
     }
 
     /// Returns a lock that conflicts with `lock`, if there is one.
-    pub fn in_the_way(&self, file: u64, lock: &Lock, path: &Path) -> Result<Option<Lock>> {
+    pub fn conflicting_lock(&self, file: u64, lock: &Lock, path: &Path) -> Result<Option<Lock>> {
         self.rpc(&mut self.host(), Operation::Lock, path, |world| {
-            Ok(world.locks.in_the_way(file, self.identity, lock))
+            Ok(world.locks.conflicting(file, self.identity, lock))
         })
     }
 
     /// Releases all of this host's locks, as the server does when a client reboots.
-    pub(super) fn forget_locks(&self) {
+    pub(super) fn release_locks(&self) {
         self.volume.world().locks.0.retain(|held| held.host != self.identity);
     }
 }
@@ -118,22 +118,22 @@ mod tests {
     }
 
     #[test]
-    fn an_owner_gives_up_a_part_and_keeps_the_rest() {
+    fn unlocking_part_of_a_range_keeps_the_rest() {
         let mut locks = Locks::default();
-        locks.0.push(Held { file: 1, host: 1, lock: lock(7, 0, u64::MAX, true) });
+        locks.0.push(GrantedLock { file: 1, host: 1, lock: lock(7, 0, u64::MAX, true) });
         locks.clear(1, 1, &lock(7, 10, 19, false));
-        assert_eq!(locks.in_the_way(1, 2, &lock(7, 10, 19, true)), None);
-        assert_eq!(locks.in_the_way(1, 2, &lock(7, 9, 9, false)), Some(lock(7, 0, 9, true)));
-        assert_eq!(locks.in_the_way(1, 2, &lock(7, 20, 20, false)), Some(lock(7, 20, u64::MAX, true)));
-        assert_eq!(locks.in_the_way(1, 1, &lock(7, 20, 20, true)), None, "an owner's locks do not conflict");
-        assert_eq!(locks.in_the_way(2, 2, &lock(7, 20, 20, true)), None);
+        assert_eq!(locks.conflicting(1, 2, &lock(7, 10, 19, true)), None);
+        assert_eq!(locks.conflicting(1, 2, &lock(7, 9, 9, false)), Some(lock(7, 0, 9, true)));
+        assert_eq!(locks.conflicting(1, 2, &lock(7, 20, 20, false)), Some(lock(7, 20, u64::MAX, true)));
+        assert_eq!(locks.conflicting(1, 1, &lock(7, 20, 20, true)), None, "an owner's locks do not conflict");
+        assert_eq!(locks.conflicting(2, 2, &lock(7, 20, 20, true)), None);
     }
 
     #[test]
     fn readers_share_and_a_writer_does_not() {
         let mut locks = Locks::default();
-        locks.0.push(Held { file: 1, host: 1, lock: lock(7, 0, 9, false) });
-        assert_eq!(locks.in_the_way(1, 2, &lock(7, 5, 15, false)), None);
-        assert!(locks.in_the_way(1, 2, &lock(7, 5, 15, true)).is_some());
+        locks.0.push(GrantedLock { file: 1, host: 1, lock: lock(7, 0, 9, false) });
+        assert_eq!(locks.conflicting(1, 2, &lock(7, 5, 15, false)), None);
+        assert!(locks.conflicting(1, 2, &lock(7, 5, 15, true)).is_some());
     }
 }

@@ -53,12 +53,16 @@ impl NfsOptions {
     }
 
     /// Parses options in `mount` syntax, such as `vers=3,actimeo=5,lookupcache=none`.
-    pub fn of(words: &str) -> Result<Self, String> {
+    pub fn parse(words: &str) -> Result<Self, String> {
         let mut options = Self::default_of(NfsVersion::V4);
         for word in words.split(',').filter(|word| !word.is_empty()) {
             let (name, value) = word.split_once('=').unwrap_or((word, ""));
-            let seconds =
-                || value.parse().map(Duration::from_secs).map_err(|_| format!("{word}: expected a number of seconds"));
+            let seconds = || {
+                value
+                    .parse()
+                    .map(Duration::from_secs)
+                    .map_err(|_| format!("{word}: expected a number of seconds"))
+            };
             match (name, value) {
                 ("vers" | "nfsvers", "3") => options.version = NfsVersion::V3,
                 ("vers" | "nfsvers", "4" | "4.0" | "4.1" | "4.2") => options.version = NfsVersion::V4,
@@ -94,13 +98,13 @@ mod tests {
 
     #[test]
     fn options_are_read_as_mount_reads_them() {
-        let options = NfsOptions::of("vers=3,acregmax=9,lookupcache=pos,sync").unwrap();
+        let options = NfsOptions::parse("vers=3,acregmax=9,lookupcache=pos,sync").unwrap();
         assert_eq!((options.version, options.lookup_cache), (NfsVersion::V3, LookupCache::Positive));
         assert_eq!(options.files, (Duration::from_secs(3), Duration::from_secs(9)));
         assert!(options.is_sync);
-        let options = NfsOptions::of("noac").unwrap();
+        let options = NfsOptions::parse("noac").unwrap();
         assert!(options.is_sync && options.directories == (Duration::ZERO, Duration::ZERO));
-        assert!(NfsOptions::of("nocto").unwrap_err().contains("nocto"));
-        assert!(NfsOptions::of("acregmax=1").unwrap_err().contains("longer"));
+        assert!(NfsOptions::parse("nocto").unwrap_err().contains("nocto"));
+        assert!(NfsOptions::parse("acregmax=1").unwrap_err().contains("longer"));
     }
 }

@@ -54,7 +54,7 @@ pub(super) async fn list(context: &Context) -> Result<Exit, Failure> {
             home.unwrap_or_default(),
         ]);
     }
-    context.say(table(["USER", "ACCOUNT", "USED", "HOME"], &rows), json!(values)).await
+    context.respond(table(["USER", "ACCOUNT", "USED", "HOME"], &rows), json!(values)).await
 }
 
 pub(super) async fn delete(context: &Context, args: &DeleteArgs) -> Result<Exit, Failure> {
@@ -75,7 +75,7 @@ pub(super) async fn delete(context: &Context, args: &DeleteArgs) -> Result<Exit,
         text.push_str(&format!("{user}: site {site} deletes it as soon as it can ({why})\n"));
     }
     let pending: Vec<_> = unconfirmed.iter().map(|(site, _)| site).collect();
-    context.say(text, json!({ "user": user, "deleted": true, "pending_sites": pending })).await
+    context.respond(text, json!({ "user": user, "deleted": true, "pending_sites": pending })).await
 }
 
 pub(super) async fn rename(context: &Context, args: &RenameArgs) -> Result<Exit, Failure> {
@@ -87,7 +87,7 @@ pub(super) async fn rename(context: &Context, args: &RenameArgs) -> Result<Exit,
     let successor = UserName::parse(&format!("{}~{}{domain}", user.local(), time::unix_us()), None);
     let successor = successor.map_err(|error| Failure::usage(error.to_string()))?;
     // Repeating a finished rename must not give the new user the old name's empty account.
-    let renamed = auth::passdb::Storage::renamed(&*running.services.directory, &user).is_some();
+    let renamed = auth::passdb::AccountStorage::renamed(&*running.services.directory, &user).is_some();
     if renamed && old.account.local().contains('~') && !is_used(context, &old).await? {
         return Err(Failure::new(Exit::NoUser, format!("{user} was renamed, and has had no account since")));
     }
@@ -108,7 +108,7 @@ pub(super) async fn rename(context: &Context, args: &RenameArgs) -> Result<Exit,
     }
     let text =
         format!("the account of {user} now belongs to {to}; make sure that the user database has {to}\n");
-    context.say(text, json!({ "user": user.as_str(), "new_name": to.as_str() })).await
+    context.respond(text, json!({ "user": user.as_str(), "new_name": to.as_str() })).await
 }
 
 /// Looks up the user whose account is to be changed. Refuses an alias, and a name that has neither a user nor

@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use locking::{Change, ChangeError, Locking, NodeStatus, Role};
+use locking::{ChangeError, Locking, MemberChange, NodeStatus, Role};
 use serde_json::{Value, json};
 
 use super::{AddArgs, DrainArgs, RemoveArgs};
@@ -13,12 +13,12 @@ use crate::cli::output::Context;
 use crate::time;
 
 /// Interval between progress checks.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How long `declare-dead` waits for the node to respond. A live node answers in this time, and a dead one is
 /// still replaced within a second.
 const ALIVE_WAIT: Duration = Duration::from_millis(500);
 /// The command reports an error if a draining node hands over no bucket for this long.
-const STUCK: Duration = Duration::from_secs(60);
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl From<ChangeError> for Failure {
     fn from(error: ChangeError) -> Self {
@@ -62,13 +62,13 @@ pub(super) async fn add(context: &Context, args: &AddArgs) -> Result<Exit, Failu
         ))
     })?;
     let started = time::now();
-    let change = locking.change(Change::Add { node, address: address.clone() });
+    let change = locking.change(MemberChange::Add { node, address: address.clone() });
     with_progress(context, node, change).await?;
     if find(locking, node).is_some_and(|known| known.draining) {
-        locking.change(Change::Undrain { node }).await?;
+        locking.change(MemberChange::Undrain { node }).await?;
     }
     // The leader has committed the change, but this node may not have applied it yet.
-    locking.voter().confirm().await.map_err(|error| Failure::try_again(error.to_string()))?;
+    locking.voter().read_barrier().await.map_err(|error| Failure::try_again(error.to_string()))?;
     let voters = locking.status().group.voters.len();
     let mut text = format!("node {node} at {address} is a voter of this site now; there are {voters}\n");
     if voters.is_multiple_of(2) {
@@ -78,7 +78,7 @@ pub(super) async fn add(context: &Context, args: &AddArgs) -> Result<Exit, Failu
         ));
     }
     let ms = started.elapsed().as_millis() as u64;
-    context.say(text, json!({ "node": node, "address": address, "voters": voters, "ms": ms })).await
+    context.respond(text, json!({ "node": node, "address": address, "voters": voters, "ms": ms })).await
 }
 
 /// Waits for `change` while reporting how far the new node has caught up.
@@ -91,9 +91,9 @@ async fn with_progress(
     loop {
         tokio::select! {
             changed = &mut change => return Ok(changed?),
-            () = tokio::time::sleep(LOOK_EVERY) => {}
+            () = tokio::time::sleep(POLL_INTERVAL) => {}
         }
-        if let Some((done, total)) = caught_up(context, node).await {
+        if let Some((done, total)) = log_progress(context, node).await {
             context
                 .out
                 .progress(done.min(total), total, "log entries", &format!("node {node} catching up"))
@@ -103,14 +103,14 @@ async fn with_progress(
 }
 
 /// Returns the node's matched log index and the leader's last index. Only the leader knows them.
-async fn caught_up(context: &Context, node: u8) -> Option<(u64, u64)> {
+async fn log_progress(context: &Context, node: u8) -> Option<(u64, u64)> {
     let status = context.running.locking.status();
     let leader = u8::try_from(status.group.leader?).ok()?;
     if leader == status.node_id {
         let follower = status.group.followers.iter().find(|follower| follower.node == node)?;
         return Some((follower.matched.unwrap_or(0), status.group.last_log?));
     }
-    let said = elsewhere::part(context, leader, &["cluster", "status", "--json"]).await.ok()?;
+    let said = elsewhere::query_node(context, leader, &["cluster", "status", "--json"]).await.ok()?;
     let followers = said["followers"].as_array()?;
     let follower = followers.iter().find(|follower| follower["id"] == node)?;
     Some((follower["matched"].as_u64().unwrap_or(0), said["last_log"].as_u64()?))
@@ -127,36 +127,39 @@ pub(super) async fn remove(context: &Context, args: &RemoveArgs) -> Result<Exit,
     }
     let drained = before.session.is_some() && !args.force;
     if drained {
-        may_be_drained(locking, node)?;
-        locking.change(Change::Drain { node }).await?;
+        check_drainable(locking, node)?;
+        locking.change(MemberChange::Drain { node }).await?;
         wait_until_empty(context, node).await?;
     }
     let left = find(locking, node).map_or(0, |known| known.buckets);
-    locking.change(Change::Remove { node }).await?;
+    locking.change(MemberChange::Remove { node }).await?;
     let mut text = format!("node {node} is no member of this site any more; stop it\n");
     if left > 0 {
         text.push_str(&format!("it owned {left} buckets: they pause until its lease is over\n"));
     }
-    context.say(text, json!({ "node": node, "drained": drained, "left": left })).await
+    context.respond(text, json!({ "node": node, "drained": drained, "left": left })).await
 }
 
 /// Checks that another live node can take over this node's buckets.
-fn may_be_drained(locking: &Locking, node: u8) -> Result<(), Failure> {
+fn check_drainable(locking: &Locking, node: u8) -> Result<(), Failure> {
     let takes = |other: &NodeStatus| other.id.0 != node && other.session.is_some() && !other.draining;
     if locking.nodes().iter().any(takes) {
         return Ok(());
     }
-    Err(Failure::new(Exit::Data, format!("no other node is up that could take over the buckets of node {node}")))
+    Err(Failure::new(
+        Exit::Data,
+        format!("no other node is up that could take over the buckets of node {node}"),
+    ))
 }
 
 pub(super) async fn drain(context: &Context, args: &DrainArgs) -> Result<Exit, Failure> {
     let (node, locking) = (args.of.node, &context.running.locking);
     let owned = known(locking, node)?.buckets;
-    may_be_drained(locking, node)?;
-    locking.change(Change::Drain { node }).await?;
+    check_drainable(locking, node)?;
+    locking.change(MemberChange::Drain { node }).await?;
     if args.no_wait {
         let text = format!("node {node} is being emptied of {owned} buckets\n");
-        return context.say(text, json!({ "node": node, "draining": true, "buckets": owned })).await;
+        return context.respond(text, json!({ "node": node, "draining": true, "buckets": owned })).await;
     }
     let started = time::now();
     wait_until_empty(context, node).await?;
@@ -164,7 +167,9 @@ pub(super) async fn drain(context: &Context, args: &DrainArgs) -> Result<Exit, F
     let text = format!(
         "node {node} owns nothing any more and can be stopped; {owned} buckets went to others in {ms} ms\n"
     );
-    context.say(text, json!({ "node": node, "draining": true, "buckets": 0, "moved": owned, "ms": ms })).await
+    context
+        .respond(text, json!({ "node": node, "draining": true, "buckets": 0, "moved": owned, "ms": ms }))
+        .await
 }
 
 /// Waits until the node owns no buckets, and reports progress.
@@ -184,17 +189,17 @@ async fn wait_until_empty(context: &Context, node: u8) -> Result<(), Failure> {
         }
         total = total.max(left);
         context.out.progress(total - left, total, "buckets", &format!("draining node {node}")).await?;
-        if since.elapsed() > STUCK {
+        if since.elapsed() > STALL_TIMEOUT {
             return Err(Failure::try_again(format!(
                 "node {node} still owns {left} buckets and has handed over none for {} s. \
                  Draining continues: check the logs of node {node} and of the leader, or cancel \
                  with `roost cluster undrain {node}`",
-                STUCK.as_secs()
+                STALL_TIMEOUT.as_secs()
             )));
         }
         tokio::select! {
             // The loop rereads the state after either a change or a timeout.
-            _ = tokio::time::timeout(LOOK_EVERY, map.changed()) => {}
+            _ = tokio::time::timeout(POLL_INTERVAL, map.changed()) => {}
             () = context.out.hung_up() => return Err(rpc::admin::HungUp.into()),
         }
     }
@@ -202,9 +207,9 @@ async fn wait_until_empty(context: &Context, node: u8) -> Result<(), Failure> {
 
 pub(super) async fn undrain(context: &Context, node: u8) -> Result<Exit, Failure> {
     known(&context.running.locking, node)?;
-    context.running.locking.change(Change::Undrain { node }).await?;
+    context.running.locking.change(MemberChange::Undrain { node }).await?;
     context
-        .say(format!("node {node} may own accounts again\n"), json!({ "node": node, "draining": false }))
+        .respond(format!("node {node} may own accounts again\n"), json!({ "node": node, "draining": false }))
         .await
 }
 
@@ -217,9 +222,9 @@ pub(super) async fn transfer_leader(context: &Context, node: u8) -> Result<Exit,
         }
     }
     let started = time::now();
-    locking.change(Change::TransferLeader { node }).await?;
+    locking.change(MemberChange::TransferLeader { node }).await?;
     let ms = started.elapsed().as_millis() as u64;
-    context.say(format!("node {node} leads\n"), json!({ "leader": node, "ms": ms })).await
+    context.respond(format!("node {node} leads\n"), json!({ "leader": node, "ms": ms })).await
 }
 
 pub(super) async fn declare_dead(context: &Context, node: u8) -> Result<Exit, Failure> {
@@ -229,15 +234,15 @@ pub(super) async fn declare_dead(context: &Context, node: u8) -> Result<Exit, Fa
     if node == running.config.node.id {
         return alive("it is the one that you are talking to");
     }
-    let asked = elsewhere::part(context, node, &["cluster", "status", "--json"]);
+    let asked = elsewhere::query_node(context, node, &["cluster", "status", "--json"]);
     match tokio::time::timeout(ALIVE_WAIT, asked).await {
         Ok(Ok(Value::Object(said))) if said.get("session_live") == Some(&Value::Bool(true)) => {
             return alive("it answers. Nothing was done");
         }
         Ok(Ok(_) | Err(_)) | Err(_) => {}
     }
-    running.locking.change(Change::Dead { node }).await?;
+    running.locking.change(MemberChange::Dead { node }).await?;
     let text =
         format!("node {node} counts as dead; what it owned, {} buckets, is taken over now\n", before.buckets);
-    context.say(text, json!({ "node": node, "buckets": before.buckets })).await
+    context.respond(text, json!({ "node": node, "buckets": before.buckets })).await
 }

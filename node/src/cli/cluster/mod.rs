@@ -71,7 +71,7 @@ impl NodeArgs {
         let (running, name) = (&context.running, self.name.as_str());
         let mut id = name.parse().ok().or((name == running.name).then_some(running.config.node.id));
         if id.is_none() {
-            let parts = super::elsewhere::parts(context, &["cluster", "status", "--json"]).await;
+            let parts = super::elsewhere::query_other_nodes(context, &["cluster", "status", "--json"]).await;
             let named = parts.iter().find(|part| part.said.as_ref().is_ok_and(|said| said["node"] == name));
             // A node that is down cannot report its name, so try the default form: site name plus ID.
             let default = || name.strip_prefix(&running.config.cluster.site)?.parse().ok();

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use locking::command::Refusal;
-use locking::{Bucket, GrantError, Locking, NodeId, Placed};
+use locking::{Bucket, BucketPlacement, GrantError, Locking, NodeId};
 use serde_json::json;
 
 use super::MoveArgs;
@@ -18,11 +18,11 @@ const MOVE_MAX: Duration = Duration::from_secs(5);
 
 pub(super) async fn run(context: &Context, args: &MoveArgs) -> Result<Exit, Failure> {
     let (locking, to) = (&context.running.locking, NodeId(args.of.node));
-    let record = choose::find(context, &args.user).await?;
+    let record = choose::find_user(context, &args.user).await?;
     let bucket = account_id(&record.account).bucket();
-    takes(locking, to)?;
+    check_destination(locking, to)?;
     let started = time::now();
-    let from = owner(locking.placed(bucket));
+    let from = owner(locking.placement(bucket));
     if from != Some(to) {
         hand_over(locking, bucket, to, started + MOVE_MAX).await?;
     }
@@ -36,11 +36,11 @@ pub(super) async fn run(context: &Context, args: &MoveArgs) -> Result<Exit, Fail
         }
     };
     let from = from.map(|from| from.0);
-    context.say(text, json!({ "user": user, "bucket": bucket, "from": from, "to": to.0, "ms": ms })).await
+    context.respond(text, json!({ "user": user, "bucket": bucket, "from": from, "to": to.0, "ms": ms })).await
 }
 
 /// Checks that the node exists, is up and is not draining.
-fn takes(locking: &Locking, to: NodeId) -> Result<(), Failure> {
+fn check_destination(locking: &Locking, to: NodeId) -> Result<(), Failure> {
     let found = locking.nodes().into_iter().find(|node| node.id == to);
     let node =
         found.ok_or_else(|| Failure::new(Exit::NotFound, format!("there is no node {to} in this site")))?;
@@ -54,10 +54,10 @@ fn takes(locking: &Locking, to: NodeId) -> Result<(), Failure> {
     Ok(())
 }
 
-fn owner(placed: Placed) -> Option<NodeId> {
+fn owner(placed: BucketPlacement) -> Option<NodeId> {
     match placed {
-        Placed::Free => None,
-        Placed::Owned(node) | Placed::Draining { from: node, .. } => Some(node),
+        BucketPlacement::Free => None,
+        BucketPlacement::Owned(node) | BucketPlacement::Draining { from: node, .. } => Some(node),
     }
 }
 
@@ -68,32 +68,34 @@ async fn hand_over(locking: &Locking, bucket: Bucket, to: NodeId, until: Instant
     let (mut asked, mut seen) = (false, false);
     loop {
         map.borrow_and_update();
-        match locking.placed(bucket) {
-            Placed::Owned(node) if node == to => return Ok(()),
+        match locking.placement(bucket) {
+            BucketPlacement::Owned(node) if node == to => return Ok(()),
             // The bucket's owner died, or it never had one.
-            Placed::Free => drop(locking.assign(vec![bucket], to).await.map_err(refused)?),
-            Placed::Draining { to: node, .. } if node == to => seen = true,
-            Placed::Owned(node) | Placed::Draining { from: node, .. } if seen => {
+            BucketPlacement::Free => drop(locking.assign(vec![bucket], to).await.map_err(refused)?),
+            BucketPlacement::Draining { to: node, .. } if node == to => seen = true,
+            BucketPlacement::Owned(node) | BucketPlacement::Draining { from: node, .. } if seen => {
                 return Err(Failure::try_again(format!(
                     "node {node} keeps bucket {bucket}: the handover was cancelled because work \
                      in progress did not finish in time. Check that node's log and try again"
                 )));
             }
-            Placed::Owned(_) | Placed::Draining { .. } if asked => {}
-            Placed::Owned(_) | Placed::Draining { .. } => match locking.drain(bucket, Some(to)).await {
-                Ok(()) => asked = true,
-                Err(GrantError::Refused(Refusal::StaleEpoch)) => {}
-                Err(error) => return Err(refused(error)),
-            },
+            BucketPlacement::Owned(_) | BucketPlacement::Draining { .. } if asked => {}
+            BucketPlacement::Owned(_) | BucketPlacement::Draining { .. } => {
+                match locking.drain(bucket, Some(to)).await {
+                    Ok(()) => asked = true,
+                    Err(GrantError::Refused(Refusal::StaleEpoch)) => {}
+                    Err(error) => return Err(refused(error)),
+                }
+            }
         }
         if tokio::time::timeout_at(until.into(), map.changed()).await.is_err() {
-            return Err(take_back(locking, bucket, to).await);
+            return Err(cancel_handover(locking, bucket, to).await);
         }
     }
 }
 
 /// Cancels a handover that timed out, so that no requests keep waiting for it.
-async fn take_back(locking: &Locking, bucket: Bucket, to: NodeId) -> Failure {
+async fn cancel_handover(locking: &Locking, bucket: Bucket, to: NodeId) -> Failure {
     let late = format!("bucket {bucket} was not handed over to node {to} within {} s", MOVE_MAX.as_secs());
     match locking.drain(bucket, None).await {
         Ok(()) => Failure::try_again(format!("{late}: its owner keeps it")),

@@ -3,21 +3,21 @@
 use locking::{NodeStatus, Role};
 use serde_json::{Value, json};
 
-use crate::cli::elsewhere::{self, Part};
+use crate::cli::elsewhere::{self, NodeReply};
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::Context;
 use crate::cli::table::table;
-use crate::serve::Running;
+use crate::serve::NodeContext;
 
 pub(super) async fn run(context: &Context) -> Result<Exit, Failure> {
-    let own = part(&context.running);
+    let own = local_status(&context.running);
     if context.carried.is_some() {
-        return context.say("", own).await;
+        return context.respond("", own).await;
     }
-    let parts = elsewhere::parts(context, &["cluster", "status", "--json"]).await;
-    let value = whole(&context.running, own, &parts);
+    let parts = elsewhere::query_other_nodes(context, &["cluster", "status", "--json"]).await;
+    let value = site_status(&context.running, own, &parts);
     let led = !value["leader"].is_null();
-    context.say(text(&value), value).await?;
+    context.respond(text(&value), value).await?;
     if led {
         return Ok(Exit::Ok);
     }
@@ -26,7 +26,7 @@ pub(super) async fn run(context: &Context) -> Result<Exit, Failure> {
 }
 
 /// This node's own status.
-fn part(running: &Running) -> Value {
+fn local_status(running: &NodeContext) -> Value {
     let status = running.locking.status();
     let ready = running.ready();
     let group = &status.group;
@@ -38,7 +38,7 @@ fn part(running: &Running) -> Value {
     };
     json!({
         "site": running.config.cluster.site, "node": running.name, "id": status.node_id,
-        "version": env!("CARGO_PKG_VERSION"), "wire": wire(),
+        "version": env!("CARGO_PKG_VERSION"), "wire": wire_versions(),
         "ready": ready.is_ok(), "why": ready.err(),
         "leader": leader, "groups": status.shards.iter().map(|group| group.leader).collect::<Vec<_>>(),
         "term": group.term, "last_log": group.last_log, "applied": group.last_applied,
@@ -52,7 +52,7 @@ fn part(running: &Running) -> Value {
 }
 
 /// Versions of the protocols between nodes.
-fn wire() -> Value {
+fn wire_versions() -> Value {
     json!({
         "peer": String::from_utf8_lossy(rpc::tls::ALPN), "coordination": rpc::coordination::VERSION,
         "relay": rpc::relay::VERSION, "admin": rpc::admin::VERSION,
@@ -60,7 +60,7 @@ fn wire() -> Value {
 }
 
 /// Extends this node's status with a row for each node of the site.
-fn whole(running: &Running, own: Value, parts: &[Part]) -> Value {
+fn site_status(running: &NodeContext, own: Value, parts: &[NodeReply]) -> Value {
     let me = running.config.node.id;
     let nodes: Vec<Value> = running
         .locking

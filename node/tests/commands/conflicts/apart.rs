@@ -5,28 +5,28 @@ use std::collections::BTreeSet;
 use std::os::unix::fs::{MetadataExt, chown};
 use std::path::Path;
 
-use super::client::{Account, Client, Sightings};
+use super::client::{Account, Client, ObservedUids};
 use crate::node::{ADA, GRACE, Node, eventually};
-use crate::old_server::{Place, Session, number_after};
-use crate::pair::{Pair, pair, three};
+use crate::old_server::{ImapAddr, Session, number_after};
+use crate::pair::{Pair, pair, three_sites};
 use crate::put_back::inbox;
 
 const DATE: &str = "17-Jul-2019 02:44:25 -0700";
 
-fn imap(site: &Node) -> Place {
-    Place::Unix(site.path("run/imap"))
+fn imap(site: &Node) -> ImapAddr {
+    ImapAddr::Unix(site.path("run/imap"))
 }
 
 fn session(site: &Node) -> Session {
-    Session::begin_as(&imap(site), ADA)
+    Session::login_as(&imap(site), ADA)
 }
 
 /// Waits until fresh clients see the same account at all sites and it satisfies `wanted`.
-fn agree(sites: &[&Node], sightings: &mut Sightings, wanted: impl Fn(&Account) -> bool) -> Account {
+fn converge(sites: &[&Node], sightings: &mut ObservedUids, wanted: impl Fn(&Account) -> bool) -> Account {
     eventually("all sites show the same", || {
         let looked = sites.iter().map(|site| {
             let mut client = Client::new(false);
-            client.look(&imap(site), ADA, sightings).map(|()| client.knows)
+            client.resync(&imap(site), ADA, sightings).map(|()| client.knows)
         });
         let shown: Vec<_> = looked.collect::<Result<_, _>>().ok()?;
         let is_one = shown.iter().all(|one| *one == shown[0]);
@@ -35,17 +35,17 @@ fn agree(sites: &[&Node], sightings: &mut Sightings, wanted: impl Fn(&Account) -
 }
 
 /// Checks that clients with caches resynchronize to `shown` at every site.
-fn catch_up(clients: &mut [Client], sites: &[&Node], shown: &Account, sightings: &mut Sightings) {
+fn catch_up(clients: &mut [Client], sites: &[&Node], shown: &Account, sightings: &mut ObservedUids) {
     for client in clients {
         for site in sites {
-            client.look(&imap(site), ADA, sightings).unwrap();
+            client.resync(&imap(site), ADA, sightings).unwrap();
             assert_eq!(client.knows, *shown);
         }
     }
 }
 
 /// Writes a Maildir for Ada as a previous server would have left it.
-fn leave_maildir(site: &Node, uid_validity: u32, subjects: &[&str]) {
+fn write_legacy_maildir(site: &Node, uid_validity: u32, subjects: &[&str]) {
     let mail = site.path("mail");
     let maildir = mail.join("example.org/ada/Maildir");
     ["cur", "new", "tmp"].iter().for_each(|name| std::fs::create_dir_all(maildir.join(name)).unwrap());
@@ -58,33 +58,33 @@ fn leave_maildir(site: &Node, uid_validity: u32, subjects: &[&str]) {
     }
     std::fs::write(maildir.join("dovecot-uidlist"), list).unwrap();
     let owner = std::fs::metadata(&mail).unwrap();
-    give(&mail.join("example.org"), owner.uid(), owner.gid());
+    chown_tree(&mail.join("example.org"), owner.uid(), owner.gid());
 }
 
-fn give(path: &Path, uid: u32, gid: u32) {
+fn chown_tree(path: &Path, uid: u32, gid: u32) {
     chown(path, Some(uid), Some(gid)).unwrap();
     if path.is_dir() {
-        std::fs::read_dir(path).unwrap().for_each(|entry| give(&entry.unwrap().path(), uid, gid));
+        std::fs::read_dir(path).unwrap().for_each(|entry| chown_tree(&entry.unwrap().path(), uid, gid));
     }
 }
 
 #[test]
-fn row_32_a_mailbox_that_both_sites_had_before_keeps_the_numbers_of_the_greater_uidvalidity() {
+fn row_32_a_mailbox_adopted_at_both_sites_keeps_the_uids_of_the_greater_uidvalidity() {
     let Pair { a, b, _pki } = pair([("", ""), ("", "")]);
     b.roost(&["replication", "pause", "a"]).ok();
-    a.wait_for_other(false);
-    leave_maildir(&a, 1_500_000_000, &["old-a1", "old-a2"]);
-    leave_maildir(&b, 1_600_000_000, &["old-b1", "old-b2", "old-b3"]);
-    let mut sightings = Sightings::default();
+    a.wait_for_peers(false);
+    write_legacy_maildir(&a, 1_500_000_000, &["old-a1", "old-a2"]);
+    write_legacy_maildir(&b, 1_600_000_000, &["old-b1", "old-b2", "old-b3"]);
+    let mut sightings = ObservedUids::default();
     let mut clients = [Client::new(true), Client::new(false)];
     for (client, site) in clients.iter_mut().zip([&a, &b]) {
-        client.look(&imap(site), ADA, &mut sightings).unwrap();
+        client.resync(&imap(site), ADA, &mut sightings).unwrap();
     }
     let of_b = clients[1].knows.clone();
     assert_eq!([&clients[0].knows, &of_b].map(|known| known.uids("INBOX")), [vec![1, 2], vec![1, 2, 3]]);
     b.roost(&["replication", "resume", "a"]).ok();
-    let shown = agree(&[&a, &b], &mut sightings, |shown| shown.count("INBOX") == Some(5));
-    assert_eq!(of_b.beyond(&shown), Vec::<String>::new(), "site b's clients read nothing again");
+    let shown = converge(&[&a, &b], &mut sightings, |shown| shown.count("INBOX") == Some(5));
+    assert_eq!(of_b.difference(&shown), Vec::<String>::new(), "site b's clients read nothing again");
     catch_up(&mut clients, &[&a, &b], &shown, &mut sightings);
 }
 
@@ -95,9 +95,9 @@ fn row_32_one_different_message_at_the_same_uid_with_equal_counts_is_found_and_n
     const UID_VALIDITY: u32 = 1_500_000_000;
     let Pair { a, b, _pki } = pair([("", ""), ("", "")]);
     b.roost(&["replication", "pause", "a"]).ok();
-    a.wait_for_other(false);
+    a.wait_for_peers(false);
     for (site, own) in [(&a, "only-a"), (&b, "only-b")] {
-        leave_maildir(site, UID_VALIDITY, &["same", own]);
+        write_legacy_maildir(site, UID_VALIDITY, &["same", own]);
         assert_eq!(inbox(site), [(1, "same".to_owned()), (2, own.to_owned())]);
     }
     b.roost(&["replication", "resume", "a"]).ok();
@@ -110,64 +110,64 @@ fn row_32_one_different_message_at_the_same_uid_with_equal_counts_is_found_and_n
     let subjects: BTreeSet<&str> = shown.iter().map(|(_, subject)| subject.as_str()).collect();
     assert_eq!(subjects, BTreeSet::from(["same", "only-a", "only-b"]));
     for site in [&a, &b] {
-        let told = session(site).ask("STATUS INBOX (UIDVALIDITY)");
+        let told = session(site).request("STATUS INBOX (UIDVALIDITY)");
         assert_eq!(number_after(&told, "UIDVALIDITY "), UID_VALIDITY);
     }
 }
 
 #[test]
-fn row_35_what_both_sites_took_stays_though_it_is_more_than_the_quota_together() {
+fn row_35_mail_accepted_at_both_sites_is_kept_even_if_the_total_exceeds_the_quota() {
     let quota = "[quota]\nstorage = \"1M\"\n";
     let Pair { a, b, _pki } = pair([(quota, ""), (quota, "")]);
-    a.wait_for_other(true);
+    a.wait_for_peers(true);
     b.roost(&["replication", "pause", "a"]).ok();
-    a.wait_for_other(false);
+    a.wait_for_peers(false);
     let large = |subject: &str| format!("Subject: {subject}\r\n\r\n{}", "0123456789abcd\r\n".repeat(40_000));
-    let mut sightings = Sightings::default();
+    let mut sightings = ObservedUids::default();
     let mut clients = [Client::new(true), Client::new(false)];
     for (site, subject) in [(&a, "from-a"), (&b, "from-b")] {
         session(site).append("INBOX", "", DATE, &large(subject));
-        agree(&[site], &mut sightings, |shown| shown.count("INBOX") == Some(1));
+        converge(&[site], &mut sightings, |shown| shown.count("INBOX") == Some(1));
     }
     // Each client visits both sites, and so sees both messages.
     for (client, sites) in clients.iter_mut().zip([[&a, &b], [&b, &a]]) {
-        sites.iter().for_each(|site| client.look(&imap(site), ADA, &mut sightings).unwrap());
+        sites.iter().for_each(|site| client.resync(&imap(site), ADA, &mut sightings).unwrap());
     }
     b.roost(&["replication", "resume", "a"]).ok();
-    let shown = agree(&[&a, &b], &mut sightings, |shown| shown.count("INBOX") == Some(2));
+    let shown = converge(&[&a, &b], &mut sightings, |shown| shown.count("INBOX") == Some(2));
     catch_up(&mut clients, &[&a, &b], &shown, &mut sightings);
     for site in [&a, &b] {
         // The only effect that clients see is that the account is over quota.
-        let told = session(site).ask("GETQUOTAROOT INBOX");
+        let told = session(site).request("GETQUOTAROOT INBOX");
         assert!(number_after(&told, "(STORAGE ") > 1024, "{told}");
-        let refused = session(site).try_ask("APPEND INBOX {16+}\r\nSubject: more\r\n\r\n").unwrap_err();
+        let refused = session(site).try_request("APPEND INBOX {16+}\r\nSubject: more\r\n\r\n").unwrap_err();
         assert!(refused.contains("[OVERQUOTA]"), "{refused}");
         let mut session = session(site);
-        session.ask("SELECT INBOX");
-        session.ask("STORE 1 +FLAGS (\\Flagged)");
+        session.request("SELECT INBOX");
+        session.request("STORE 1 +FLAGS (\\Flagged)");
     }
 }
 
 #[test]
-fn row_39_a_home_that_both_sites_move_at_once_is_one_home_afterwards() {
+fn row_39_concurrent_moves_of_the_uid_home_converge_on_one_site() {
     let Pair { a, b, _pki } = pair([("", ""), ("", "")]);
-    a.wait_for_other(true);
+    a.wait_for_peers(true);
     assert!(a.deliver_to(ADA, "before").starts_with("250 "));
-    let mut sightings = Sightings::default();
-    agree(&[&a, &b], &mut sightings, |shown| shown.count("INBOX") == Some(1));
+    let mut sightings = ObservedUids::default();
+    converge(&[&a, &b], &mut sightings, |shown| shown.count("INBOX") == Some(1));
     b.roost(&["replication", "pause", "a"]).ok();
-    a.wait_for_other(false);
+    a.wait_for_peers(false);
     let mut clients = [Client::new(true), Client::new(false)];
     for (site, to) in [(&a, "b"), (&b, "a")] {
         site.roost(&["replication", "home", ADA, to]).ok();
         assert!(site.deliver_to(ADA, &format!("before {to} was home")).starts_with("250 "));
         for client in &mut clients {
-            client.look(&imap(site), ADA, &mut sightings).unwrap();
+            client.resync(&imap(site), ADA, &mut sightings).unwrap();
         }
     }
     b.roost(&["replication", "resume", "a"]).ok();
-    agree(&[&a, &b], &mut sightings, |shown| shown.count("INBOX") == Some(3));
-    let next = |site: &Node| number_after(&session(site).ask("STATUS INBOX (UIDNEXT)"), "UIDNEXT ");
+    converge(&[&a, &b], &mut sightings, |shown| shown.count("INBOX") == Some(3));
+    let next = |site: &Node| number_after(&session(site).request("STATUS INBOX (UIDNEXT)"), "UIDNEXT ");
     for site in [&a, &b] {
         eventually("one site counts for both", || (next(&a) == next(&b)).then_some(()));
         let number = next(site);
@@ -176,14 +176,14 @@ fn row_39_a_home_that_both_sites_move_at_once_is_one_home_afterwards() {
             (next(&a) == number + 1 && next(&b) == number + 1).then_some(())
         });
     }
-    let shown = agree(&[&a, &b], &mut sightings, |shown| shown.count("INBOX") == Some(5));
+    let shown = converge(&[&a, &b], &mut sightings, |shown| shown.count("INBOX") == Some(5));
     catch_up(&mut clients, &[&a, &b], &shown, &mut sightings);
 }
 
 #[test]
-fn row_40_mail_for_a_user_that_the_other_site_has_no_more_is_taken_and_told_of_until_both_agree() {
+fn row_40_mail_for_a_user_missing_at_the_peer_is_accepted_and_reported_until_both_agree() {
     let Pair { a, b, _pki } = pair([("", ""), ("", "")]);
-    a.wait_for_other(true);
+    a.wait_for_peers(true);
     let users = std::fs::read_to_string(a.path("users")).unwrap();
     let others = users.lines().filter(|line| !line.starts_with(ADA));
     let others: String = others.map(|line| format!("{line}\n")).collect();
@@ -221,25 +221,25 @@ fn row_40_mail_for_a_user_that_the_other_site_has_no_more_is_taken_and_told_of_u
 }
 
 #[test]
-fn row_42_three_sites_that_were_all_apart_show_the_same_to_clients_that_went_from_one_to_the_next() {
-    let (sites, _pki) = three();
+fn row_42_three_partitioned_sites_converge_for_clients_that_visited_each() {
+    let (sites, _pki) = three_sites();
     let [a, b, c] = sites.each_ref();
     let all = [a, b, c];
-    all.iter().for_each(|site| site.wait_for_other(true));
-    let mut sightings = Sightings::default();
+    all.iter().for_each(|site| site.wait_for_peers(true));
+    let mut sightings = ObservedUids::default();
     for subject in ["one", "two", "three", "four"] {
         assert!(a.deliver_to(ADA, subject).starts_with("250 "));
     }
-    session(a).ask("CREATE Work");
-    session(a).ask("CREATE Play");
-    let before = agree(&all, &mut sightings, |shown| {
+    session(a).request("CREATE Work");
+    session(a).request("CREATE Play");
+    let before = converge(&all, &mut sightings, |shown| {
         shown.count("INBOX") == Some(4) && shown.count("Play") == Some(0)
     });
     let mut clients = [Client::new(true), Client::new(false)];
     catch_up(&mut clients, &all, &before, &mut sightings);
     let pauses = [(c, "a"), (c, "b"), (b, "a")];
     pauses.iter().for_each(|(site, from)| drop(site.roost(&["replication", "pause", from]).ok()));
-    a.wait_for_other(false);
+    a.wait_for_peers(false);
     let scripts = [
         (a, ["UID MOVE 1 Work", "UID STORE 2 +FLAGS (\\Flagged)", "RENAME Play Games"]),
         (b, ["UID STORE 1 +FLAGS (seen-by-b)", "UID STORE 2 +FLAGS (\\Deleted)", "EXPUNGE"]),
@@ -247,11 +247,11 @@ fn row_42_three_sites_that_were_all_apart_show_the_same_to_clients_that_went_fro
     ];
     for (number, (site, commands)) in scripts.into_iter().enumerate() {
         let mut session = session(site);
-        session.ask("SELECT INBOX");
-        commands.iter().for_each(|command| drop(session.ask(command)));
+        session.request("SELECT INBOX");
+        commands.iter().for_each(|command| drop(session.request(command)));
         assert!(site.deliver_to(ADA, &format!("new-{number}")).starts_with("250 "));
         for client in &mut clients {
-            client.look(&imap(site), ADA, &mut sightings).unwrap();
+            client.resync(&imap(site), ADA, &mut sightings).unwrap();
         }
     }
     pauses.iter().for_each(|(site, from)| drop(site.roost(&["replication", "resume", from]).ok()));
@@ -259,6 +259,6 @@ fn row_42_three_sites_that_were_all_apart_show_the_same_to_clients_that_went_fro
     // which is now Games.
     let is_joined =
         |shown: &Account| ["INBOX", "Work", "Games"].map(|name| shown.count(name)) == [5, 1, 1].map(Some);
-    let shown = agree(&all, &mut sightings, is_joined);
+    let shown = converge(&all, &mut sightings, is_joined);
     catch_up(&mut clients, &all, &shown, &mut sightings);
 }

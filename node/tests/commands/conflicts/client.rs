@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::{self, Display, Formatter};
 
-use crate::old_server::{Place, Session, between, number_after};
+use crate::old_server::{ImapAddr, Session, between, number_after};
 
 /// A client's cached view of an account.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -32,18 +32,18 @@ struct Message {
 /// The immutable attributes of every message that any client has seen at any site, by mailbox name,
 /// UIDVALIDITY and UID. Detects a UID that names two messages.
 #[derive(Debug, Default)]
-pub(super) struct Sightings(BTreeMap<(String, u32, u32), [String; 2]>);
+pub(super) struct ObservedUids(BTreeMap<(String, u32, u32), [String; 2]>);
 
 /// The UIDNEXT and HIGHESTMODSEQ that a client last received for a mailbox, from any site.
 #[derive(Clone, Copy)]
-struct Told {
+struct ResyncPoint {
     uid_next: u32,
     modseq: u64,
 }
 
 pub(super) struct Client {
     pub(super) knows: Account,
-    told: BTreeMap<String, Told>,
+    told: BTreeMap<String, ResyncPoint>,
     /// True if the client sends QRESYNC's optional list of known UIDs. The server then reports no other UIDs,
     /// so the client fetches new messages starting at the last UIDNEXT it received. That value differs
     /// between partitioned sites.
@@ -58,16 +58,16 @@ impl Client {
 
     /// Updates the cache from one site, without fetching cached messages again. Fails if a mailbox disappears
     /// meanwhile.
-    pub(super) fn look(
+    pub(super) fn resync(
         &mut self,
-        place: &Place,
+        place: &ImapAddr,
         user: &str,
-        sightings: &mut Sightings,
+        sightings: &mut ObservedUids,
     ) -> Result<(), String> {
-        let mut session = Session::begin_as(place, user);
-        session.ask("ENABLE QRESYNC");
-        let listed = names(&session.ask("LIST \"\" \"*\""));
-        let subscribed = names(&session.ask("LSUB \"\" \"*\""));
+        let mut session = Session::login_as(place, user);
+        session.request("ENABLE QRESYNC");
+        let listed = names(&session.request("LIST \"\" \"*\""));
+        let subscribed = names(&session.request("LSUB \"\" \"*\""));
         self.knows.subscribed = subscribed.into_iter().map(|(name, _)| name).collect();
         self.knows.mailboxes.retain(|name, _| listed.iter().any(|(listed, _)| listed == name));
         for (name, is_mailbox) in listed {
@@ -81,11 +81,11 @@ impl Client {
         &mut self,
         session: &mut Session,
         name: &str,
-        sightings: &mut Sightings,
+        sightings: &mut ObservedUids,
     ) -> Result<Mailbox, String> {
         let mut known = self.knows.mailboxes.get(name).cloned().flatten().unwrap_or_default();
         let before = self.told.get(name).copied().filter(|_| known.uid_validity > 0);
-        let resync = before.map_or("CONDSTORE".to_owned(), |Told { modseq, .. }| {
+        let resync = before.map_or("CONDSTORE".to_owned(), |ResyncPoint { modseq, .. }| {
             let uids: Vec<_> = known.messages.keys().map(u32::to_string).collect();
             let uids = if self.says_uids && !uids.is_empty() {
                 " ".to_owned() + &uids.join(",")
@@ -94,29 +94,29 @@ impl Client {
             };
             format!("QRESYNC ({} {modseq}{uids})", known.uid_validity)
         });
-        let said = session.try_ask(&format!("SELECT \"{name}\" ({resync})"))?;
+        let said = session.try_request(&format!("SELECT \"{name}\" ({resync})"))?;
         let uid_validity = number_after(&said, "[UIDVALIDITY ");
         let before = before.filter(|_| uid_validity == known.uid_validity);
         if before.is_none() {
             known = Mailbox { uid_validity, ..Mailbox::default() };
         }
         known.id = between(&said, "[MAILBOXID (", ")").to_owned();
-        let mut news = known.hear(&said);
+        let mut news = known.apply_updates(&said);
         let next = before.map_or(1, |told| told.uid_next);
         if before.is_none() || self.says_uids {
             news.push(format!("{next}:*"));
         }
         if !news.is_empty() {
             let wanted = "(UID FLAGS INTERNALDATE EMAILID BODY.PEEK[HEADER.FIELDS (SUBJECT)])";
-            known.fetched(&session.try_ask(&format!("UID FETCH {} {wanted}", news.join(",")))?);
+            known.apply_fetch(&session.try_request(&format!("UID FETCH {} {wanted}", news.join(",")))?);
         }
-        let told = Told {
+        let told = ResyncPoint {
             uid_next: number_after(&said, "[UIDNEXT "),
             modseq: between(&said, "[HIGHESTMODSEQ ", "]").parse().unwrap(),
         };
         self.told.insert(name.to_owned(), told);
         for (uid, message) in &known.messages {
-            sightings.note((name.to_owned(), uid_validity, *uid), message);
+            sightings.record((name.to_owned(), uid_validity, *uid), message);
         }
         Ok(known)
     }
@@ -137,29 +137,29 @@ pub(super) struct Watcher {
 }
 
 impl Watcher {
-    pub(super) fn begin(place: &Place, user: &str) -> Self {
-        let mut watcher = Self { session: Session::begin_as(place, user), uids: Vec::new() };
-        assert!(watcher.asks("SELECT INBOX") && watcher.looks());
+    pub(super) fn begin(place: &ImapAddr, user: &str) -> Self {
+        let mut watcher = Self { session: Session::login_as(place, user), uids: Vec::new() };
+        assert!(watcher.run("SELECT INBOX") && watcher.poll());
         watcher
     }
 
     /// Polls for updates. Returns `false` if the session ended because INBOX was renumbered.
-    pub(super) fn looks(&mut self) -> bool {
-        let mut goes_on = self.asks("NOOP");
+    pub(super) fn poll(&mut self) -> bool {
+        let mut goes_on = self.run("NOOP");
         while goes_on && self.uids.contains(&None) {
-            goes_on = self.asks("FETCH 1:* (UID)");
+            goes_on = self.run("FETCH 1:* (UID)");
         }
         goes_on
     }
 
     /// True if the watcher has the same UIDs as the INBOX of `account`.
-    pub(super) fn knows(&self, account: &Account) -> bool {
+    pub(super) fn matches(&self, account: &Account) -> bool {
         let uids = self.uids.iter().copied().flatten();
         account.mailboxes["INBOX"].as_ref().is_some_and(|inbox| inbox.messages.keys().copied().eq(uids))
     }
 
-    fn asks(&mut self, command: &str) -> bool {
-        let said = match self.session.try_ask(command) {
+    fn run(&mut self, command: &str) -> bool {
+        let said = match self.session.try_request(command) {
             Ok(said) => said,
             Err(why) => {
                 assert!(why.contains("renumbered"), "{why}");
@@ -189,7 +189,7 @@ impl Watcher {
 
 impl Mailbox {
     /// Applies VANISHED and FETCH responses, and returns the UIDs that are not cached yet.
-    fn hear(&mut self, told: &str) -> Vec<String> {
+    fn apply_updates(&mut self, told: &str) -> Vec<String> {
         let mut news = Vec::new();
         for line in told.lines() {
             if let Some(vanished) = line.strip_prefix("* VANISHED (EARLIER) ") {
@@ -209,7 +209,7 @@ impl Mailbox {
         news
     }
 
-    fn fetched(&mut self, told: &str) {
+    fn apply_fetch(&mut self, told: &str) {
         let mut line = "";
         for next in told.lines() {
             if next.contains(" FETCH (") {
@@ -231,8 +231,8 @@ fn flags_in(line: &str) -> String {
     flags.join(" ")
 }
 
-impl Sightings {
-    fn note(&mut self, at: (String, u32, u32), message: &Message) {
+impl ObservedUids {
+    fn record(&mut self, at: (String, u32, u32), message: &Message) {
         let message = [message.subject.clone(), message.origin.clone()];
         let known = self.0.entry(at.clone()).or_insert_with(|| message.clone());
         assert_eq!(*known, message, "{at:?} names two messages");
@@ -251,7 +251,7 @@ impl Account {
     }
 
     /// Describes, for each mailbox, what this view has and `other` lacks.
-    pub(super) fn beyond(&self, other: &Self) -> Vec<String> {
+    pub(super) fn difference(&self, other: &Self) -> Vec<String> {
         let beyond = |(name, mailbox): (&String, &Option<Mailbox>)| {
             let known = other.mailboxes.get(name).cloned().flatten().unwrap_or_default();
             let mailbox = mailbox.clone().unwrap_or_default();
@@ -264,7 +264,7 @@ impl Account {
     }
 
     /// Describes the changes that invalidate a cache of `before`, using the old mailbox names.
-    pub(super) fn lost_since(&self, before: &Self) -> Vec<String> {
+    pub(super) fn invalidated_since(&self, before: &Self) -> Vec<String> {
         let lost = |(name, known): (&String, &Option<Mailbox>)| {
             let known = known.as_ref()?;
             let Some(mailbox) = self.mailboxes.values().flatten().find(|mailbox| mailbox.id == known.id)

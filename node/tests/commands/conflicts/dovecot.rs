@@ -27,14 +27,14 @@ use std::process::Command;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use crate::dsync::{DATE, counts, letter};
-use crate::node::{Node, Ran, eventually};
-use crate::old_server::{Dovecot, Gate, Session};
+use crate::node::{CliOutput, Node, eventually};
+use crate::old_server::{Dovecot, Session, TestProxy};
 use crate::pair::{Pair, pair};
 
 #[test]
-fn each_case_names_a_test_that_there_is() {
+fn every_listed_case_names_an_existing_test() {
     let listed = Command::new(std::env::current_exe().unwrap()).arg("--list").output().unwrap();
-    let listed = Ran::from(listed).ok();
+    let listed = CliOutput::from(listed).ok();
     let rows = include_str!("dovecot.rs").lines().take_while(|line| line.starts_with("//!"));
     let names: Vec<_> = rows.filter_map(|row| row.strip_suffix("` |")?.rsplit('`').next()).collect();
     assert_eq!(names.len(), 15);
@@ -46,12 +46,12 @@ fn each_case_names_a_test_that_there_is() {
 #[test]
 fn keywords_and_save_dates_are_restored_at_a_site_that_lost_them_and_by_dsync() {
     let Pair { mut a, b, _pki } = pair([("", ""), ("", "")]);
-    a.wait_for_other(true);
-    let mut client = Session::begin(&a.imap());
+    a.wait_for_peers(true);
+    let mut client = Session::login(&a.imap());
     client.append("INBOX", "$Forwarded work", DATE, &letter(1));
     client.append("INBOX", "old", DATE, &letter(2));
-    client.ask("SELECT INBOX");
-    client.ask("STORE 2 FLAGS (\\Seen new)");
+    client.request("SELECT INBOX");
+    client.request("STORE 2 FLAGS (\\Seen new)");
     let before = a.account();
     let flags: Vec<_> = before["INBOX"].messages.values().map(|message| message.flags.join(" ")).collect();
     assert_eq!(flags, ["$Forwarded work", "\\Seen new"]);
@@ -69,8 +69,8 @@ fn keywords_and_save_dates_are_restored_at_a_site_that_lost_them_and_by_dsync() 
     let elsewhere = Node::start();
     eventually("what is saved now has another date", || (now_s() > saved_s).then_some(()));
     a.start_again();
-    a.wait_for_other(true);
-    elsewhere.dsync("sync", &Gate::to(b.imap()), &[]).ok();
+    a.wait_for_peers(true);
+    elsewhere.dsync("sync", &TestProxy::to(b.imap()), &[]).ok();
     assert_eq!(elsewhere.account(), before);
     eventually("site a has them again", || (a.account() == before).then_some(()));
 }
@@ -79,19 +79,19 @@ fn keywords_and_save_dates_are_restored_at_a_site_that_lost_them_and_by_dsync() 
 #[test]
 fn inbox_prefixes_and_differing_separators_of_a_source_make_the_same_mailboxes_here() {
     let Some(old) = Dovecot::start() else { return };
-    let mut there = Session::begin(&old.at());
+    let mut there = Session::login(&old.imap());
     for (number, name) in (1..).zip(["INBOX.Work", "INBOX.Work.2019.Q1", "INBOX.INBOXES"]) {
-        there.ask(&format!("CREATE {name}"));
+        there.request(&format!("CREATE {name}"));
         there.append(name, "", DATE, &letter(number));
     }
-    there.ask("SUBSCRIBE INBOX.Work.2019.Q1");
-    let (node, gate) = (Node::start(), Gate::to(old.at()));
+    there.request("SUBSCRIBE INBOX.Work.2019.Q1");
+    let (node, gate) = (Node::start(), TestProxy::to(old.imap()));
     assert_eq!(counts(&node.dsync("sync", &gate, &["--json"]).json()), [3, 0, 0]);
     assert_eq!(counts(&node.dsync("mirror", &gate, &["--json"]).json()), [0, 0, 0], "they are known again");
 
-    let mut here = Session::begin(&node.imap());
+    let mut here = Session::login(&node.imap());
     let mut names = |command: &str| {
-        let listed = here.ask(&format!("{command} \"\" \"*\""));
+        let listed = here.request(&format!("{command} \"\" \"*\""));
         let names = listed.lines().filter_map(|line| line.split_once(" \"/\" "));
         let mut names: Vec<_> = names.map(|(_, name)| name.trim().trim_matches('"').to_owned()).collect();
         names.sort();

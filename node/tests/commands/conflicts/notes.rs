@@ -3,27 +3,27 @@
 
 use crate::managesieve::Client;
 use crate::node::{ADA, Node, eventually};
-use crate::old_server::{Place, Session};
+use crate::old_server::{ImapAddr, Session};
 use crate::pair::{Pair, pair};
 
 /// Starts two sites and waits until they are connected.
-fn together() -> Pair {
+fn connected_pair() -> Pair {
     let pair = pair([("", ""), ("", "")]);
-    pair.a.wait_for_other(true);
+    pair.a.wait_for_peers(true);
     pair
 }
 
-fn cut(Pair { a, b, .. }: &Pair) {
+fn partition(Pair { a, b, .. }: &Pair) {
     b.roost(&["replication", "pause", "a"]).ok();
-    a.wait_for_other(false);
+    a.wait_for_peers(false);
 }
 
-fn mend(Pair { b, .. }: &Pair) {
+fn reconnect(Pair { b, .. }: &Pair) {
     b.roost(&["replication", "resume", "a"]).ok();
 }
 
 fn imap(site: &Node) -> Session {
-    Session::begin_as(&Place::Unix(site.path("run/imap")), ADA)
+    Session::login_as(&ImapAddr::Unix(site.path("run/imap")), ADA)
 }
 
 fn scripts(site: &Node) -> Client {
@@ -45,7 +45,7 @@ fn both_show<T: PartialEq + std::fmt::Debug>(pair: &Pair, wanted: T, look: impl 
 }
 
 /// Waits until both sites report conflicts for exactly these rows.
-fn both_tell(pair: &Pair, wanted: &[u64]) {
+fn both_report(pair: &Pair, wanted: &[u64]) {
     let rows = |site: &Node| {
         let told = site.conflicts();
         told.iter().map(|conflict| conflict["row"].as_u64().unwrap()).collect::<Vec<_>>()
@@ -54,29 +54,29 @@ fn both_tell(pair: &Pair, wanted: &[u64]) {
 }
 
 #[test]
-fn row_33_what_both_sites_let_somebody_do_is_what_he_may() {
-    let pair = together();
+fn row_33_concurrent_acl_changes_leave_the_intersection_of_the_rights() {
+    let pair = connected_pair();
     // The ACL without the owner's entry, which is listed first.
     let others = |site: &Node| {
-        let told = imap(site).ask("GETACL INBOX");
+        let told = imap(site).request("GETACL INBOX");
         let line = told.lines().find(|line| line.starts_with("* ACL")).unwrap().to_owned();
         line.trim_start_matches("* ACL \"INBOX\" ada@example.org lrswipkxteacd").trim().to_owned()
     };
-    let set = |site: &Node, change: &str| drop(imap(site).ask(&format!("SETACL INBOX {change}")));
+    let set = |site: &Node, change: &str| drop(imap(site).request(&format!("SETACL INBOX {change}")));
     set(&pair.a, "grace lrsa");
     set(&pair.a, "$staff lr");
     both_show(&pair, "$staff lr grace@example.org lrsa".to_owned(), others);
-    cut(&pair);
+    partition(&pair);
     set(&pair.a, "grace lrswi");
     set(&pair.b, "grace -sa");
     set(&pair.b, "grace +x");
     set(&pair.a, "$staff lrs");
-    imap(&pair.b).ask("DELETEACL INBOX $staff");
+    imap(&pair.b).request("DELETEACL INBOX $staff");
     assert_eq!(others(&pair.a), "$staff lrs grace@example.org lrswi");
     assert_eq!(others(&pair.b), "grace@example.org lrxc");
-    mend(&pair);
+    reconnect(&pair);
     both_show(&pair, "grace@example.org lr".to_owned(), others);
-    both_tell(&pair, &[33, 33]);
+    both_report(&pair, &[33, 33]);
     let told = pair.a.roost(&["replication", "conflicts", ADA]).ok();
     let line = "site a set the rights of grace@example.org to lrswi; they are lr until somebody sets them anew (row 33)";
     assert!(told.contains(line), "{told}");
@@ -84,42 +84,42 @@ fn row_33_what_both_sites_let_somebody_do_is_what_he_may() {
     set(&pair.b, "grace +s");
     both_show(&pair, "grace@example.org lrs".to_owned(), others);
     for site in [&pair.a, &pair.b] {
-        assert!(imap(site).ask("MYRIGHTS INBOX").contains("* MYRIGHTS \"INBOX\" lrswipkxteacd"));
+        assert!(imap(site).request("MYRIGHTS INBOX").contains("* MYRIGHTS \"INBOX\" lrswipkxteacd"));
     }
 }
 
 #[test]
-fn row_34_of_two_values_of_one_entry_the_later_one_stays() {
-    let pair = together();
+fn row_34_the_later_metadata_value_wins() {
+    let pair = connected_pair();
     let comment = |site: &Node| {
-        let answer = imap(site).ask("GETMETADATA INBOX (/private/comment /private/color)");
+        let answer = imap(site).request("GETMETADATA INBOX (/private/comment /private/color)");
         let line = answer.lines().find(|line| line.starts_with("* METADATA")).unwrap().to_owned();
         line.trim_start_matches("* METADATA \"INBOX\" ").to_owned()
     };
-    imap(&pair.a).ask("SETMETADATA INBOX (/private/comment \"before\" /private/color \"red\")");
+    imap(&pair.a).request("SETMETADATA INBOX (/private/comment \"before\" /private/color \"red\")");
     both_show(&pair, "(/private/comment \"before\" /private/color \"red\")".to_owned(), comment);
-    cut(&pair);
-    imap(&pair.a).ask("SETMETADATA INBOX (/private/comment \"of a\")");
-    imap(&pair.b).ask("SETMETADATA INBOX (/private/comment \"of b\" /private/color \"blue\")");
-    imap(&pair.a).ask("SETMETADATA INBOX (/private/color NIL)");
-    mend(&pair);
+    partition(&pair);
+    imap(&pair.a).request("SETMETADATA INBOX (/private/comment \"of a\")");
+    imap(&pair.b).request("SETMETADATA INBOX (/private/comment \"of b\" /private/color \"blue\")");
+    imap(&pair.a).request("SETMETADATA INBOX (/private/color NIL)");
+    reconnect(&pair);
     both_show(&pair, "(/private/comment \"of b\" /private/color NIL)".to_owned(), comment);
-    both_tell(&pair, &[34, 34]);
+    both_report(&pair, &[34, 34]);
     let told = pair.a.roost(&["replication", "conflicts", ADA]).ok();
     let line = "site b set /private/comment, site a set /private/comment; the later value stays (row 34)";
     assert!(told.contains(line), "{told}");
 }
 
 #[test]
-fn row_36_of_two_edits_of_one_script_the_later_one_has_its_name_and_the_other_is_kept() {
-    let pair = together();
+fn row_36_the_later_script_edit_wins_and_the_other_is_kept_as_a_copy() {
+    let pair = connected_pair();
     scripts(&pair.a).put("s", "keep;");
-    scripts(&pair.a).done("SETACTIVE \"s\"");
+    scripts(&pair.a).request_ok("SETACTIVE \"s\"");
     both_show(&pair, vec!["s ACTIVE".to_owned()], |site| scripts(site).list());
-    cut(&pair);
+    partition(&pair);
     scripts(&pair.a).put("s", "discard;");
     scripts(&pair.b).put("s", "stop;");
-    mend(&pair);
+    reconnect(&pair);
     // The copy's name ends with the timestamp of its edit.
     let shown = |site: &Node| {
         let mut client = scripts(site);
@@ -130,25 +130,25 @@ fn row_36_of_two_edits_of_one_script_the_later_one_has_its_name_and_the_other_is
     };
     let names = vec!["s ACTIVE".to_owned(), "s.conflict-0-".to_owned()];
     both_show(&pair, (names, vec!["stop;".to_owned(), "discard;".to_owned()]), shown);
-    both_tell(&pair, &[36]);
+    both_report(&pair, &[36]);
     let copy = scripts(&pair.b).list().remove(1);
-    scripts(&pair.b).done(&format!("DELETESCRIPT \"{copy}\""));
+    scripts(&pair.b).request_ok(&format!("DELETESCRIPT \"{copy}\""));
     both_show(&pair, vec!["s ACTIVE".to_owned()], |site| scripts(site).list());
 }
 
 #[test]
 fn row_37_a_script_that_one_site_edits_survives_its_deletion_at_the_other() {
-    let pair = together();
+    let pair = connected_pair();
     scripts(&pair.a).put("s", "keep;");
     both_show(&pair, vec!["s".to_owned()], |site| scripts(site).list());
-    cut(&pair);
+    partition(&pair);
     scripts(&pair.a).put("s", "discard;");
-    scripts(&pair.b).done("DELETESCRIPT \"s\"");
+    scripts(&pair.b).request_ok("DELETESCRIPT \"s\"");
     assert!(scripts(&pair.b).list().is_empty());
-    mend(&pair);
+    reconnect(&pair);
     both_show(&pair, vec!["s".to_owned()], |site| scripts(site).list());
     assert_eq!(scripts(&pair.b).get("s"), "discard;");
-    both_tell(&pair, &[37]);
+    both_report(&pair, &[37]);
     assert_eq!(
         pair.a.metric("roost_replication_conflicts_total", "row=37"),
         1.0,
@@ -157,24 +157,24 @@ fn row_37_a_script_that_one_site_edits_survives_its_deletion_at_the_other() {
 }
 
 #[test]
-fn row_38_of_two_activated_scripts_the_later_one_runs_and_a_missing_one_is_told_of() {
-    let pair = together();
+fn row_38_the_later_activation_wins_and_a_missing_active_script_is_reported() {
+    let pair = connected_pair();
     for name in ["s", "t"] {
         scripts(&pair.a).put(name, "keep;");
     }
     both_show(&pair, vec!["s".to_owned(), "t".to_owned()], |site| scripts(site).list());
-    cut(&pair);
-    scripts(&pair.a).done("SETACTIVE \"s\"");
-    scripts(&pair.b).done("SETACTIVE \"t\"");
-    mend(&pair);
+    partition(&pair);
+    scripts(&pair.a).request_ok("SETACTIVE \"s\"");
+    scripts(&pair.b).request_ok("SETACTIVE \"t\"");
+    reconnect(&pair);
     both_show(&pair, vec!["s".to_owned(), "t ACTIVE".to_owned()], |site| scripts(site).list());
-    both_tell(&pair, &[38]);
-    cut(&pair);
-    scripts(&pair.a).done("SETACTIVE \"s\"");
-    scripts(&pair.b).done("SETACTIVE \"\"");
-    scripts(&pair.b).done("DELETESCRIPT \"s\"");
-    scripts(&pair.a).done("SETACTIVE \"s\"");
-    mend(&pair);
+    both_report(&pair, &[38]);
+    partition(&pair);
+    scripts(&pair.a).request_ok("SETACTIVE \"s\"");
+    scripts(&pair.b).request_ok("SETACTIVE \"\"");
+    scripts(&pair.b).request_ok("DELETESCRIPT \"s\"");
+    scripts(&pair.a).request_ok("SETACTIVE \"s\"");
+    reconnect(&pair);
     both_show(&pair, vec!["t".to_owned()], |site| scripts(site).list());
     // The activation may reach site b only after both sites list the same scripts.
     eventually("the missing script is told of", || {
@@ -186,7 +186,7 @@ fn row_38_of_two_activated_scripts_the_later_one_runs_and_a_missing_one_is_told_
         pair.a.roost(&["replication", "conflicts", ADA]).ok().contains(missing).then_some(())
     });
     assert!(pair.b.deliver_to(ADA, "Q1").starts_with("250 "));
-    eventually("it is in INBOX", || (pair.b.count_of(ADA) == 1).then_some(()));
+    eventually("it is in INBOX", || (pair.b.inbox_count(ADA) == 1).then_some(()));
     let wanted = format!("Sieve script \"s\" of {ADA}: it is active, and is not there");
     assert!(pair.b.log().contains(&wanted), "{}", pair.b.log());
 }

@@ -3,56 +3,56 @@
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
-use super::play::{Play, Row};
+use super::play::{ConflictScenario, Row};
 use super::{mailboxes, messages};
 use crate::node::{Node, eventually};
-use crate::old_server::{Place, Session, number_after};
+use crate::old_server::{ImapAddr, Session, number_after};
 use crate::pair::pair;
 
 /// A user whose mail reveals when a site has stopped waiting for its peer to assign UIDs.
 const PROBE: &str = "probe@example.org";
 
 /// Failure messages by row name. The first access runs all rows.
-static TROUBLE: LazyLock<BTreeMap<&str, Vec<String>>> = LazyLock::new(|| {
+static FAILURES: LazyLock<BTreeMap<&str, Vec<String>>> = LazyLock::new(|| {
     let rows = [messages::ROWS, mailboxes::ROWS].into_iter().flatten();
-    play(&rows.collect::<Vec<_>>())
+    run_rows(&rows.collect::<Vec<_>>())
 });
 
 pub(super) fn check(row: &str) {
-    let trouble = &TROUBLE[row];
+    let trouble = &FAILURES[row];
     assert!(trouble.is_empty(), "{}", trouble.join("\n"));
 }
 
-fn play(rows: &[&'static Row]) -> BTreeMap<&'static str, Vec<String>> {
+fn run_rows(rows: &[&'static Row]) -> BTreeMap<&'static str, Vec<String>> {
     let mut plays: Vec<_> =
-        rows.iter().enumerate().flat_map(|(number, row)| Play::both(number, row)).collect();
+        rows.iter().enumerate().flat_map(|(number, row)| ConflictScenario::both(number, row)).collect();
     let both = pair([("", ""), ("", "")]);
     let sites = [&both.a, &both.b];
     let users = plays.iter().map(|play| play.user.as_str()).chain([PROBE]);
     let users: String = users.map(|user| format!("{user}:{{PLAIN}}secret::::::\n")).collect();
     for site in sites {
         std::fs::write(site.path("users"), &users).unwrap();
-        site.wait_for_other(true);
+        site.wait_for_peers(true);
     }
     let mut trouble: BTreeMap<_, _> = rows.iter().map(|row| (row.name, Vec::new())).collect();
     let mut each = |act| {
-        plays = perform(std::mem::take(&mut plays), sites, act, &mut trouble);
+        plays = run_phase(std::mem::take(&mut plays), sites, act, &mut trouble);
     };
-    each(Play::prepare);
-    part(sites);
-    each(Play::part);
+    each(ConflictScenario::prepare);
+    partition(sites);
+    each(ConflictScenario::diverge);
     both.b.roost(&["replication", "resume", "a"]).ok();
-    each(Play::meet);
+    each(ConflictScenario::check_merge);
     trouble
 }
 
 /// Runs one phase of all scenarios concurrently. Records the failures and returns the scenarios that passed.
-fn perform(
-    plays: Vec<Play>,
+fn run_phase(
+    plays: Vec<ConflictScenario>,
     sites: [&Node; 2],
-    act: fn(&mut Play, [&Node; 2]),
+    act: fn(&mut ConflictScenario, [&Node; 2]),
     trouble: &mut BTreeMap<&str, Vec<String>>,
-) -> Vec<Play> {
+) -> Vec<ConflictScenario> {
     std::thread::scope(|scope| {
         let begun: Vec<_> = plays
             .into_iter()
@@ -78,18 +78,18 @@ fn perform(
 }
 
 /// Partitions the sites, and waits until each assigns UIDs on its own.
-fn part(sites: [&Node; 2]) {
-    let mut sessions = sites.map(|site| Session::begin_as(&Place::Unix(site.path("run/imap")), PROBE));
+fn partition(sites: [&Node; 2]) {
+    let mut sessions = sites.map(|site| Session::login_as(&ImapAddr::Unix(site.path("run/imap")), PROBE));
     eventually("both know who numbers the probe", || {
         let plan = sites[0].roost(&["dsync", "plan", "--json", "--with", "b", PROBE]);
         (plan.code == 0 && plan.json()["same"] == true).then_some(())
     });
     sites[1].roost(&["replication", "pause", "a"]).ok();
-    sites[0].wait_for_other(false);
+    sites[0].wait_for_peers(false);
     for session in &mut sessions {
         session.append("INBOX", "", "17-Jul-2019 02:44:25 -0700", "Subject: probe\r\n\r\nx\r\n");
         eventually("a site numbers by itself", || {
-            let shown = session.ask("STATUS INBOX (MESSAGES)");
+            let shown = session.request("STATUS INBOX (MESSAGES)");
             (number_after(&shown, "MESSAGES ") == 1).then_some(())
         });
     }

@@ -2,9 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use super::client::{Account, Client, Sightings, Watcher};
-use crate::node::{Node, WITHIN, eventually};
-use crate::old_server::{Place, Session};
+use super::client::{Account, Client, ObservedUids, Watcher};
+use crate::node::{Node, TIMEOUT, eventually};
+use crate::old_server::{ImapAddr, Session};
 
 const DATE: &str = "17-Jul-2019 02:44:25 -0700";
 
@@ -26,7 +26,7 @@ impl Row {
     }
 }
 
-pub(super) struct Play {
+pub(super) struct ConflictScenario {
     pub(super) row: &'static Row,
     pub(super) user: String,
     /// True if the script's sites a and b are swapped.
@@ -37,10 +37,10 @@ pub(super) struct Play {
     clients: [Client; 2],
     /// One watcher for each site, dropped when its session ends.
     watchers: Vec<Watcher>,
-    sightings: Sightings,
+    sightings: ObservedUids,
 }
 
-impl Play {
+impl ConflictScenario {
     /// Returns the normal and the mirrored scenario for a row.
     pub(super) fn both(number: usize, row: &'static Row) -> [Self; 2] {
         [false, true].map(|is_mirrored| Self {
@@ -50,7 +50,7 @@ impl Play {
             before: Account::default(),
             clients: [true, false].map(Client::new),
             watchers: Vec::new(),
-            sightings: Sightings::default(),
+            sightings: ObservedUids::default(),
         })
     }
 
@@ -59,14 +59,14 @@ impl Play {
         let Some(before) = self.row.line("before") else { return };
         let mut session = self.session(sites[0]);
         self.perform(&mut session, sites[0], before);
-        self.before = self.agree(sites, None);
+        self.before = self.converge(sites, None);
         for (client, site) in self.clients.iter_mut().zip(sites) {
-            client.look(&imap(site), &self.user, &mut self.sightings).unwrap();
+            client.resync(&imap(site), &self.user, &mut self.sightings).unwrap();
         }
     }
 
     /// Runs each site's commands during the partition. The clients then visit both sites.
-    pub(super) fn part(&mut self, sites: [&Node; 2]) {
+    pub(super) fn diverge(&mut self, sites: [&Node; 2]) {
         let mut sessions = sites.map(|site| self.session(site));
         self.watchers = sites.iter().map(|site| Watcher::begin(&imap(site), &self.user)).collect();
         for (who, what) in self.row.lines() {
@@ -90,44 +90,44 @@ impl Play {
     fn roam(&mut self, [a, b]: [&Node; 2]) -> Result<(), String> {
         for (client, sites) in self.clients.iter_mut().zip([[a, b], [b, a]]) {
             for site in sites {
-                client.look(&imap(site), &self.user, &mut self.sightings)?;
+                client.resync(&imap(site), &self.user, &mut self.sightings)?;
             }
         }
         Ok(())
     }
 
     /// Checks that both sites reach the expected state, and that caching clients see the same as fresh ones.
-    pub(super) fn meet(&mut self, sites: [&Node; 2]) {
+    pub(super) fn check_merge(&mut self, sites: [&Node; 2]) {
         // Clients connect while the merge is in progress, so mailboxes may disappear and errors are expected.
         let _ = self.roam(sites);
         // Each client starts at the site that it visited last.
         for (number, at) in [(0, 1), (0, 0), (1, 0), (1, 1)] {
             loop {
-                let shown = self.agree(sites, self.row.line("then"));
+                let shown = self.converge(sites, self.row.line("then"));
                 let client = &mut self.clients[number];
-                let looked = client.look(&imap(sites[at]), &self.user, &mut self.sightings);
-                self.watchers.retain_mut(Watcher::looks);
-                let all_know = self.watchers.iter().all(|watcher| watcher.knows(&shown));
+                let looked = client.resync(&imap(sites[at]), &self.user, &mut self.sightings);
+                self.watchers.retain_mut(Watcher::poll);
+                let all_know = self.watchers.iter().all(|watcher| watcher.matches(&shown));
                 if looked.is_ok() && client.knows == shown && all_know {
                     break;
                 }
                 let knows = client.knows.clone();
                 // A mismatch is a failure unless the account changed in the meantime.
-                let is_same = self.agree(sites, self.row.line("then")) == shown;
-                let (more, less) = (knows.beyond(&shown), shown.beyond(&knows));
+                let is_same = self.converge(sites, self.row.line("then")) == shown;
+                let (more, less) = (knows.difference(&shown), shown.difference(&knows));
                 assert!(
                     !is_same,
                     "client {number} at site {at}: {looked:?}\nhas too much: {more:?}\nlacks: {less:?}\nwatchers know: {all_know}"
                 );
             }
         }
-        let noticed = self.clients[1].knows.lost_since(&self.before).join(", ");
+        let noticed = self.clients[1].knows.invalidated_since(&self.before).join(", ");
         assert_eq!(noticed, self.row.line("notice").unwrap_or_default(), "what clients notice");
-        self.conflicts(sites);
+        self.check_conflicts(sites);
     }
 
     /// Checks that both sites report the expected conflict exactly once.
-    fn conflicts(&self, sites: [&Node; 2]) {
+    fn check_conflicts(&self, sites: [&Node; 2]) {
         let wanted: Vec<u64> =
             self.row.line("conflict").map(|row| row.parse().unwrap()).into_iter().collect();
         for site in sites {
@@ -141,13 +141,13 @@ impl Play {
     }
 
     /// Waits until both sites show the same account, which must match `wanted` if that is given.
-    fn agree(&mut self, sites: [&Node; 2], wanted: Option<&str>) -> Account {
-        let deadline = Instant::now() + WITHIN;
+    fn converge(&mut self, sites: [&Node; 2], wanted: Option<&str>) -> Account {
+        let deadline = Instant::now() + TIMEOUT;
         loop {
-            self.watchers.retain_mut(Watcher::looks);
+            self.watchers.retain_mut(Watcher::poll);
             let [a, b] = sites.map(|site| {
                 let mut client = Client::new(false);
-                client.look(&imap(site), &self.user, &mut self.sightings).map(|()| client.knows)
+                client.resync(&imap(site), &self.user, &mut self.sightings).map(|()| client.knows)
             });
             if let (Ok(a), Ok(b)) = (&a, &b)
                 && a == b
@@ -157,7 +157,7 @@ impl Play {
             }
             if Instant::now() > deadline {
                 let (a, b) = (a.unwrap(), b.unwrap());
-                let (only_a, only_b) = (a.beyond(&b), b.beyond(&a));
+                let (only_a, only_b) = (a.difference(&b), b.difference(&a));
                 panic!("wanted {wanted:?}\nat a {a}\nat b {b}\nonly at a {only_a:?}\nonly at b {only_b:?}");
             }
             std::thread::sleep(Duration::from_millis(50));
@@ -165,7 +165,7 @@ impl Play {
     }
 
     fn session(&self, site: &Node) -> Session {
-        Session::begin_as(&imap(site), &self.user)
+        Session::login_as(&imap(site), &self.user)
     }
 
     fn perform(&self, session: &mut Session, site: &Node, commands: &str) {
@@ -182,12 +182,12 @@ impl Play {
                     let put = ["sieve", "put", &self.user, "rules", "--activate"];
                     site.roost_with(&put, script.as_bytes()).ok();
                 }
-                _ => drop(session.ask(command)),
+                _ => drop(session.request(command)),
             }
         }
     }
 }
 
-fn imap(site: &Node) -> Place {
-    Place::Unix(site.path("run/imap"))
+fn imap(site: &Node) -> ImapAddr {
+    ImapAddr::Unix(site.path("run/imap"))
 }

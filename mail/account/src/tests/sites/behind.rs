@@ -32,18 +32,18 @@ fn bring_up_to_date(from: &mut Place, to: &mut Place) -> Costs {
         Costs { stood_still: Default::default(), computed: Duration::ZERO, questions: 0, octets: 0 };
     let ours = timed(&mut costs.stood_still[0], || from.state());
     let theirs = timed(&mut costs.stood_still[1], || to.state());
-    let theirs = timed(&mut costs.computed, || Summary::of(&theirs));
-    let mut comparison = timed(&mut costs.computed, || Comparison::new(ours));
-    while let Some(question) = timed(&mut costs.computed, || comparison.question()) {
+    let theirs = timed(&mut costs.computed, || StateSummary::of(&theirs));
+    let mut comparison = timed(&mut costs.computed, || RangeComparison::new(ours));
+    while let Some(question) = timed(&mut costs.computed, || comparison.next_query()) {
         let answer = timed(&mut costs.computed, || theirs.answer(&question)).unwrap();
         encoded(&mut costs.octets, &question);
         encoded(&mut costs.octets, &answer);
-        timed(&mut costs.computed, || comparison.hear(&answer)).unwrap();
+        timed(&mut costs.computed, || comparison.handle_reply(&answer)).unwrap();
         costs.questions += 1;
     }
     let parts = timed(&mut costs.computed, || Box::new(comparison.into_parts()));
     encoded(&mut costs.octets, &parts);
-    let joined = timed(&mut costs.stood_still[2], || to.told(Ask::Merge(parts)));
+    let joined = timed(&mut costs.stood_still[2], || to.told(SyncRequest::Merge(parts)));
     fill(from, to, joined);
     costs
 }
@@ -89,11 +89,11 @@ fn of_an_account_that_is_far_behind_only_what_differs_travels() {
 #[test]
 fn messages_whose_bytes_come_after_them_lie_together_like_any_others() {
     let mut pair = Pair::new(Volume::Private);
-    pair.b.world.kind = Kind::Mdbox;
+    pair.b.world.kind = StoreKind::Mdbox;
     let sent = pair.a.world.append("INBOX", &["one", "two", "three"]);
     pair.a.done(sent);
     let parts = compared(pair.a.state(), &mut pair.b);
-    let joined = pair.b.told(Ask::Merge(parts));
+    let joined = pair.b.told(SyncRequest::Merge(parts));
     assert_eq!(fill(&mut pair.a, &mut pair.b, joined), 3);
     let lie_together = |pair: &Pair| {
         let entries = pair.b.world.fs.read_dir(std::path::Path::new("/mail/ada/mdbox/storage")).unwrap();
@@ -129,10 +129,15 @@ fn a_journal_is_kept_two_weeks_for_a_site_that_is_away() {
         }
         pair.a.owner = None;
         let site = pair.b.world.site;
-        let told =
-            pair.a.told(Ask::Missing { site, seen, told: None, had: None, under_way: Sent::default() });
-        let Told::Missing(missing) = told else { panic!("not told") };
-        assert_eq!(matches!(missing, Missing::Records(_)), kept, "after {days} days: {missing:?}");
+        let told = pair.a.told(SyncRequest::Missing {
+            site,
+            seen,
+            told: None,
+            had: None,
+            under_way: SentPositions::default(),
+        });
+        let SyncReply::Missing(missing) = told else { panic!("not told") };
+        assert_eq!(matches!(missing, PeerBacklog::Records(_)), kept, "after {days} days: {missing:?}");
         pair.b.world.now = pair.a.world.now;
         pair.link(true);
         assert_eq!(pair.agree().texts("INBOX").len(), days as usize + 1);

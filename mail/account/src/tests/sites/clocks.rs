@@ -15,17 +15,17 @@ fn greet(pair: &mut Pair) {
 /// Offers what the other site lacks, once.
 fn offer(from: &mut Place, to: &mut Place) -> Result<Reply, Refused> {
     let (site, seen, had) = (to.world.site, to.seen(), Some(from.seen()));
-    let lacks = Ask::Missing { site, seen, told: None, had, under_way: Sent::default() };
-    let Told::Missing(Missing::Records(records)) = from.told(lacks) else {
+    let lacks = SyncRequest::Missing { site, seen, told: None, had, under_way: SentPositions::default() };
+    let SyncReply::Missing(PeerBacklog::Records(records)) = from.told(lacks) else {
         panic!("the journal reaches back")
     };
     let mut received = Vec::new();
     for outgoing in records {
         let body = outgoing.bytes.and_then(|held| spooled(to, from, &held));
         let record = Record { kept: None, modseq: ModSeq(0), ..outgoing.record };
-        received.push(Received { record, body });
+        received.push(ReceivedRecord { record, body });
     }
-    let join = Ask::Join { from: from.world.site, received, shown: from.shown() };
+    let join = SyncRequest::Join { from: from.world.site, received, shown: from.shown() };
     to.ask(Request::Exchange(join))
 }
 
@@ -76,5 +76,5 @@ fn a_site_whose_clock_is_years_ahead_stamps_nothing_that_another_refuses() {
     pair.b.world.now.unix_us = 0;
     greet(&mut pair);
     let now = pair.a.world.now;
-    assert_eq!(pair.a.owner().borne_ms(now), now.unix_ms());
+    assert_eq!(pair.a.owner().capped_now_ms(now), now.unix_ms());
 }

@@ -3,7 +3,7 @@
 use model::SpecialUse;
 
 use super::*;
-use crate::configured::Configured;
+use crate::configured::ConfiguredMailbox;
 use crate::metadata::Annotation;
 
 /// Row 20 of the conflict table.
@@ -28,8 +28,10 @@ fn a_mailbox_that_both_sites_made_because_it_is_configured_is_one_and_no_conflic
 
 /// From its next opening on, the account is told what these mailboxes are for.
 fn configure(place: &mut Place, uses: &[(&str, SpecialUse)]) {
-    let named =
-        |(text, purpose): &(&str, SpecialUse)| Configured { create: false, ..created(text, Some(*purpose)) };
+    let named = |(text, purpose): &(&str, SpecialUse)| ConfiguredMailbox {
+        create: false,
+        ..created(text, Some(*purpose))
+    };
     place.world.configured = uses.iter().map(named).collect();
     place.owner = None;
     place.owner();
@@ -81,7 +83,7 @@ fn a_created_mailbox_is_subscribed_unless_its_user_has_unsubscribed_at_any_site(
     let mut pair = Pair::new(Volume::Private);
     pair.link(false);
     for place in [&mut pair.a, &mut pair.b] {
-        let unmade = Configured { create: false, ..created("Trash", None) };
+        let unmade = ConfiguredMailbox { create: false, ..created("Trash", None) };
         place.world.configured = vec![created("Junk", None), created("Lists/Rust", None), unmade];
     }
     assert_eq!(picture(pair.a.owner()).subscriptions, ["Junk", "Lists/Rust"]);

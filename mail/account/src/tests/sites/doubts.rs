@@ -1,7 +1,7 @@
 //! A site whose version vector claims more than its state holds (R-L3G).
 
 use super::*;
-use crate::doubts::Doubted;
+use crate::doubts::BlockedRemoval;
 
 /// A site that was never heard of has seen all that site a has, and forgotten what these operations did.
 fn liar(pair: &mut Pair, forgets: impl Fn(&Op) -> bool) -> AccountState {
@@ -18,9 +18,13 @@ fn liar(pair: &mut Pair, forgets: impl Fn(&Op) -> bool) -> AccountState {
 /// The same, which did nothing itself.
 fn forgetful(pair: &mut Pair, forgets: impl Fn(&Op) -> bool) -> AccountState {
     let (site, seen) = (SiteId::new(2).unwrap(), VersionVector::default());
-    let Told::Missing(Missing::Records(all)) =
-        pair.a.told(Ask::Missing { site, seen, told: None, had: None, under_way: Sent::default() })
-    else {
+    let SyncReply::Missing(PeerBacklog::Records(all)) = pair.a.told(SyncRequest::Missing {
+        site,
+        seen,
+        told: None,
+        had: None,
+        under_way: SentPositions::default(),
+    }) else {
         panic!("the journal reaches back");
     };
     let mut liar = AccountState::new(account(), site);
@@ -46,24 +50,30 @@ fn a_state_that_would_empty_a_mailbox_without_a_removal_is_believed_when_an_oper
     pair.agree();
     let liar = liar(&mut pair, |op| matches!(op, Op::Append(_)));
     let site = liar.clock().site();
-    assert_eq!(pair.a.told(Ask::Doubted { site, believe: true }), Told::Doubted(Vec::new()));
+    assert_eq!(pair.a.told(SyncRequest::Doubted { site, believe: true }), SyncReply::Doubted(Vec::new()));
     let parts = compared(liar.clone(), &mut pair.a);
     for theirs in [Box::new(liar.clone().into()), parts] {
-        is_refused(pair.a.ask(Request::Exchange(Ask::Merge(theirs))), "150 messages");
+        is_refused(pair.a.ask(Request::Exchange(SyncRequest::Merge(theirs))), "150 messages");
     }
     assert_eq!(pair.agree().texts("INBOX").len(), 150);
-    let inbox = Doubted { mailbox: "INBOX".to_owned(), messages: 150, of: 150, whole: false };
+    let inbox = BlockedRemoval { mailbox: "INBOX".to_owned(), messages: 150, of: 150, whole: false };
     for believe in [false, true] {
-        is_refused(pair.a.ask(Request::Exchange(Ask::Merge(Box::new(liar.clone().into())))), "150 messages");
-        assert_eq!(pair.a.told(Ask::Doubted { site, believe }), Told::Doubted(vec![inbox.clone()]));
+        is_refused(
+            pair.a.ask(Request::Exchange(SyncRequest::Merge(Box::new(liar.clone().into())))),
+            "150 messages",
+        );
+        assert_eq!(
+            pair.a.told(SyncRequest::Doubted { site, believe }),
+            SyncReply::Doubted(vec![inbox.clone()])
+        );
     }
     let sent = pair.a.world.deliver("new", 999);
     pair.a.done(sent);
-    pair.a.told(Ask::Merge(Box::new(liar.into())));
+    pair.a.told(SyncRequest::Merge(Box::new(liar.into())));
     let texts: Vec<_> =
         picture(pair.a.owner()).texts("INBOX").into_iter().map(|(_, text)| text.to_owned()).collect();
     assert_eq!(texts, ["new"]);
-    assert_eq!(pair.a.told(Ask::Doubted { site, believe: false }), Told::Doubted(Vec::new()));
+    assert_eq!(pair.a.told(SyncRequest::Doubted { site, believe: false }), SyncReply::Doubted(Vec::new()));
 }
 
 #[test]
@@ -80,14 +90,14 @@ fn a_small_mailbox_does_not_go_as_a_whole_unless_somebody_deleted_it() {
     };
     let liar = liar(&mut pair, is_of_papers);
     is_refused(
-        pair.a.ask(Request::Exchange(Ask::Merge(Box::new(liar.into())))),
+        pair.a.ask(Request::Exchange(SyncRequest::Merge(Box::new(liar.into())))),
         "2 messages and 1 whole mailbox",
     );
     assert_eq!(pair.agree().texts("papers").len(), 2);
     pair.link(false);
     pair.b.done(Request::Delete { name: name("papers") });
     let state = pair.b.state();
-    pair.a.told(Ask::Merge(Box::new(state.into())));
+    pair.a.told(SyncRequest::Merge(Box::new(state.into())));
     assert!(!picture(pair.a.owner()).mailboxes.contains_key("papers"));
 }
 
@@ -103,7 +113,7 @@ fn what_one_site_lost_comes_back_from_the_other_and_is_not_removed_there() {
         let before = pair.agree();
         let forgetful = forgetful(&mut pair, |op| matches!(op, Op::Append(_)));
         pair.b.lose_everything(Volume::Private);
-        pair.b.told(Ask::Merge(Box::new(forgetful.into())));
+        pair.b.told(SyncRequest::Merge(Box::new(forgetful.into())));
         pair.meet();
         assert_eq!(pair.a.seen(), pair.b.seen());
         assert_eq!(picture(pair.b.owner()).texts("INBOX"), []);

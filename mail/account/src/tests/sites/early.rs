@@ -8,23 +8,26 @@ use super::*;
 
 /// Brings the bytes of these messages alone.
 pub(super) fn bring(from: &mut Place, to: &mut Place, entries: &[EntryId]) {
-    let Told::Located(located) = from.told(Ask::Locate(entries.to_vec())) else { panic!("not located") };
+    let SyncReply::Located(located) = from.told(SyncRequest::Locate(entries.to_vec())) else {
+        panic!("not located")
+    };
     let bodies: Vec<_> = located.iter().map(|held| (held.entry, spooled(to, from, held).unwrap())).collect();
     assert_eq!(bodies.len(), entries.len());
-    to.told(Ask::Fill(bodies));
+    to.told(SyncRequest::Fill(bodies));
 }
 
 /// Brings operations with their messages, and none of what is awaited besides.
 fn bring_news(from: &mut Place, to: &mut Place) {
     let (site, seen) = (to.world.site, to.seen());
-    let lacks = Ask::Missing { site, seen, told: None, had: None, under_way: Sent::default() };
-    let Told::Missing(Missing::Records(records)) = from.told(lacks) else { panic!("no records") };
+    let lacks =
+        SyncRequest::Missing { site, seen, told: None, had: None, under_way: SentPositions::default() };
+    let SyncReply::Missing(PeerBacklog::Records(records)) = from.told(lacks) else { panic!("no records") };
     let received = records.into_iter().map(|outgoing| {
         let body = outgoing.bytes.and_then(|held| spooled(to, from, &held));
-        Received { record: Record { kept: None, modseq: ModSeq(0), ..outgoing.record }, body }
+        ReceivedRecord { record: Record { kept: None, modseq: ModSeq(0), ..outgoing.record }, body }
     });
     let received = received.collect();
-    to.told(Ask::Join { from: from.world.site, received, shown: None });
+    to.told(SyncRequest::Join { from: from.world.site, received, shown: None });
 }
 
 /// Site b knows of all messages and has the bytes of none. Returns what it waits for.
@@ -34,7 +37,9 @@ pub(super) fn late_site(pair: &mut Pair) -> Vec<EntryId> {
         pair.a.done(sent);
     }
     let parts = compared(pair.a.state(), &mut pair.b);
-    let Told::Joined { awaited, .. } = pair.b.told(Ask::Merge(parts)) else { panic!("not joined") };
+    let SyncReply::Joined { awaited, .. } = pair.b.told(SyncRequest::Merge(parts)) else {
+        panic!("not joined")
+    };
     assert_eq!(awaited.len(), 5);
     awaited
 }
@@ -52,7 +57,9 @@ fn a_message_whose_bytes_come_before_those_of_older_ones_has_no_other_renumbered
         a.done(sent);
         bring_news(a, b);
         assert_eq!(pair.look()[1].texts("INBOX"), [], "a client can be shown nothing below these any more");
-        let Told::Located(held) = pair.b.told(Ask::Locate(awaited.clone())) else { panic!("not located") };
+        let SyncReply::Located(held) = pair.b.told(SyncRequest::Locate(awaited.clone())) else {
+            panic!("not located")
+        };
         assert_eq!(held.iter().map(|held| held.entry).collect::<Vec<_>>(), awaited[4..], "it is there");
         let Pair { a, b, .. } = &mut pair;
         bring(a, b, &awaited[..1]);

@@ -4,10 +4,10 @@ use model::{EntryId, MailboxName};
 
 use super::early::{bring, late_site};
 use super::*;
-use crate::explain::{Explanation, Shown as Why, Wanted};
+use crate::explain::{ExplainTarget, Explanation, MessageVisibility as Why};
 
 fn explain(place: &mut Place, entry: EntryId) -> Why {
-    let Reply::Explained(found) = place.done(Request::Explain(Wanted::Id(*entry.as_bytes()))) else {
+    let Reply::Explained(found) = place.done(Request::Explain(ExplainTarget::Id(*entry.as_bytes()))) else {
         panic!("another answer")
     };
     let [Explanation { shown, .. }] = &found[..] else { panic!("{found:?}") };

@@ -5,7 +5,7 @@ use std::path::Path;
 use super::*;
 use crate::tests::neighbours::put;
 
-const KINDS: [Kind; 3] = [Kind::Maildir, Kind::Mdbox, Kind::Sdbox];
+const KINDS: [StoreKind; 3] = [StoreKind::Maildir, StoreKind::Mdbox, StoreKind::Sdbox];
 
 /// One account at all sites, which have opened it for replication at most.
 struct Account {
@@ -68,7 +68,7 @@ impl Account {
             place.world.past.end_agreement();
             return true;
         }
-        place.told(Ask::FirstUse { has_heard_peers: true });
+        place.told(SyncRequest::FirstUse { has_heard_peers: true });
         login.offered = Some(place.seen());
         false
     }
@@ -135,7 +135,7 @@ fn a_site_that_only_receives_an_account_creates_no_mailbox() {
 #[test]
 fn an_account_that_began_while_its_site_was_cut_off_keeps_its_numbers() {
     for (first, kind, has_maildir) in [0, 1].into_iter().flat_map(|first| {
-        KINDS.map(|kind| (first, kind, false)).into_iter().chain([(first, Kind::Maildir, true)])
+        KINDS.map(|kind| (first, kind, false)).into_iter().chain([(first, StoreKind::Maildir, true)])
     }) {
         let mut account = Account::new(2, Volume::Shared, |place| {
             place.world.kind = kind;
@@ -188,7 +188,7 @@ fn adopted_mailboxes_keep_their_numbers_if_the_other_site_is_used_while_they_arr
         }
         let before = account.look(1).mailboxes;
         account.ship(1, 0, sent);
-        account.places[0].told(Ask::FirstUse { has_heard_peers: false });
+        account.places[0].told(SyncRequest::FirstUse { has_heard_peers: false });
         account.meet();
         for here in [0, 1] {
             assert_eq!(account.look(here).mailboxes, before, "after {sent} operations");
@@ -202,9 +202,9 @@ fn nested_mailboxes_exist_once_if_the_other_site_is_used_while_they_arrive() {
         let mut account = Account::new(2, Volume::Private, |place| {
             place.world.configured.extend(["Lists/Go", "Old/2025/Sent"].map(|text| created(text, None)));
         });
-        account.places[0].told(Ask::FirstUse { has_heard_peers: true });
+        account.places[0].told(SyncRequest::FirstUse { has_heard_peers: true });
         account.ship(0, 1, sent);
-        account.places[1].told(Ask::FirstUse { has_heard_peers: true });
+        account.places[1].told(SyncRequest::FirstUse { has_heard_peers: true });
         account.check();
     }
 }
@@ -229,7 +229,7 @@ fn new_account(dice: &mut StdRng) -> Account {
         place.world.kind = KINDS[dice.random_range(0..3)];
         place.world.later(dice.random_range(0..90));
         place.others.stands_by.store(place.world.site.slot() == standby, Ordering::Relaxed);
-        if place.world.kind == Kind::Maildir && dice.random_range(0..3) == 0 {
+        if place.world.kind == StoreKind::Maildir && dice.random_range(0..3) == 0 {
             make_empty_maildir(place);
         }
     })

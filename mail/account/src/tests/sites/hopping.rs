@@ -58,7 +58,7 @@ fn run(seed: u64) {
             35 => {
                 let [from, to] = trio.places.get_disjoint_mut([here, there]).unwrap();
                 let theirs = compared(from.state(), to);
-                let joined = to.told(Ask::Merge(theirs));
+                let joined = to.told(SyncRequest::Merge(theirs));
                 fill(from, to, joined);
             }
             36 => {

@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use super::*;
-use crate::join::Guarded;
-use crate::past::Past;
+use crate::join::BlockedMerge;
+use crate::past::RollbackState;
 use crate::tests::recovery::paths;
 
 #[test]
@@ -17,7 +17,7 @@ fn a_site_that_lost_everything_renumbers_nothing_though_new_mail_comes_before_th
     let before = pair.agree();
     pair.a.lose_everything(Volume::Shared);
     let Pair { a, b, .. } = &mut pair;
-    let joined = a.told(Ask::Merge(Box::new(b.state().into())));
+    let joined = a.told(SyncRequest::Merge(Box::new(b.state().into())));
     let sent = a.world.deliver("new", 99);
     a.done(sent);
     fill(b, a, joined);
@@ -67,7 +67,7 @@ fn of_two_histories_of_a_site_that_was_put_back_nothing_is_lost() {
     }
     pair.meet();
     pair.a.owner = None;
-    pair.a.world.sim.put_back(&disk);
+    pair.a.world.sim.restore(&disk);
     pair.a.world.keeper.put_back(witness);
     pair.a.world.later(60);
     live(&mut pair.a, "second life");
@@ -109,7 +109,7 @@ fn what_a_site_does_after_it_was_put_back_to_a_backup_is_not_taken_for_what_it_h
         for life in 0..=times {
             if life > 0 {
                 pair.a.owner = None;
-                pair.a.world.sim.put_back(&disk);
+                pair.a.world.sim.restore(&disk);
                 pair.a.world.keeper.put_back(witness);
                 (pair.a.world.past, pair.a.client) = (Arc::default(), Client::default());
             }
@@ -150,12 +150,12 @@ fn a_state_that_would_remove_what_nobody_has_removed_is_not_taken_over_and_told_
     // An encoded state begins with the account and what it has seen.
     let rest = encode_state(&empty).unwrap().split_off(account.len() + before.len());
     let forgetful: AccountState = decode_state(&[account, seen, rest].concat()).unwrap();
-    let refused = pair.b.ask(Request::Exchange(Ask::Merge(Box::new(forgetful.into()))));
+    let refused = pair.b.ask(Request::Exchange(SyncRequest::Merge(Box::new(forgetful.into()))));
     let Err(Refused::Unavailable(why)) = refused else { panic!("taken over") };
     assert!(why.contains("120 messages would be removed"), "{why}");
-    let guarded = Guarded { site: pair.a.world.site, removals: 120 };
+    let guarded = BlockedMerge { site: pair.a.world.site, removals: 120 };
     let owner = pair.b.owner();
-    assert_eq!((owner.take_guarded(), owner.take_guarded()), (Some(guarded), None));
+    assert_eq!((owner.take_blocked_merge(), owner.take_blocked_merge()), (Some(guarded), None));
     assert_eq!(pair.agree().texts("INBOX").len(), 120);
 }
 
@@ -180,7 +180,7 @@ pub(super) fn lose_journal(place: &mut Place) {
 
 #[test]
 fn what_was_done_at_the_other_site_before_a_journal_was_lost_counts_when_it_is_made_again() {
-    for kind in [Kind::Maildir, Kind::Mdbox, Kind::Sdbox] {
+    for kind in [StoreKind::Maildir, StoreKind::Mdbox, StoreKind::Sdbox] {
         let mut pair = Pair::new(Volume::Private);
         pair.a.world.kind = kind;
         for (number, text) in
@@ -213,7 +213,7 @@ fn what_was_done_at_the_other_site_before_a_journal_was_lost_counts_when_it_is_m
             "{kind:?}"
         );
         assert_eq!(texts("Work"), BTreeSet::from(["moved here", "moved"]), "{kind:?}");
-        if kind == Kind::Maildir {
+        if kind == StoreKind::Maildir {
             // Its list of numbers is there.
             assert_eq!(after.texts("INBOX")[..3], wanted.texts("INBOX")[..]);
         }
@@ -226,7 +226,7 @@ fn what_was_done_at_the_other_site_before_a_journal_was_lost_counts_when_it_is_m
 #[test]
 fn mailboxes_that_no_other_site_knows_have_uidvalidities_of_their_own_after_a_journal_was_lost() {
     let mut pair = Pair::new(Volume::Private);
-    pair.a.world.kind = Kind::Mdbox;
+    pair.a.world.kind = StoreKind::Mdbox;
     pair.agree();
     pair.link(false);
     for mailbox in ["One", "Two", "Three"] {
@@ -263,7 +263,7 @@ fn a_site_that_is_not_heard_leaps_once_and_counts_on_where_it_was_when_it_is() {
     assert_eq!(delivered(&mut pair.a, "INBOX"), first + 1);
     pair.a.done(Request::Create { name: name("New"), special_use: None });
     assert_eq!(delivered(&mut pair.a, "New"), 1);
-    pair.a.world.past.becomes_known();
+    pair.a.world.past.confirm();
     assert_eq!(delivered(&mut pair.a, "Quiet"), 1);
 }
 
@@ -289,10 +289,10 @@ fn a_home_that_was_restarted_counts_on_though_the_other_site_sends_mail_before_i
 }
 
 /// A site forgets: its journal, or all that came after a backup. The other one had everything, and cannot be reached for a while.
-fn forgetting(seed: u64, past: fn() -> Past) {
+fn forgetting(seed: u64, past: fn() -> RollbackState) {
     let mut dice = StdRng::seed_from_u64(seed);
     let mut pair = Pair::new(Volume::Private);
-    let kinds = [Kind::Maildir, Kind::Mdbox];
+    let kinds = [StoreKind::Maildir, StoreKind::Mdbox];
     (pair.a.world.kind, pair.b.world.kind) = (kinds[seed as usize % 2], kinds[seed as usize / 2 % 2]);
     let (mut sent, mut numbers) = (BTreeSet::new(), 0..);
     let mut work = |pair: &mut Pair, dice: &mut StdRng| {
@@ -317,7 +317,7 @@ fn forgetting(seed: u64, past: fn() -> Past) {
         let place = if here { &mut pair.a } else { &mut pair.b };
         if is_put_back {
             place.owner = None;
-            place.world.sim.put_back(&disk);
+            place.world.sim.restore(&disk);
             place.world.keeper.put_back(witness);
         } else {
             lose_journal(place);
@@ -335,12 +335,12 @@ fn forgetting(seed: u64, past: fn() -> Past) {
 
 #[test]
 fn whatever_a_site_forgets_while_the_link_is_cut_nothing_is_lost_and_no_number_names_two_messages() {
-    replay(|seed| forgetting(seed, Past::default), 80);
+    replay(|seed| forgetting(seed, RollbackState::default), 80);
 }
 
 #[test]
 fn whatever_a_strict_site_forgets_while_the_link_is_cut_its_new_mail_is_shown_when_the_link_is_back() {
-    replay(|seed| forgetting(seed, Past::strict), 40);
+    replay(|seed| forgetting(seed, RollbackState::strict), 40);
 }
 
 /// No leap helps here: the INBOX that it makes anew has the UIDVALIDITY of the one that it forgot.
@@ -354,7 +354,7 @@ fn a_strict_site_that_is_wiped_in_the_second_in_which_it_began_gives_no_number_a
     pair.agree();
     pair.link(false);
     pair.a.lose_everything(Volume::Private);
-    (pair.a.world.now, pair.a.world.past) = (again, Arc::new(Past::strict()));
+    (pair.a.world.now, pair.a.world.past) = (again, Arc::new(RollbackState::strict()));
     let sent = pair.a.world.deliver("new", 2);
     pair.a.done(sent);
     assert_eq!(pair.look()[0].texts("INBOX"), []);

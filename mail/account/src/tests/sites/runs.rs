@@ -1,9 +1,9 @@
 //! Whatever changes an account, here or at another site, is in the next run of its checkpoint.
 
 use super::*;
-use crate::image::Image;
-use crate::open::Start;
-use crate::spilled::Spilling;
+use crate::image::AccountImage;
+use crate::open::LoadedAccount;
+use crate::spilled::PagingOptions;
 use crate::tenure::Witnessed;
 use crate::{Owner, Setup};
 use nfs_compat::{Fs, SimFs};
@@ -12,11 +12,13 @@ use nfs_compat::{Fs, SimFs};
 fn is_kept(place: &mut Place) -> bool {
     place.done(Request::Settle);
     let owner = place.owner.as_ref().unwrap();
-    let mut read = Start::counted(&owner.setup.unspilled(), place.world.keeper.last().as_ref()).unwrap();
+    let mut read =
+        LoadedAccount::read_committed(&owner.setup.without_paging(), place.world.keeper.last().as_ref())
+            .unwrap();
     assert_eq!(read.found.records_since_checkpoint, 0);
-    let whole = Image::decode(&owner.image.encode().unwrap()).unwrap();
+    let whole = AccountImage::decode(&owner.image.encode().unwrap()).unwrap();
     assert!(read.image.state == whole.state, "the state is another");
-    assert!(read.image.building.keep() == whole.building.keep(), "messages are shown otherwise");
+    assert!(read.image.building.save() == whole.building.save(), "messages are shown otherwise");
     is_in_pages(owner, place.world.keeper.last().as_ref(), &read.image);
     // It goes on without records, too.
     *read.image.state.clock_mut() = *whole.state.clock();
@@ -26,17 +28,18 @@ fn is_kept(place: &mut Place) -> bool {
 }
 
 /// The node's pages open as the checkpoint does, and each of them can be made again from that.
-fn is_in_pages(owner: &Owner, witness: Option<&Witnessed>, kept: &Image) {
-    let Spilling { fs, path, .. } = owner.setup.spilling.clone().unwrap();
+fn is_in_pages(owner: &Owner, witness: Option<&Witnessed>, kept: &AccountImage) {
+    let PagingOptions { fs, path, .. } = owner.setup.spilling.clone().unwrap();
     // There are none as long as all checkpoints were those of merges.
     let (disk, Ok(octets)) = (SimFs::new(1), fs.read(&path, u64::MAX)) else { return };
     disk.create(&path).unwrap().write_at(&octets, 0).unwrap();
-    let spilling = Some(Spilling::of_all(Arc::new(disk.clone()), path.clone()));
-    let paged = Start::counted(&Setup { spilling, ..owner.setup.clone() }, witness).unwrap().image;
+    let spilling = Some(PagingOptions::page_everything(Arc::new(disk.clone()), path.clone()));
+    let paged =
+        LoadedAccount::read_committed(&Setup { spilling, ..owner.setup.clone() }, witness).unwrap().image;
     let file = disk.open_write(&path).unwrap();
     file.write_at(&vec![0; file.metadata().unwrap().length as usize], 0).unwrap();
-    assert!(paged.state == kept.state && paged.building.keep() == kept.building.keep());
-    assert_eq!(paged.building.told(), kept.building.told());
+    assert!(paged.state == kept.state && paged.building.save() == kept.building.save());
+    assert_eq!(paged.building.announced_uid_next(), kept.building.announced_uid_next());
     for ((id, ours), (_, theirs)) in paged.building.views().zip(kept.building.views()) {
         assert!(
             ours.iter().eq(theirs.iter())
@@ -46,8 +49,8 @@ fn is_in_pages(owner: &Owner, witness: Option<&Witnessed>, kept: &Image) {
     }
     for (entry, _) in kept.state.entries() {
         assert_eq!(
-            (paged.shown(entry), paged.state.twins(entry)),
-            (kept.shown(entry), kept.state.twins(entry))
+            (paged.visible(entry), paged.state.duplicates_of(entry)),
+            (kept.visible(entry), kept.state.duplicates_of(entry))
         );
     }
 }
@@ -56,7 +59,7 @@ fn history(seed: u64) {
     let mut dice = StdRng::seed_from_u64(seed);
     let mut pair = Pair::new(Volume::Shared);
     for place in [&mut pair.a, &mut pair.b] {
-        (place.world.limits.whole_checkpoint_bytes, place.world.kind) = (0, Kind::Mdbox);
+        (place.world.limits.whole_checkpoint_bytes, place.world.kind) = (0, StoreKind::Mdbox);
     }
     // So many that a few are a small part of them.
     pair.a.done(Request::Create { name: name("still"), special_use: None });
@@ -71,7 +74,7 @@ fn history(seed: u64) {
             0 | 1 => _ = ship(there, here, 5),
             2 => {
                 let parts = compared(there.state(), here);
-                let joined = here.told(Ask::Merge(parts));
+                let joined = here.told(SyncRequest::Merge(parts));
                 fill(there, here, joined);
             }
             3 => here.owner = None,

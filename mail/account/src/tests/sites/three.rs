@@ -116,7 +116,7 @@ fn run(seed: u64) {
             7 if trio.up[here][there] && number % 3 == 0 => {
                 let [from, to] = trio.places.get_disjoint_mut([here, there]).unwrap();
                 let theirs = compared(from.state(), to);
-                let joined = to.told(Ask::Merge(theirs));
+                let joined = to.told(SyncRequest::Merge(theirs));
                 fill(from, to, joined);
             }
             // It did not hear that they had come.

@@ -115,7 +115,7 @@ fn a_delivery_that_only_a_backup_has_does_not_take_the_acknowledged_one_with_it(
     let sent = pair.b.world.deliver("once", 7);
     pair.b.done(sent);
     let with = back_up(&mut pair.b);
-    pair.b.world.sim.put_back(&without.0);
+    pair.b.world.sim.restore(&without.0);
     pair.b.world.keeper.put_back(without.1);
     pair.a.world.later(5);
     let sent = pair.a.world.deliver("once", 7);
@@ -126,10 +126,10 @@ fn a_delivery_that_only_a_backup_has_does_not_take_the_acknowledged_one_with_it(
     }
     assert_eq!(pair.agree().texts("INBOX").len(), 4);
     (pair.b.owner, pair.b.world.past, pair.b.client) = (None, Arc::default(), Client::default());
-    pair.b.world.sim.put_back(&with.0);
+    pair.b.world.sim.restore(&with.0);
     pair.b.world.keeper.put_back(with.1);
     let Pair { a, b, .. } = &mut pair;
-    let joined = b.told(Ask::Merge(Box::new(a.state().into())));
+    let joined = b.told(SyncRequest::Merge(Box::new(a.state().into())));
     fill(a, b, joined);
     pair.meet();
     // As they do when they find that they differ, though both have seen the same.
@@ -137,7 +137,7 @@ fn a_delivery_that_only_a_backup_has_does_not_take_the_acknowledged_one_with_it(
     let mut sides = [a, b];
     for _ in 0..2 {
         let [from, to] = &mut sides;
-        let joined = to.told(Ask::Merge(Box::new(from.state().into())));
+        let joined = to.told(SyncRequest::Merge(Box::new(from.state().into())));
         fill(from, to, joined);
         sides.reverse();
     }

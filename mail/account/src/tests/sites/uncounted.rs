@@ -17,7 +17,7 @@ fn killed_in_a_delivery(place: &mut Place) -> Option<crate::tenure::Witnessed> {
     on_its_way
 }
 
-fn pair_of(kind: Kind) -> Pair {
+fn pair_of(kind: StoreKind) -> Pair {
     let mut pair = Pair::new(Volume::Shared);
     pair.a.world.kind = kind;
     pair.agree();
@@ -38,7 +38,7 @@ fn texts(picture: &Picture) -> Vec<&str> {
 /// Seeds 2100, 2101, 3401 and 3404.
 #[test]
 fn a_delivery_that_is_found_after_a_loss_is_one_with_the_same_that_came_to_the_other_site() {
-    for kind in [Kind::Mdbox, Kind::Sdbox, Kind::Maildir] {
+    for kind in [StoreKind::Mdbox, StoreKind::Sdbox, StoreKind::Maildir] {
         let mut pair = pair_of(kind);
         killed_in_a_delivery(&mut pair.a);
         pair.link(false);
@@ -58,7 +58,7 @@ fn a_delivery_that_is_found_after_a_loss_is_one_with_the_same_that_came_to_the_o
 /// Seeds 2104 and 3404.
 #[test]
 fn octets_that_never_counted_do_not_bring_back_a_message_that_was_removed() {
-    for kind in [Kind::Mdbox, Kind::Sdbox] {
+    for kind in [StoreKind::Mdbox, StoreKind::Sdbox] {
         let mut pair = pair_of(kind);
         delivered(&mut pair.a, "before", 1);
         pair.agree();
@@ -87,7 +87,7 @@ fn octets_that_never_counted_do_not_bring_back_a_message_that_was_removed() {
 /// No operation accounts for the id of a message that was found, and it counts all the same.
 #[test]
 fn what_outlived_one_loss_outlives_the_next() {
-    let mut pair = pair_of(Kind::Mdbox);
+    let mut pair = pair_of(StoreKind::Mdbox);
     pair.link(false);
     delivered(&mut pair.a, "first", 1);
     lose_journal(&mut pair.a);
@@ -102,14 +102,15 @@ fn what_outlived_one_loss_outlives_the_next() {
 
 #[test]
 fn mail_is_found_that_an_owner_took_whose_epoch_is_below_that_of_the_note() {
-    let mut pair = pair_of(Kind::Mdbox);
+    let mut pair = pair_of(StoreKind::Mdbox);
     pair.link(false);
     delivered(&mut pair.a, "first", 1);
     let (epoch, witness) = (pair.a.world.epoch, pair.a.world.keeper.last());
     (pair.a.owner, pair.a.world.epoch) = (None, epoch + 10);
     pair.a.owner();
     // The coordination service is put back, the volume is not; and the site goes on alone.
-    (pair.a.owner, pair.a.world.epoch, pair.a.world.sites) = (None, epoch, Arc::new(crate::setup::Alone));
+    (pair.a.owner, pair.a.world.epoch, pair.a.world.sites) =
+        (None, epoch, Arc::new(crate::setup::NoPeerSites));
     pair.a.world.keeper.put_back(witness);
     delivered(&mut pair.a, "second", 2);
     pair.a.world.epoch += 20;
@@ -119,7 +120,7 @@ fn mail_is_found_that_an_owner_took_whose_epoch_is_below_that_of_the_note() {
 
 #[test]
 fn files_that_are_brought_back_after_a_site_began_without_them_are_found() {
-    let mut pair = pair_of(Kind::Mdbox);
+    let mut pair = pair_of(StoreKind::Mdbox);
     pair.link(false);
     delivered(&mut pair.a, "first", 1);
     let (storage, aside) = (Path::new("/mail/ada/mdbox/storage"), Path::new("/mail/aside"));
@@ -136,7 +137,7 @@ fn files_that_are_brought_back_after_a_site_began_without_them_are_found() {
 
 #[test]
 fn mail_is_read_on_a_full_volume_though_a_checkpoint_is_due_and_nothing_is_given_up_yet() {
-    let mut pair = pair_of(Kind::Maildir);
+    let mut pair = pair_of(StoreKind::Maildir);
     delivered(&mut pair.a, "first", 1);
     let subscribe = |number| Request::Subscribe { name: name("often"), on: number % 2 == 0 };
     let now = pair.a.world.now;
@@ -144,13 +145,13 @@ fn mail_is_read_on_a_full_volume_though_a_checkpoint_is_due_and_nothing_is_given
     killed_in_a_delivery(&mut pair.a);
     pair.a.world.sim.full_after(Some(0));
     pair.a.owner().tick(now);
-    assert!(pair.a.owner().is_sound());
+    assert!(pair.a.owner().is_healthy());
     assert_eq!(texts(&picture(pair.a.owner())), ["first"]);
 }
 
 /// Seed 2305. `between`: what the site does first after its start, before its owner changes once more.
 fn a_backup_has_the_witness(between: fn(&mut Pair)) {
-    let mut pair = pair_of(Kind::Maildir);
+    let mut pair = pair_of(StoreKind::Maildir);
     let on_its_way = killed_in_a_delivery(&mut pair.a);
     let disk = pair.a.world.sim.snapshot();
     between(&mut pair);
@@ -160,7 +161,7 @@ fn a_backup_has_the_witness(between: fn(&mut Pair)) {
     }
     pair.agree();
     (pair.a.owner, pair.a.world.past, pair.a.client) = (None, Arc::default(), Client::default());
-    pair.a.world.sim.put_back(&disk);
+    pair.a.world.sim.restore(&disk);
     pair.a.world.keeper.put_back(on_its_way);
     pair.link(false);
     assert_eq!(texts(&pair.look()[0]), ["once"], "under a UID that nothing else had (I3)");

@@ -9,7 +9,7 @@ fn move_on(world: &mut World) {
     world.spilling.fs = Arc::new(SimFs::new(10));
 }
 
-fn shared(kind: Kind) -> (World, Picture) {
+fn shared(kind: StoreKind) -> (World, Picture) {
     let (mut world, _, picture) = large_on(Volume::Shared, kind);
     move_on(&mut world);
     (world, picture)
@@ -38,7 +38,7 @@ fn select(world: &mut World) -> Owner {
 
 #[test]
 fn a_select_at_another_node_reads_no_checkpoint_no_directory_of_messages_and_one_page() {
-    for kind in [Kind::Maildir, Kind::Mdbox] {
+    for kind in [StoreKind::Maildir, StoreKind::Mdbox] {
         let (mut world, before) = shared(kind);
         let volume = world.sim.clone();
         // Table, glances and one page, the first two with their heads. The simulator cuts one read in eight short.
@@ -56,7 +56,7 @@ fn a_select_at_another_node_reads_no_checkpoint_no_directory_of_messages_and_one
 
 #[test]
 fn a_hand_over_spares_the_next_owner_the_listing_and_hides_nothing_that_another_program_does() {
-    let (mut world, _) = shared(Kind::Maildir);
+    let (mut world, _) = shared(StoreKind::Maildir);
     let (volume, cur) = (world.sim.clone(), Path::new("/mail/ada/Maildir/cur"));
     let mut owner = select(&mut world);
     let delivery = world.append("other", &["new"]);
@@ -75,18 +75,18 @@ fn a_hand_over_spares_the_next_owner_the_listing_and_hides_nothing_that_another_
 
 #[test]
 fn an_account_that_stays_open_comes_to_need_the_volume_for_no_page() {
-    let (mut world, before) = shared(Kind::Mdbox);
+    let (mut world, before) = shared(StoreKind::Mdbox);
     let (mut owner, volume) = (select(&mut world), world.sim.clone());
     (0..5).for_each(|_| stay_idle(&mut world, &mut owner));
-    assert_eq!(owner.wants_to_fetch(), None);
+    assert_eq!(owner.next_page_fetch(), None);
     assert_eq!(reads(&volume, || assert_eq!(picture(&owner), before)), [0, 0]);
     drop(owner);
-    assert_eq!(world.open().wants_to_fetch(), None);
+    assert_eq!(world.open().next_page_fetch(), None);
 }
 
 #[test]
 fn each_owner_leaves_what_it_has_changed_and_old_packs_go() {
-    let (mut world, _) = shared(Kind::Mdbox);
+    let (mut world, _) = shared(StoreKind::Mdbox);
     let volume = world.sim.clone();
     let lengths = |world: &World| {
         packs(world).iter().map(|pack| volume.metadata(pack).unwrap().length).collect::<Vec<_>>()
@@ -114,7 +114,7 @@ fn each_owner_leaves_what_it_has_changed_and_old_packs_go() {
 #[test]
 fn a_pack_that_is_garbled_or_gone_costs_time_and_is_told() {
     for (is_newest, from) in [(true, Some(0)), (true, None), (false, Some(5000)), (false, None)] {
-        let (mut world, _) = shared(Kind::Mdbox);
+        let (mut world, _) = shared(StoreKind::Mdbox);
         let mut owner = world.open();
         flag(&mut world, &mut owner, &[3], "\\Flagged");
         world.done(&mut owner, Request::Settle);
@@ -128,7 +128,10 @@ fn a_pack_that_is_garbled_or_gone_costs_time_and_is_told() {
         // Without its table nobody has begun to rely on it.
         let told: Vec<_> =
             owner.take_healed().iter().map(|healed| (healed.kind, healed.file.clone())).collect();
-        assert_eq!(told, Vec::from_iter((!is_newest).then(|| (Harm::Cache, pack.display().to_string()))));
+        assert_eq!(
+            told,
+            Vec::from_iter((!is_newest).then(|| (DamageKind::Cache, pack.display().to_string())))
+        );
         flag(&mut world, &mut owner, &[4], "\\Flagged");
         world.done(&mut owner, Request::Settle);
         let (after, volume) = (picture(&owner), world.sim.clone());
@@ -139,7 +142,7 @@ fn a_pack_that_is_garbled_or_gone_costs_time_and_is_told() {
 
 #[test]
 fn what_a_pack_could_not_take_is_in_the_next() {
-    let (mut world, _) = shared(Kind::Mdbox);
+    let (mut world, _) = shared(StoreKind::Mdbox);
     let (mut owner, volume, before) = (world.open(), world.sim.clone(), packs(&world));
     volume.fail_when(ErrorKind::NoSpace, |call| {
         call.operation == Operation::Sync && call.path.extension().is_some_and(|end| end == "pages")
@@ -159,9 +162,9 @@ fn what_a_pack_could_not_take_is_in_the_next() {
 
 #[test]
 fn pages_that_were_given_up_are_not_inherited_again() {
-    let (mut world, before) = shared(Kind::Mdbox);
+    let (mut world, before) = shared(StoreKind::Mdbox);
     drop(world.open());
-    SpillFile::spoil(&*world.spilling.fs, &world.spilling.path);
+    SpillFile::invalidate(&*world.spilling.fs, &world.spilling.path);
     let volume = world.sim.clone();
     let [of_checkpoints, of_packs] = reads(&volume, || assert_eq!(picture(&world.open()), before));
     assert!(of_checkpoints > 0 && of_packs == 0);
@@ -169,7 +172,7 @@ fn pages_that_were_given_up_are_not_inherited_again() {
 
 #[test]
 fn an_account_that_never_changes_gets_packs_from_the_first_who_has_read_its_checkpoint() {
-    let (mut world, _) = shared(Kind::Mdbox);
+    let (mut world, _) = shared(StoreKind::Mdbox);
     let volume = world.sim.clone();
     packs(&world).iter().for_each(|pack| volume.unlink(pack).unwrap());
     assert!(reads(&volume, || drop(select(&mut world)))[0] > 0);
@@ -179,7 +182,7 @@ fn an_account_that_never_changes_gets_packs_from_the_first_who_has_read_its_chec
 
 #[test]
 fn an_account_that_is_emptied_leaves_no_packs() {
-    let (mut world, _) = shared(Kind::Mdbox);
+    let (mut world, _) = shared(StoreKind::Mdbox);
     world.limits.whole_checkpoint_bytes = 1 << 20;
     let mut owner = world.open();
     let which = Expunge::Exactly(uids(&(2..=MESSAGES).collect::<Vec<_>>()));
@@ -191,7 +194,7 @@ fn an_account_that_is_emptied_leaves_no_packs() {
 
 #[test]
 fn pages_are_not_fetched_into_the_room_that_the_node_needs() {
-    let (mut world, before) = shared(Kind::Mdbox);
+    let (mut world, before) = shared(StoreKind::Mdbox);
     let disk = SimFs::new(11);
     world.spilling.fs = Arc::new(disk.clone());
     let mut owner = select(&mut world);
@@ -200,5 +203,5 @@ fn pages_are_not_fetched_into_the_room_that_the_node_needs() {
         (0..5).for_each(|_| stay_idle(&mut world, &mut owner));
         assert_eq!(picture(&owner), before);
     });
-    assert!(written.is_empty() && owner.wants_to_fetch().is_some());
+    assert!(written.is_empty() && owner.next_page_fetch().is_some());
 }

@@ -2,21 +2,21 @@
 
 use super::stores::release;
 use super::*;
-use crate::loss::Missing;
+use crate::loss::LossReport;
 use crate::tests::neighbours::sync_all;
 
-const BOXES: [Kind; 2] = [Kind::Mdbox, Kind::Sdbox];
+const BOXES: [StoreKind; 2] = [StoreKind::Mdbox, StoreKind::Sdbox];
 
-fn former(kind: Kind) -> PathBuf {
-    Path::new(HOME).join(if kind == Kind::Mdbox { "mdbox" } else { "sdbox" })
+fn former(kind: StoreKind) -> PathBuf {
+    Path::new(HOME).join(if kind == StoreKind::Mdbox { "mdbox" } else { "sdbox" })
 }
 
-fn ours(kind: Kind) -> PathBuf {
+fn ours(kind: StoreKind) -> PathBuf {
     former(kind).with_extension("roost")
 }
 
 /// A home with nothing but a store of Dovecot's at `root`: these messages in INBOX, and one in Sent. New accounts get Maildirs.
-fn left_at(root: &Path, kind: Kind, volume: Volume, texts: &[&str]) -> World {
+fn left_at(root: &Path, kind: StoreKind, volume: Volume, texts: &[&str]) -> World {
     let mut world = World { kind, ..World::new(volume) };
     let mut owner = world.open();
     world.done(&mut owner, Request::Create { name: name("Sent"), special_use: None });
@@ -29,10 +29,10 @@ fn left_at(root: &Path, kind: Kind, volume: Volume, texts: &[&str]) -> World {
     sync_all(&world, Path::new("/"));
     world.keeper.put_back(None);
     world.later(1000);
-    World { kind: Kind::Maildir, ..world }
+    World { kind: StoreKind::Maildir, ..world }
 }
 
-fn left(kind: Kind, volume: Volume) -> World {
+fn left(kind: StoreKind, volume: Volume) -> World {
     left_at(&former(kind), kind, volume, &["one", "two"])
 }
 
@@ -120,7 +120,7 @@ fn no_uid_of_a_copy_is_given_again_after_the_journal_of_an_adopted_store_was_los
 }
 
 /// Old and new mail, and an old message that has a file of ours too, without a journal.
-fn without_journal(kind: Kind, volume: Volume) -> World {
+fn without_journal(kind: StoreKind, volume: Volume) -> World {
     let mut world = left(kind, volume);
     let mut owner = world.open();
     world.done(&mut owner, Request::Create { name: name("Later"), special_use: None });
@@ -128,7 +128,7 @@ fn without_journal(kind: Kind, volume: Volume) -> World {
         add(&mut world, &mut owner, mailbox, text);
     }
     let sent = owner.snapshot().by_name(&name("Sent")).unwrap().view.clone().unwrap();
-    assert!(owner.setup.format.bring_back(sent.id, &sent.by_uid(uid(1)).unwrap().base).unwrap());
+    assert!(owner.setup.format.restore_body(sent.id, &sent.by_uid(uid(1)).unwrap().base).unwrap());
     drop(owner);
     lose_journal(&mut world);
     world
@@ -167,14 +167,14 @@ fn an_operator_who_goes_on_without_any_journal_gets_the_old_mail_too() {
     for kind in BOXES {
         let mut world = without_journal(kind, Volume::Shared);
         let setup = world.setup().unwrap();
-        has_all_once(&Missing::of(&setup).unwrap().unwrap().accept(setup, world.now).unwrap());
+        has_all_once(&LossReport::assess(&setup).unwrap().unwrap().accept(setup, world.now).unwrap());
         has_all_once(&world.open());
     }
 }
 
 #[test]
 fn with_a_maildir_beside_the_old_store_no_uid_is_given_again_after_the_journal_was_lost() {
-    let mut world = left(Kind::Mdbox, Volume::Shared);
+    let mut world = left(StoreKind::Mdbox, Volume::Shared);
     world.fs.create_dir_all(Path::new("/mail/ada/Maildir")).unwrap();
     let mut owner = world.open();
     ["removed", "new"].into_iter().for_each(|text| add(&mut world, &mut owner, "INBOX", text));
@@ -182,7 +182,7 @@ fn with_a_maildir_beside_the_old_store_no_uid_is_given_again_after_the_journal_w
     drop(owner);
     lose_journal(&mut world);
     let setup = world.setup().unwrap();
-    let mut owner = Missing::of(&setup).unwrap().unwrap().accept(setup, world.now).unwrap();
+    let mut owner = LossReport::assess(&setup).unwrap().unwrap().accept(setup, world.now).unwrap();
     world.done(&mut owner, Request::Observe { mailbox: None });
     add(&mut world, &mut owner, "INBOX", "newer");
     let shown = picture(&owner);
@@ -235,7 +235,7 @@ fn whoever_goes_on_with_a_takeover_that_was_interrupted_after_a_loss_gives_no_ui
 /// With the operator's word, where that is needed.
 fn open_despite_loss(world: &mut World) -> Result<Owner, crate::open::OpenError> {
     let setup = world.setup()?;
-    match Missing::of(&setup)? {
+    match LossReport::assess(&setup)? {
         Some(missing) => missing.accept(setup, world.now),
         None => Owner::open(setup, world.now),
     }
@@ -247,7 +247,7 @@ fn large() -> String {
 }
 
 /// Adopted, with a large message between two small ones.
-fn with_old_room(kind: Kind) -> World {
+fn with_old_room(kind: StoreKind) -> World {
     let mut world = left_at(&former(kind), kind, Volume::Shared, &["first", &large(), "last"]);
     world.limits.purge_adopted = true;
     world.open().close(world.now);
@@ -255,7 +255,7 @@ fn with_old_room(kind: Kind) -> World {
 }
 
 /// Dovecot's files that have no messages.
-fn indexes(world: &World, kind: Kind) -> BTreeMap<PathBuf, Vec<u8>> {
+fn indexes(world: &World, kind: StoreKind) -> BTreeMap<PathBuf, Vec<u8>> {
     let mut files = tree(&world.sim, &former(kind));
     files.retain(|path, _| !["m.", "u."].contains(&&path.file_name().unwrap().to_str().unwrap()[..2]));
     files
@@ -287,7 +287,7 @@ fn old_files_give_back_room_once_the_operator_wants_it_and_go_with_their_last_me
         remove(&mut world, &mut owner, &[1]);
         owner.close(world.now);
         drop(much_later(&mut world));
-        assert_eq!(times(&world, &former(kind), "first") == 1, kind == Kind::Mdbox);
+        assert_eq!(times(&world, &former(kind), "first") == 1, kind == StoreKind::Mdbox);
         world.limits.hold = std::time::Duration::ZERO;
         let mut owner = world.open();
         world.done(&mut owner, Request::Delete { name: name("Sent") });
@@ -300,7 +300,7 @@ fn old_files_give_back_room_once_the_operator_wants_it_and_go_with_their_last_me
 
 #[test]
 fn a_purge_that_is_asked_for_has_the_old_files_too_if_the_operator_wants_their_room() {
-    let mut world = with_old_room(Kind::Mdbox);
+    let mut world = with_old_room(StoreKind::Mdbox);
     world.limits.purge_adopted = false;
     let mut owner = world.open();
     purge(&mut world, &mut owner, 2);
@@ -310,7 +310,7 @@ fn a_purge_that_is_asked_for_has_the_old_files_too_if_the_operator_wants_their_r
         world.limits.purge_adopted = is_wanted;
         let mut owner = world.open();
         world.done(&mut owner, Request::Purge);
-        assert_eq!(times(&world, &former(Kind::Mdbox), &large()), left);
+        assert_eq!(times(&world, &former(StoreKind::Mdbox), &large()), left);
     }
 }
 
@@ -344,8 +344,8 @@ fn old_octets_stay_while_a_snapshot_reads_them_or_a_copy_or_the_hold_has_them() 
 
 #[test]
 fn what_an_old_file_has_that_the_journal_never_knew_outlasts_every_purge() {
-    let mut world = with_old_room(Kind::Mdbox);
-    let file = world.fs.open_write(&former(Kind::Mdbox).join("storage/m.1")).unwrap();
+    let mut world = with_old_room(StoreKind::Mdbox);
+    let file = world.fs.open_write(&former(StoreKind::Mdbox).join("storage/m.1")).unwrap();
     let text = wire("saved by Dovecot");
     let saved = format!("\x01\x02N          {:016X}\n{text}\n\x01\x03\nGits\n\n", text.len());
     file.write_at(saved.as_bytes(), file.metadata().unwrap().length).unwrap();
@@ -355,7 +355,10 @@ fn what_an_old_file_has_that_the_journal_never_knew_outlasts_every_purge() {
     let mailbox = id_of(&owner, "Sent").into();
     world.done(&mut owner, Request::Expunge { mailbox, which: Expunge::Exactly(uids(&[1])) });
     purge(&mut world, &mut owner, 3);
-    assert_eq!(["first", "saved by Dovecot"].map(|text| times(&world, &former(Kind::Mdbox), text)), [0, 1]);
+    assert_eq!(
+        ["first", "saved by Dovecot"].map(|text| times(&world, &former(StoreKind::Mdbox), text)),
+        [0, 1]
+    );
 }
 
 #[test]
@@ -367,9 +370,9 @@ fn an_old_message_that_is_back_outlasts_the_purge_of_a_deposed_owner_and_a_hole_
         let message = view.by_uid(uid(2)).unwrap();
         remove(&mut world, &mut deposed, &[2]);
         let format = Arc::clone(&world.open().setup.format);
-        assert!(format.bring_back(view.id, &message.base).unwrap());
+        assert!(format.restore_body(view.id, &message.base).unwrap());
         let entry = model::EntryId::new(model::Dot::unpack(1), 7);
-        let new = deposed.new_bytes(world.now, entry, message.size, message.wire_size);
+        let new = deposed.new_body(world.now, entry, message.size, message.wire_size);
         let source = store::format::Source::Message { mailbox: view.id, base: &message.base };
         let copied = format.stage_new(view.id, new, source).unwrap();
         world.later(1000);
@@ -381,7 +384,7 @@ fn an_old_message_that_is_back_outlasts_the_purge_of_a_deposed_owner_and_a_hole_
         let alone =
             tree(&world.sim, &ours(kind)).into_keys().find(|path| path.to_str().unwrap().contains("alone-"));
         world.fs.unlink(&alone.unwrap()).unwrap();
-        assert!(!format.bring_back(view.id, &message.base).unwrap());
+        assert!(!format.restore_body(view.id, &message.base).unwrap());
     }
 }
 
@@ -402,8 +405,9 @@ fn what_was_purged_of_an_old_store_does_not_come_back_with_its_indexes_when_the_
 
 /// INBOX has the index that it had before any message came, so all are strays, and numbered by counting.
 fn with_strays() -> World {
-    let (root, texts) = (former(Kind::Mdbox), ["first", &large(), "last"]);
-    let [empty, world] = [&[][..], &texts].map(|texts| left_at(&root, Kind::Mdbox, Volume::Private, texts));
+    let (root, texts) = (former(StoreKind::Mdbox), ["first", &large(), "last"]);
+    let [empty, world] =
+        [&[][..], &texts].map(|texts| left_at(&root, StoreKind::Mdbox, Volume::Private, texts));
     for (path, octets) in tree(&empty.sim, &root.join("mailboxes/INBOX")) {
         world.fs.unlink(&path).unwrap();
         world.fs.create(&path).unwrap().write_at(&octets, 0).unwrap();

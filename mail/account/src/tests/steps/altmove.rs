@@ -2,38 +2,38 @@
 
 use std::time::Duration;
 
-use nfs_compat::sim::Old;
+use nfs_compat::sim::StaleFileView;
 use nfs_compat::{Fs, SimClient};
-use store::format::dbox::altmove::{Move, Moved, Way, recognise_volume};
+use store::format::dbox::altmove::{AltMove, AltMoveDirection, AltMoveProgress, recognise_volume};
 
 use super::*;
 use crate::ReadError;
 use crate::restore::Restore;
-use crate::setup::Sites;
+use crate::setup::PeerTopology;
 
 const ALTERNATIVE: &str = "/alt/ada";
 
-fn out(world: &World) -> Way {
-    Way::Out { home: ALTERNATIVE.into(), before_unix_s: world.now.unix_s() + 1 }
+fn out(world: &World) -> AltMoveDirection {
+    AltMoveDirection::Out { home: ALTERNATIVE.into(), before_unix_s: world.now.unix_s() + 1 }
 }
 
-fn plan(world: &mut World, owner: &Owner, way: &Way) -> nfs_compat::Result<Move> {
+fn plan(world: &mut World, owner: &Owner, way: &AltMoveDirection) -> nfs_compat::Result<AltMove> {
     world.now.unix_us += 1;
     Ok(crate::altmove::plan(&owner.snapshot(), &owner.reader(), way, world.now)?.unwrap())
 }
 
-fn finish(mut moving: Move) -> nfs_compat::Result<Moved> {
-    while moving.left() > 0 {
+fn finish(mut moving: AltMove) -> nfs_compat::Result<AltMoveProgress> {
+    while moving.remaining() > 0 {
         moving.step()?;
     }
     Ok(moving.moved().clone())
 }
 
-fn shift(world: &mut World, owner: &Owner, way: &Way) -> Moved {
+fn shift(world: &mut World, owner: &Owner, way: &AltMoveDirection) -> AltMoveProgress {
     plan(world, owner, way).and_then(finish).unwrap()
 }
 
-fn move_out(world: &mut World, owner: &Owner) -> Moved {
+fn move_out(world: &mut World, owner: &Owner) -> AltMoveProgress {
     let way = out(world);
     shift(world, owner, &way)
 }
@@ -64,12 +64,15 @@ fn read(owner: &Owner, number: u32) -> Result<(), ReadError> {
 #[test]
 fn whatever_happens_at_any_step_of_a_move_all_mail_is_there_and_the_next_run_ends_it() {
     for (kind, is_back) in
-        [Kind::Mdbox, Kind::Sdbox].into_iter().flat_map(|kind| [(kind, false), (kind, true)])
+        [StoreKind::Mdbox, StoreKind::Sdbox].into_iter().flat_map(|kind| [(kind, false), (kind, true)])
     {
         let (mut world, owner) = with_mail(kind, Volume::Shared);
         let expected = picture(&owner);
-        let (way, from, to) =
-            if is_back { (Way::Back, ALTERNATIVE, HOME) } else { (out(&world), HOME, ALTERNATIVE) };
+        let (way, from, to) = if is_back {
+            (AltMoveDirection::Back, ALTERNATIVE, HOME)
+        } else {
+            (out(&world), HOME, ALTERNATIVE)
+        };
         if is_back {
             move_out(&mut world, &owner);
         }
@@ -100,7 +103,7 @@ fn whatever_happens_at_any_step_of_a_move_all_mail_is_there_and_the_next_run_end
 
 #[test]
 fn whatever_happens_at_any_step_of_a_purge_in_the_alternative_storage_no_message_is_lost() {
-    for kind in [Kind::Mdbox, Kind::Sdbox] {
+    for kind in [StoreKind::Mdbox, StoreKind::Sdbox] {
         let mut world = with_room(kind);
         let owner = world.open();
         assert!(move_out(&mut world, &owner).files >= 3);
@@ -110,11 +113,11 @@ fn whatever_happens_at_any_step_of_a_purge_in_the_alternative_storage_no_message
 
 #[test]
 fn a_file_with_newer_mail_stays_and_new_mail_goes_into_none_that_has_left() {
-    let (mut world, mut owner) = with_mail(Kind::Mdbox, Volume::Private);
+    let (mut world, mut owner) = with_mail(StoreKind::Mdbox, Volume::Private);
     let before = out(&world);
     world.later(100);
     add(&mut world, &mut owner, "INBOX", "newer");
-    assert_eq!(shift(&mut world, &owner, &before), Moved::default());
+    assert_eq!(shift(&mut world, &owner, &before), AltMoveProgress::default());
     assert_eq!(move_out(&mut world, &owner).files, 1);
     add(&mut world, &mut owner, "INBOX", "newest");
     assert_eq!((copies(&world, ALTERNATIVE, "newer"), copies(&world, HOME, "newest")), (1, 1));
@@ -123,7 +126,7 @@ fn a_file_with_newer_mail_stays_and_new_mail_goes_into_none_that_has_left() {
 
 #[test]
 fn the_number_of_a_file_that_has_left_is_not_given_again_when_the_clock_stands_still() {
-    let (mut world, owner) = with_mail(Kind::Sdbox, Volume::Shared);
+    let (mut world, owner) = with_mail(StoreKind::Sdbox, Volume::Shared);
     move_out(&mut world, &owner);
     let mut owner = world.open();
     for text in ["six", "ten", "end"] {
@@ -137,9 +140,9 @@ fn a_move_that_ends_late_takes_nothing_away_whatever_was_moved_meanwhile() {
     for (is_late_back, meanwhile) in
         [false, true].into_iter().flat_map(|back| (0..4).map(move |moves| (back, moves)))
     {
-        let (mut world, deposed) = with_mail(Kind::Mdbox, Volume::Shared);
+        let (mut world, deposed) = with_mail(StoreKind::Mdbox, Volume::Shared);
         let (expected, out) = (picture(&deposed), out(&world));
-        let ways = if is_late_back { [Way::Back, out] } else { [out, Way::Back] };
+        let ways = if is_late_back { [AltMoveDirection::Back, out] } else { [out, AltMoveDirection::Back] };
         shift(&mut world, &deposed, &ways[1]);
         // It has made its copy, and stands still before the one call that takes the file away.
         let (sim, late) = (world.sim.clone(), plan(&mut world, &deposed, &ways[0]).unwrap());
@@ -173,7 +176,7 @@ fn a_move_that_ends_late_takes_nothing_away_whatever_was_moved_meanwhile() {
 
 #[test]
 fn a_purge_by_a_deposed_owner_leaves_what_a_later_one_has_written_and_moved() {
-    let (mut world, mut deposed) = with_mail(Kind::Sdbox, Volume::Shared);
+    let (mut world, mut deposed) = with_mail(StoreKind::Sdbox, Volume::Shared);
     let mut owner = world.open();
     add(&mut world, &mut owner, "INBOX", "unknown to the other");
     move_out(&mut world, &owner);
@@ -188,7 +191,7 @@ fn a_purge_by_a_deposed_owner_leaves_what_a_later_one_has_written_and_moved() {
 /// One other site, from which damaged messages can be fetched.
 struct Other;
 
-impl Sites for Other {
+impl PeerTopology for Other {
     fn count(&self) -> usize {
         1
     }
@@ -197,7 +200,7 @@ impl Sites for Other {
         true
     }
 
-    fn answers(&self, _: model::SiteId, _: model::AccountId) -> bool {
+    fn is_responsive(&self, _: model::SiteId, _: model::AccountId) -> bool {
         false
     }
 
@@ -208,7 +211,7 @@ impl Sites for Other {
 
 #[test]
 fn mail_on_a_volume_that_is_not_mounted_is_out_of_reach_and_not_lost() {
-    let (mut world, owner) = with_mail(Kind::Sdbox, Volume::Private);
+    let (mut world, owner) = with_mail(StoreKind::Sdbox, Volume::Private);
     move_out(&mut world, &owner);
     unmount(&world);
     let mut owner = world.open();
@@ -225,16 +228,16 @@ fn mail_on_a_volume_that_is_not_mounted_is_out_of_reach_and_not_lost() {
     world.sites = Arc::new(Other);
     let mut owner = world.open();
     world.done(&mut owner, Request::Restore(Restore::Fetch(vec![(name("INBOX"), uid(2))])));
-    assert!(owner.lost().is_empty());
+    assert!(owner.count_missing_bodies().is_empty());
     mount(&world);
     assert_eq!(picture(&owner).texts("INBOX"), [(2, "one"), (4, "new")]);
 }
 
 #[test]
 fn what_came_back_needs_the_volume_no_more_and_what_is_missing_on_it_is_gone() {
-    let (mut world, owner) = with_mail(Kind::Mdbox, Volume::Private);
+    let (mut world, owner) = with_mail(StoreKind::Mdbox, Volume::Private);
     move_out(&mut world, &owner);
-    shift(&mut world, &owner, &Way::Back);
+    shift(&mut world, &owner, &AltMoveDirection::Back);
     unmount(&world);
     let owner = world.open();
     assert_eq!(picture(&owner).texts("INBOX"), [(2, "one")]);
@@ -246,7 +249,7 @@ fn what_came_back_needs_the_volume_no_more_and_what_is_missing_on_it_is_gone() {
 
 #[test]
 fn without_a_journal_old_mail_is_found_too_and_the_search_waits_for_its_volume() {
-    let (mut world, owner) = with_mail(Kind::Mdbox, Volume::Private);
+    let (mut world, owner) = with_mail(StoreKind::Mdbox, Volume::Private);
     move_out(&mut world, &owner);
     world.fs.rename(Path::new("/mail/ada/.roost"), Path::new("/lost")).unwrap();
     world.keeper.put_back(None);
@@ -259,12 +262,12 @@ fn without_a_journal_old_mail_is_found_too_and_the_search_waits_for_its_volume()
 
 #[test]
 fn a_host_that_remembers_names_as_missing_finds_what_another_has_moved() {
-    let (mut world, owner) = with_mail(Kind::Mdbox, Volume::Shared);
+    let (mut world, owner) = with_mail(StoreKind::Mdbox, Volume::Shared);
     let before = tree(&world.sim, Path::new("/"));
     move_out(&mut world, &owner);
     let host = SimClient::new(world.sim.clone());
     for new in tree(&world.sim, Path::new("/")).keys().filter(|path| !before.contains_key(*path)) {
-        host.believe(new, Old::Missing, Duration::from_secs(60), false);
+        host.inject_stale(new, StaleFileView::Missing, Duration::from_secs(60), false);
     }
     world.fs = Arc::new(host);
     assert_eq!(picture(&world.open()).texts("INBOX"), [(2, "one")]);
@@ -272,13 +275,16 @@ fn a_host_that_remembers_names_as_missing_finds_what_another_has_moved() {
 
 #[test]
 fn a_file_of_which_this_host_sees_only_a_part_is_not_moved() {
-    let (mut world, _) = with_mail(Kind::Mdbox, Volume::Shared);
+    let (mut world, _) = with_mail(StoreKind::Mdbox, Volume::Shared);
     let (file, octets) = tree(&world.sim, Path::new("/mail/ada/mdbox/storage")).pop_first().unwrap();
     let host = SimClient::new(world.sim.clone());
-    host.believe(&file, Old::Shorter(octets.len() as u64 / 2), Duration::from_secs(60), true);
+    host.inject_stale(&file, StaleFileView::Shorter(octets.len() as u64 / 2), Duration::from_secs(60), true);
     world.fs = Arc::new(host);
     let owner = world.open();
-    assert_eq!(move_out(&mut world, &owner), Moved { damaged: vec![file], ..Moved::default() });
+    assert_eq!(
+        move_out(&mut world, &owner),
+        AltMoveProgress { damaged: vec![file], ..AltMoveProgress::default() }
+    );
     let there: Vec<_> = tree(&world.sim, Path::new("/alt")).into_keys().collect();
     assert_eq!(there, [Path::new("/alt/ada/mdbox/mark")]);
     assert_eq!(copies(&world, HOME, "two"), 1);
@@ -286,9 +292,9 @@ fn a_file_of_which_this_host_sees_only_a_part_is_not_moved() {
 
 #[test]
 fn nothing_is_moved_to_the_mail_of_a_former_account_or_to_a_second_place() {
-    let (mut world, owner) = with_mail(Kind::Mdbox, Volume::Private);
+    let (mut world, owner) = with_mail(StoreKind::Mdbox, Volume::Private);
     move_out(&mut world, &owner);
-    let elsewhere = Way::Out { home: "/other/ada".into(), before_unix_s: i64::MAX };
+    let elsewhere = AltMoveDirection::Out { home: "/other/ada".into(), before_unix_s: i64::MAX };
     let refused = plan(&mut world, &owner, &elsewhere).err().unwrap().to_string();
     assert!(refused.contains("old mail goes to /alt/ada/mdbox"), "{refused}");
     world.fs.rename(Path::new(HOME), Path::new("/removed")).unwrap();
@@ -319,9 +325,9 @@ fn a_volume_is_told_from_its_mount_point_and_from_that_of_another_site() {
 
 #[test]
 fn an_account_does_not_move_to_where_another_would_purge_though_nothing_is_there() {
-    let (mut world, owner) = with_mail(Kind::Mdbox, Volume::Private);
+    let (mut world, owner) = with_mail(StoreKind::Mdbox, Volume::Private);
     move_out(&mut world, &owner);
-    shift(&mut world, &owner, &Way::Back);
+    shift(&mut world, &owner, &AltMoveDirection::Back);
     drop(owner);
     // She is called otherwise now, and somebody else gets her name.
     world.fs.rename(Path::new(HOME), Path::new("/mail/renamed")).unwrap();

@@ -3,17 +3,17 @@
 use std::collections::BTreeMap;
 
 use model::{MailboxName, ModSeq, Uid};
-use store::dovecot::release::{Mailbox, Message, NotReleased, Release, To, UNFINISHED};
-use store::dovecot::{self, Location, Plain};
+use store::dovecot::release::{Mailbox, Message, Release, ReleaseError, ReleaseFormat, UNFINISHED};
+use store::dovecot::{self, DecodedMessage, Location};
 
 use super::*;
 use crate::tests::neighbours::sync_all;
 
-pub(super) fn release(world: &World, owner: &Owner, root: &Path) -> Result<(), NotReleased> {
+pub(super) fn release(world: &World, owner: &Owner, root: &Path) -> Result<(), ReleaseError> {
     let to = match world.kind {
-        Kind::Maildir => To::Maildir,
-        Kind::Mdbox => To::Mdbox,
-        Kind::Sdbox => To::Sdbox,
+        StoreKind::Maildir => ReleaseFormat::Maildir,
+        StoreKind::Mdbox => ReleaseFormat::Mdbox,
+        StoreKind::Sdbox => ReleaseFormat::Sdbox,
     };
     let (snapshot, format) = (owner.snapshot(), &owner.setup.format);
     let mut release =
@@ -60,10 +60,10 @@ fn read(world: &World, root: &Path) -> Vec<String> {
     let store = dovecot::read(&*world.fs, &at).unwrap();
     let mut said = vec![format!("{:?} {:?}", store.damage, store.subscriptions)];
     for mailbox in &store.mailboxes {
-        let dovecot::FormerMailbox { name, uid_validity, uid_next, access, .. } = mailbox;
+        let dovecot::LegacyMailbox { name, uid_validity, uid_next, access, .. } = mailbox;
         said.push(format!("{name} {uid_validity:?} {uid_next} {:?}", access.list("")));
-        for dovecot::FormerMessage { uid, flags, keywords, internal_date, place, .. } in &mailbox.messages {
-            let mut plain = Plain::open(&*world.fs, &at, place).unwrap();
+        for dovecot::LegacyMessage { uid, flags, keywords, internal_date, place, .. } in &mailbox.messages {
+            let mut plain = DecodedMessage::open(&*world.fs, &at, place).unwrap();
             let (mut text, mut piece) = (Vec::new(), [0; 100]);
             while let count @ 1.. = plain.read_at(&mut piece, text.len() as u64).unwrap() {
                 text.extend_from_slice(&piece[..count]);
@@ -134,7 +134,7 @@ fn modseqs(owner: &Owner) -> ModSeqs {
     owner.snapshot().mailboxes.iter().filter_map(of_mailbox).collect()
 }
 
-fn adopt_at_every_step(kind: Kind, directory: &str) {
+fn adopt_at_every_step(kind: StoreKind, directory: &str) {
     let root = Path::new(HOME).join(directory);
     let (world, expected, former_modseqs) = left_behind(kind, &root);
     let saved = Saved::of(world);
@@ -147,7 +147,7 @@ fn adopt_at_every_step(kind: Kind, directory: &str) {
     let calls = at_every_step(prepare, World::try_open, |mut world, opened, step| {
         // Whoever is let in may be shown less for now, but nothing under other numbers.
         let served =
-            opened.ok().filter(|_| step.is_survived()).map(|owner| (picture(&owner), modseqs(&owner)));
+            opened.ok().filter(|_| step.process_survives()).map(|owner| (picture(&owner), modseqs(&owner)));
         if let Some((shown, _)) = &served {
             for (name, mailbox) in &shown.mailboxes {
                 let later = &expected.mailboxes[name];
@@ -168,7 +168,7 @@ fn adopt_at_every_step(kind: Kind, directory: &str) {
         }
         let mut files = tree(&world.sim, &root);
         // A Maildir is ours from now on, and gets files that name its mailboxes.
-        files.retain(|path, _| kind != Kind::Maildir || old.contains_key(path));
+        files.retain(|path, _| kind != StoreKind::Maildir || old.contains_key(path));
         assert!(files == old, "the old store has changed: {:?}, {:?}", files.keys(), old.keys());
         lives_on(world, owner, step);
     });
@@ -176,7 +176,7 @@ fn adopt_at_every_step(kind: Kind, directory: &str) {
 }
 
 /// A former server's store of what [`with_mail`] has, where the account is going to be; and what clients know of it.
-fn left_behind(kind: Kind, root: &Path) -> (World, Picture, ModSeqs) {
+fn left_behind(kind: StoreKind, root: &Path) -> (World, Picture, ModSeqs) {
     let (mut world, owner) = with_mail(kind, Volume::Private);
     // A mailbox that was made anew would have another UIDVALIDITY.
     world.later(1000);
@@ -193,7 +193,7 @@ fn left_behind(kind: Kind, root: &Path) -> (World, Picture, ModSeqs) {
 #[test]
 fn who_was_told_the_former_servers_last_mod_sequence_hears_of_a_message_that_was_removed_since() {
     for (kind, directory) in
-        [(Kind::Maildir, "Maildir/cur"), (Kind::Sdbox, "sdbox/mailboxes/INBOX/dbox-Mails")]
+        [(StoreKind::Maildir, "Maildir/cur"), (StoreKind::Sdbox, "sdbox/mailboxes/INBOX/dbox-Mails")]
     {
         let (mut world, _, former) =
             left_behind(kind, &Path::new(HOME).join(directory.split('/').next().unwrap()));
@@ -202,7 +202,7 @@ fn who_was_told_the_former_servers_last_mod_sequence_hears_of_a_message_that_was
         world.fs.unlink(file).unwrap();
         let (owner, (told, had)) = (world.open(), &former[&name("INBOX")]);
         let inbox = owner.snapshot().by_name(&name("INBOX")).unwrap().view.clone().unwrap();
-        if kind == Kind::Maildir {
+        if kind == StoreKind::Maildir {
             assert_eq!(inbox.len() as usize, had.len() - 1);
             assert!(inbox.highest_modseq > *told && inbox.vanished_since(*told).is_none());
         } else {
@@ -219,7 +219,7 @@ fn an_index_that_has_a_maildir_otherwise_than_its_files_may_be_an_old_one_and_it
     // One that is served itself, and one that is read where it lies.
     for directory in ["Maildir", "mail"] {
         let root = Path::new(HOME).join(directory);
-        let (mut world, _, former) = left_behind(Kind::Maildir, &root);
+        let (mut world, _, former) = left_behind(StoreKind::Maildir, &root);
         let file = tree(&world.sim, &root.join("cur")).into_keys().next().unwrap();
         world.fs.rename(&file, Path::new(&format!("{}D", file.display()))).unwrap();
         let (told, _) = former[&name("INBOX")];
@@ -230,7 +230,7 @@ fn an_index_that_has_a_maildir_otherwise_than_its_files_may_be_an_old_one_and_it
 
 #[test]
 fn a_mailbox_that_is_put_there_when_the_account_was_served_has_mod_sequences_of_ours() {
-    let (mut world, _, former) = left_behind(Kind::Maildir, Path::new("/mail/ada/Maildir"));
+    let (mut world, _, former) = left_behind(StoreKind::Maildir, Path::new("/mail/ada/Maildir"));
     let (late, (told, _)) = former.iter().find(|(name, _)| !name.is_inbox()).unwrap();
     let (directory, aside) = (Path::new(HOME).join(format!("Maildir/.{late}")), Path::new("/aside"));
     world.fs.rename(&directory, aside).unwrap();
@@ -243,15 +243,15 @@ fn a_mailbox_that_is_put_there_when_the_account_was_served_has_mod_sequences_of_
 #[test]
 #[ignore = "soak: replays thousands of steps"]
 fn whatever_happens_at_any_step_of_adopting_a_maildir_it_is_repeated_with_the_same_result() {
-    adopt_at_every_step(Kind::Maildir, "Maildir");
+    adopt_at_every_step(StoreKind::Maildir, "Maildir");
 }
 
 #[test]
 fn whatever_happens_at_any_step_of_adopting_an_mdbox_it_is_repeated_with_the_same_result() {
-    adopt_at_every_step(Kind::Mdbox, "mdbox");
+    adopt_at_every_step(StoreKind::Mdbox, "mdbox");
 }
 
 #[test]
 fn whatever_happens_at_any_step_of_adopting_an_sdbox_it_is_repeated_with_the_same_result() {
-    adopt_at_every_step(Kind::Sdbox, "sdbox");
+    adopt_at_every_step(StoreKind::Sdbox, "sdbox");
 }

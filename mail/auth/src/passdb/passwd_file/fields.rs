@@ -8,10 +8,10 @@ use std::path::{Component, PathBuf};
 use model::user::UserName;
 
 use super::line::text;
-use crate::passdb::{Entry, Network};
+use crate::passdb::{Network, PassdbEntry};
 
 /// The restrictions that Roost enforces.
-const OBEYED: [&str; 5] = ["allow_nets", "allow_real_nets", "nologin", "fail", "noauthenticate"];
+const ENFORCED: [&str; 5] = ["allow_nets", "allow_real_nets", "nologin", "fail", "noauthenticate"];
 /// An unknown field that contains one of these words is treated as a restriction.
 const RESTRICTING: [&str; 8] =
     ["allow_", "deny", "disable", "nologin", "noauth", "fail", "delay_until", "proxy"];
@@ -55,22 +55,25 @@ fn is_restriction(key: &str) -> bool {
     key == "host" || RESTRICTING.iter().any(word)
 }
 
-pub(super) fn is_set(entry: &Entry, key: &str) -> bool {
+pub(super) fn is_set(entry: &PassdbEntry, key: &str) -> bool {
     let is_no = |value: &str| ["n", "no", "false", "0"].iter().any(|no| value.eq_ignore_ascii_case(no));
     entry.extra.get(key).is_some_and(|value| !is_no(value))
 }
 
 /// Fails if a restriction would not be enforced, because it is unknown or is in the `columns` before the
 /// extra fields.
-pub(super) fn check_restrictions(entry: &Entry, columns: impl Iterator<Item = String>) -> Result<(), String> {
+pub(super) fn check_restrictions(
+    entry: &PassdbEntry,
+    columns: impl Iterator<Item = String>,
+) -> Result<(), String> {
     let is_unknown =
-        |key: &&String| is_restriction(key) && !OBEYED.contains(&key.as_str()) && is_set(entry, key);
+        |key: &&String| is_restriction(key) && !ENFORCED.contains(&key.as_str()) && is_set(entry, key);
     if let Some(key) = entry.extra.keys().find(is_unknown) {
         return Err(format!("Roost cannot obey the field {key:?}"));
     }
     for column in columns {
         let is_named = |key: &&str| column.split_whitespace().any(|word| word.split('=').next() == Some(key));
-        if let Some(key) = OBEYED.into_iter().find(is_named) {
+        if let Some(key) = ENFORCED.into_iter().find(is_named) {
             return Err(format!("the field {key} must come after the seventh colon"));
         }
     }
@@ -78,7 +81,7 @@ pub(super) fn check_restrictions(entry: &Entry, columns: impl Iterator<Item = St
 }
 
 /// Fills the entry in from its extra fields and its `home` column.
-pub(super) fn apply(entry: &mut Entry, home: &str, realm: Option<&str>) -> Result<(), String> {
+pub(super) fn apply(entry: &mut PassdbEntry, home: &str, realm: Option<&str>) -> Result<(), String> {
     let field = |key: &str| entry.extra.get(&format!("userdb_{key}")).or_else(|| entry.extra.get(key));
     let name = |key: &str, text: &str| {
         UserName::parse(text, realm).map_err(|error| format!("{key}={text}: {error}"))

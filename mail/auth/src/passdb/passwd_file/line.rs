@@ -9,40 +9,40 @@ use std::path::Path;
 use model::user::UserName;
 
 use super::fields;
-use crate::passdb::{Entry, Holders, Secret};
-use crate::scheme::{Scheme, SchemeError, Stored};
+use crate::passdb::{AccountClaims, PassdbEntry, Secret};
+use crate::scheme::{Scheme, SchemeError, StoredPassword};
 
 const COLUMNS: usize = 8;
 
 #[derive(Default)]
-pub(super) struct Parsed {
+pub(super) struct ParsedPasswd {
     /// The entries in file order.
-    pub(super) entries: Vec<Entry>,
+    pub(super) entries: Vec<PassdbEntry>,
     /// Users whose lines cannot be used.
-    pub(super) broken: HashMap<UserName, Remark>,
+    pub(super) broken: HashMap<UserName, LineWarning>,
     /// Account claims. If several users claim one account, the first wins.
-    pub(super) holders: Holders,
-    pub(super) remarks: Vec<Remark>,
+    pub(super) holders: AccountClaims,
+    pub(super) remarks: Vec<LineWarning>,
     /// The number of entries that cannot log in because of a mistake.
     pub(super) unusable: usize,
 }
 
 /// A warning about one line.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Remark {
+pub(super) struct LineWarning {
     pub(super) line: usize,
     pub(super) reason: String,
 }
 
-impl Remark {
+impl LineWarning {
     pub(super) fn at(&self, path: &Path) -> String {
         format!("{}:{}: {}", path.display(), self.line, self.reason)
     }
 }
 
 /// Parses a whole file. If a user has two valid lines, the first is used.
-pub(super) fn parse(bytes: &[u8], default_scheme: Scheme, realm: Option<&str>) -> Parsed {
-    let (mut parsed, mut names, mut unknown) = (Parsed::default(), HashSet::new(), HashSet::new());
+pub(super) fn parse(bytes: &[u8], default_scheme: Scheme, realm: Option<&str>) -> ParsedPasswd {
+    let (mut parsed, mut names, mut unknown) = (ParsedPasswd::default(), HashSet::new(), HashSet::new());
     let newline = if bytes.contains(&b'\n') { b'\n' } else { b'\r' };
     for (line, number) in bytes.split(|byte| *byte == newline).zip(1..) {
         // Concatenated files have byte order marks on later lines too.
@@ -50,7 +50,7 @@ pub(super) fn parse(bytes: &[u8], default_scheme: Scheme, realm: Option<&str>) -
         if line.is_empty() || line.starts_with(b"#") {
             continue;
         }
-        let remark = |reason: String| Remark { line: number, reason };
+        let remark = |reason: String| LineWarning { line: number, reason };
         let columns = split(line);
         let name = text(&columns[0]);
         let user = match UserName::parse(name.split_whitespace().next().unwrap_or_default(), realm) {
@@ -91,18 +91,18 @@ pub(super) fn parse(bytes: &[u8], default_scheme: Scheme, realm: Option<&str>) -
         }
         parsed.entries.push(entry);
     }
-    let implied = |entry: &Entry| {
+    let implied = |entry: &PassdbEntry| {
         let target = entry.alias_of.clone().filter(|target| !parsed.broken.contains_key(target))?;
-        let Entry { home, mail, extra, .. } = entry.clone();
-        names.insert(target.clone()).then(|| Entry {
+        let PassdbEntry { home, mail, extra, .. } = entry.clone();
+        names.insert(target.clone()).then(|| PassdbEntry {
             home,
             mail,
             extra,
             is_implied: true,
-            ..Entry::new(target, Secret::Never)
+            ..PassdbEntry::new(target, Secret::Never)
         })
     };
-    let implied: Vec<Entry> = parsed.entries.iter().filter_map(implied).collect();
+    let implied: Vec<PassdbEntry> = parsed.entries.iter().filter_map(implied).collect();
     parsed.entries.extend(implied);
     parsed
 }
@@ -116,13 +116,13 @@ fn claimed_account(line: &[u8], realm: Option<&str>) -> Option<UserName> {
 }
 
 /// Builds an entry from all columns except the password.
-fn entry(user: UserName, columns: &[Vec<u8>; COLUMNS], realm: Option<&str>) -> Result<Entry, String> {
+fn entry(user: UserName, columns: &[Vec<u8>; COLUMNS], realm: Option<&str>) -> Result<PassdbEntry, String> {
     let [name, _, uid, gid, _, home, _, extra] = columns;
     if [name, uid, gid].iter().any(|column| text(column).trim().contains(char::is_whitespace)) {
         return Err("the name, uid or gid contains a space: separate the columns with colons".to_owned());
     }
     let home = std::str::from_utf8(home.trim_ascii()).map_err(|_| "the home is not UTF-8".to_owned())?;
-    let mut entry = Entry::new(user, Secret::Never);
+    let mut entry = PassdbEntry::new(user, Secret::Never);
     entry.extra = fields::parse(extra);
     fields::apply(&mut entry, home, realm)?;
     Ok(entry)
@@ -130,7 +130,11 @@ fn entry(user: UserName, columns: &[Vec<u8>; COLUMNS], realm: Option<&str>) -> R
 
 /// Sets the entry's password. An error describes a mistake in the line that prevents the user from logging
 /// in.
-fn set_password(entry: &mut Entry, columns: &[Vec<u8>; COLUMNS], default: Scheme) -> Result<(), String> {
+fn set_password(
+    entry: &mut PassdbEntry,
+    columns: &[Vec<u8>; COLUMNS],
+    default: Scheme,
+) -> Result<(), String> {
     fields::check_restrictions(entry, columns[2..COLUMNS - 1].iter().map(|column| text(column)))?;
     let written = text(&columns[1]);
     let hash = written.trim();
@@ -151,14 +155,14 @@ fn set_password(entry: &mut Entry, columns: &[Vec<u8>; COLUMNS], default: Scheme
 
 /// Parses the password column. Spaces around a hash are ignored, but trailing spaces are part of a plaintext
 /// password.
-fn stored(written: &str, default: Scheme) -> Result<Stored, SchemeError> {
-    let stored = Stored::parse(written.trim(), default)?;
+fn stored(written: &str, default: Scheme) -> Result<StoredPassword, SchemeError> {
+    let stored = StoredPassword::parse(written.trim(), default)?;
     stored.check()?;
     if stored.scheme() != Scheme::Plain {
         return Ok(stored);
     }
     let labelled = Some(written.trim_start()).filter(|text| text.starts_with('{'));
-    Stored::parse(labelled.unwrap_or(written), default)
+    StoredPassword::parse(labelled.unwrap_or(written), default)
 }
 
 /// Decodes the bytes as UTF-8 if they are valid UTF-8, and as Latin-1 otherwise.

@@ -9,16 +9,20 @@ fn user(name: &str) -> UserName {
     UserName::parse(name, None).unwrap()
 }
 
-fn parse(bytes: &[u8], scheme: Scheme, realm: Option<&str>) -> (HashMap<UserName, Entry>, Vec<Remark>) {
-    let Parsed { entries, remarks, .. } = super::parse(bytes, scheme, realm);
+fn parse(
+    bytes: &[u8],
+    scheme: Scheme,
+    realm: Option<&str>,
+) -> (HashMap<UserName, PassdbEntry>, Vec<LineWarning>) {
+    let ParsedPasswd { entries, remarks, .. } = super::parse(bytes, scheme, realm);
     (entries.into_iter().map(|entry| (entry.user.clone(), entry)).collect(), remarks)
 }
 
-fn parsed(text: &str) -> (HashMap<UserName, Entry>, Vec<Remark>) {
+fn parsed(text: &str) -> (HashMap<UserName, PassdbEntry>, Vec<LineWarning>) {
     parse(text.as_bytes(), Scheme::Crypt, None)
 }
 
-fn one(line: &str) -> Entry {
+fn one(line: &str) -> PassdbEntry {
     let (users, broken) = parsed(line);
     assert_eq!(broken, []);
     users.into_values().next().unwrap()
@@ -33,8 +37,8 @@ fn a_full_line_in_dovecots_syntax_is_understood() {
     assert_eq!(entry.extra["userdb_quota_rule"], "*:storage=1G");
     assert_eq!(entry.extra["userdb_mail"], "maildir:~/Maildir");
     assert!(entry.nologin);
-    assert!(entry.may_come_from("10.2.3.4".parse().unwrap()));
-    assert!(!entry.may_come_from("192.0.2.1".parse().unwrap()));
+    assert!(entry.allows_address("10.2.3.4".parse().unwrap()));
+    assert!(!entry.allows_address("192.0.2.1".parse().unwrap()));
 }
 
 #[test]
@@ -42,7 +46,7 @@ fn short_lines_comments_and_blank_lines_are_fine() {
     let (users, broken) = parsed("# comment\n\n  \nada:{PLAIN}x\r\ngrace@example.org:{PLAIN}y:::::\n");
     assert_eq!(broken, []);
     assert_eq!(users.len(), 2);
-    assert!(users[&user("ada")].may_come_from("192.0.2.1".parse().unwrap()));
+    assert!(users[&user("ada")].allows_address("192.0.2.1".parse().unwrap()));
 }
 
 #[test]
@@ -58,7 +62,7 @@ fn a_user_without_a_domain_gets_the_default_realm() {
 }
 
 #[test]
-fn a_broken_line_costs_nobody_else_and_is_named() {
+fn a_broken_line_is_reported_and_affects_no_other_user() {
     let lines: [&[u8]; 8] = [
         b"good@example.org:{PLAIN}x",
         b"\x01\xfe:{PLAIN}x",
@@ -86,7 +90,7 @@ fn a_user_with_an_unusable_hash_exists_but_cannot_log_in() {
 }
 
 #[test]
-fn nopassword_must_be_said() {
+fn an_empty_password_needs_explicit_nopassword() {
     assert_eq!(one("ada:::::::nopassword").password, Secret::Any);
     assert_eq!(one("ada:::::::nopassword=y nologin=no").password, Secret::Any);
     assert_eq!(one("ada:::::::nopassword=n").password, Secret::Never);
@@ -117,19 +121,19 @@ fn a_change_of_the_file_is_seen_by_the_next_lookup() {
     write("one", "ada:{PLAIN}one\n");
     assert!(file.lookup(&user("ada")).unwrap().is_some());
     assert!(file.lookup(&user("bob")).unwrap().is_none());
-    assert!(file.serves_scram(ScramDigest::Sha256));
+    assert!(file.supports_scram(ScramDigest::Sha256));
 
     write("two", "bob:{SSHA}1G904nLkTkGWjKNnQuB/hpWXC/hzYWx0c2FsdA==\n");
     assert!(file.lookup(&user("ada")).unwrap().is_none());
-    assert_eq!(file.users().unwrap(), [Listed { user: user("bob"), account: user("bob") }]);
-    assert!(!file.serves_scram(ScramDigest::Sha256));
+    assert_eq!(file.users().unwrap(), [ListedUser { user: user("bob"), account: user("bob") }]);
+    assert!(!file.supports_scram(ScramDigest::Sha256));
 
     DiskFs::new().unlink(&path).unwrap();
     assert!(file.lookup(&user("bob")).is_err(), "a missing file is trouble of ours, not an unknown user");
 }
 
 #[test]
-fn an_account_is_one_users_whatever_he_is_called() {
+fn the_first_claim_to_an_account_wins_even_on_a_broken_line() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("users");
     let lines = [
@@ -146,7 +150,7 @@ fn an_account_is_one_users_whatever_he_is_called() {
     let account = |name| file.lookup(&user(name)).unwrap().map(|entry| entry.account);
     assert_eq!(account("new@x"), Some(user("old@x")));
     assert!(["broken@x", "bad@x"].iter().all(|name| file.lookup(&user(name)).is_err()), "try again");
-    let holder = |name| file.holders().unwrap().get(&user(name)).cloned();
+    let holder = |name| file.account_claims().unwrap().get(&user(name)).cloned();
     assert_eq!(holder("old@x"), Some(user("new@x")), "the first who says so");
     assert_eq!(holder("fifth@x"), Some(user("broken@x")), "though his line is broken");
     assert_eq!(holder("new@x"), None);
@@ -164,7 +168,7 @@ fn concurrent_lookups_read_a_changed_file_once() {
     let tables: Vec<_> = std::thread::scope(|scope| {
         let lookup = || {
             start.wait();
-            file.holders().unwrap()
+            file.account_claims().unwrap()
         };
         let threads: Vec<_> = (0..8).map(|_| scope.spawn(lookup)).collect();
         threads.into_iter().map(|thread| thread.join().unwrap()).collect()

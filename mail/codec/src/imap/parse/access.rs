@@ -1,6 +1,6 @@
 //! Parses the arguments of the ACL commands (RFC 4314 §4).
 
-use model::rights::{Change, Rights};
+use model::rights::{Rights, RightsUpdate};
 
 use super::command::mailbox;
 use super::cursor::{Cursor, Parsed, syntax};
@@ -13,9 +13,9 @@ pub(super) fn set(cursor: &mut Cursor<'_>) -> Parsed<Body> {
     cursor.space()?;
     let text = utf8(cursor.astring()?)?;
     let (change, letters) = match text.as_bytes().first() {
-        Some(b'+') => (Change::Add, &text[1..]),
-        Some(b'-') => (Change::Remove, &text[1..]),
-        Some(_) | None => (Change::Replace, &text[..]),
+        Some(b'+') => (RightsUpdate::Add, &text[1..]),
+        Some(b'-') => (RightsUpdate::Remove, &text[1..]),
+        Some(_) | None => (RightsUpdate::Replace, &text[..]),
     };
     // "an unrecognized right MUST cause the command to return the BAD response" (RFC 4314 §3.1).
     let rights = Rights::parse(letters).or_else(|error| syntax(error.to_string()))?;

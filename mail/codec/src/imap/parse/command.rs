@@ -4,7 +4,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use model::{Flag, SpecialUse, UidValidity};
 
-use super::cursor::{Cursor, Parsed, Stop, syntax};
+use super::cursor::{Cursor, ParseStop, Parsed, syntax};
 use super::{access, fetch, list, metadata, quota, search};
 use crate::imap::command::{
     AppendCommand, AppendLiteral, AppendMessage, Authenticate, Body, IdField, Login, QresyncParameters,
@@ -222,7 +222,7 @@ fn create(cursor: &mut Cursor<'_>) -> Parsed<Body> {
             special_use.extend(cursor.list(true, |cursor| {
                 cursor.byte(b'\\')?;
                 let name = cursor.atom()?;
-                SpecialUse::parse(&format!("\\{name}")).ok_or(Stop::UseAttr)
+                SpecialUse::parse(&format!("\\{name}")).ok_or(ParseStop::UseAttr)
             })?);
             Ok(())
         })?;

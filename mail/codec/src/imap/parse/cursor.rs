@@ -18,7 +18,7 @@ use model::Flag;
 
 /// Why parsing stopped early.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Stop {
+pub(crate) enum ParseStop {
     /// The command is valid so far, but a literal's data has not arrived.
     Incomplete,
     Syntax(Cow<'static, str>),
@@ -26,10 +26,10 @@ pub(crate) enum Stop {
     UseAttr,
 }
 
-pub(crate) type Parsed<T> = Result<T, Stop>;
+pub(crate) type Parsed<T> = Result<T, ParseStop>;
 
 pub(crate) fn syntax<T>(message: impl Into<Cow<'static, str>>) -> Parsed<T> {
-    Err(Stop::Syntax(message.into()))
+    Err(ParseStop::Syntax(message.into()))
 }
 
 /// Any CHAR except atom-specials.
@@ -80,7 +80,7 @@ impl<'a> Cursor<'a> {
 
     /// Fails with `Incomplete` at the end of a partial command, and with a syntax error otherwise.
     pub(crate) fn fail<T>(&self, message: impl Into<Cow<'static, str>>) -> Parsed<T> {
-        if self.rest.is_empty() && !self.whole { Err(Stop::Incomplete) } else { syntax(message) }
+        if self.rest.is_empty() && !self.whole { Err(ParseStop::Incomplete) } else { syntax(message) }
     }
 
     /// The command must end here.
@@ -263,7 +263,7 @@ impl<'a> Cursor<'a> {
         let announced = self.announcement()?;
         let octets = usize::try_from(announced.size).ok().and_then(|size| self.rest.get(..size));
         let Some(octets) = octets else {
-            return if self.whole { syntax("Literal is cut short") } else { Err(Stop::Incomplete) };
+            return if self.whole { syntax("Literal is cut short") } else { Err(ParseStop::Incomplete) };
         };
         self.advance(octets.len());
         Ok(octets)

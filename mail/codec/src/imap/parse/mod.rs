@@ -10,12 +10,12 @@ mod quota;
 mod search;
 
 use super::command::{AppendMessage, BadCommand, BadKind, Command, Tag};
-use cursor::{Cursor, Stop};
+use cursor::{Cursor, ParseStop};
 
 pub(crate) use cursor::is_astring_char;
 
 /// The result of parsing a complete or partial command.
-pub(crate) enum Outcome {
+pub(crate) enum ParseOutcome {
     Command(Command),
     /// The command is valid so far and continues after a literal. Returned only for a partial command.
     Incomplete,
@@ -27,16 +27,20 @@ pub(crate) enum Outcome {
 /// If the second argument is true, `bytes` is the complete command without its final line ending. Otherwise
 /// `bytes` ends with a line that announces a literal. If that literal is an APPEND message, the result is
 /// `Command`.
-pub(crate) fn parse(bytes: &[u8], whole: bool) -> Outcome {
+pub(crate) fn parse(bytes: &[u8], whole: bool) -> ParseOutcome {
     let mut cursor = Cursor::new(bytes, whole);
     let word = cursor.take_while(|byte| is_astring_char(byte) && byte != b'+');
     let Some(tag) = Tag::new(word) else {
-        return Outcome::Bad(BadCommand { tag: None, kind: BadKind::Syntax, message: "Missing tag".into() });
+        return ParseOutcome::Bad(BadCommand {
+            tag: None,
+            kind: BadKind::Syntax,
+            message: "Missing tag".into(),
+        });
     };
     let body = match cursor.peek() {
         Some(b' ') | None => cursor.byte(b' ').and_then(|()| command::body(&mut cursor)),
         Some(_) => {
-            return Outcome::Bad(BadCommand {
+            return ParseOutcome::Bad(BadCommand {
                 tag: None,
                 kind: BadKind::Syntax,
                 message: "Invalid tag".into(),
@@ -44,20 +48,20 @@ pub(crate) fn parse(bytes: &[u8], whole: bool) -> Outcome {
         }
     };
     let (kind, message) = match body {
-        Ok(body) => return Outcome::Command(Command { tag, body }),
-        Err(Stop::Incomplete) => return Outcome::Incomplete,
-        Err(Stop::Syntax(message)) => (BadKind::Syntax, message.into_owned()),
-        Err(Stop::UseAttr) => (BadKind::UseAttr, "No such special use".to_owned()),
+        Ok(body) => return ParseOutcome::Command(Command { tag, body }),
+        Err(ParseStop::Incomplete) => return ParseOutcome::Incomplete,
+        Err(ParseStop::Syntax(message)) => (BadKind::Syntax, message.into_owned()),
+        Err(ParseStop::UseAttr) => (BadKind::UseAttr, "No such special use".to_owned()),
     };
-    Outcome::Bad(BadCommand { tag: Some(tag), kind, message })
+    ParseOutcome::Bad(BadCommand { tag: Some(tag), kind, message })
 }
 
 /// Parses the announcement of the next message in a MULTIAPPEND (RFC 3502). `line` includes its line ending.
 pub(crate) fn further_message(line: &[u8]) -> Result<AppendMessage, BadCommand> {
     command::message(&mut Cursor::new(line, true)).map_err(|stop| {
         let message = match stop {
-            Stop::Syntax(message) => message.into_owned(),
-            Stop::Incomplete | Stop::UseAttr => "Expected another message".to_owned(),
+            ParseStop::Syntax(message) => message.into_owned(),
+            ParseStop::Incomplete | ParseStop::UseAttr => "Expected another message".to_owned(),
         };
         BadCommand { tag: None, kind: BadKind::Syntax, message }
     })

@@ -33,7 +33,7 @@ pub(super) fn search(cursor: &mut Cursor<'_>, uid: bool) -> Parsed<Body> {
         charset = Some(charset_name(cursor)?);
         cursor.space()?;
     }
-    Ok(Body::Search(SearchCommand { uid, returns: asked, charset, key: whole_key(cursor)? }))
+    Ok(Body::Search(SearchCommand { uid, returns: asked, charset, key: top_level_key(cursor)? }))
 }
 
 /// `SORT (REVERSE DATE SUBJECT) UTF-8 UNSEEN`
@@ -67,7 +67,7 @@ fn charset_and_key(cursor: &mut Cursor<'_>) -> Parsed<(String, SearchKey)> {
     cursor.space()?;
     let charset = charset_name(cursor)?;
     cursor.space()?;
-    Ok((charset, whole_key(cursor)?))
+    Ok((charset, top_level_key(cursor)?))
 }
 
 fn charset_name(cursor: &mut Cursor<'_>) -> Parsed<String> {
@@ -78,23 +78,23 @@ fn charset_name(cursor: &mut Cursor<'_>) -> Parsed<String> {
 ///
 /// Clients join hundreds of keys by nesting OR to the left or the right, with or without parentheses. Pending
 /// operators are therefore kept on an explicit stack, and each such chain is flattened into one key.
-fn whole_key(cursor: &mut Cursor<'_>) -> Parsed<SearchKey> {
+fn top_level_key(cursor: &mut Cursor<'_>) -> Parsed<SearchKey> {
     let (mut open, mut whole) = (Vec::new(), None);
     loop {
-        let mut done = Tree::of(simple_key(cursor, &mut open)?);
+        let mut done = KeyTree::of(simple_key(cursor, &mut open)?);
         loop {
             match open.pop() {
-                Some(Open::Not) => done.is_negated = !done.is_negated,
-                Some(Open::Or(None)) => {
+                Some(PendingOperator::Not) => done.is_negated = !done.is_negated,
+                Some(PendingOperator::Or(None)) => {
                     cursor.space()?;
-                    open.push(Open::Or(Some(done)));
+                    open.push(PendingOperator::Or(Some(done)));
                     break;
                 }
-                Some(Open::Or(first)) => done = done.after(first, Join::Or)?,
-                Some(Open::List(before)) => {
+                Some(PendingOperator::Or(first)) => done = done.after(first, Join::Or)?,
+                Some(PendingOperator::List(before)) => {
                     done = done.after(before, Join::And)?;
                     if cursor.more() {
-                        open.push(Open::List(Some(done)));
+                        open.push(PendingOperator::List(Some(done)));
                         break;
                     }
                     cursor.close()?;
@@ -113,18 +113,18 @@ fn whole_key(cursor: &mut Cursor<'_>) -> Parsed<SearchKey> {
 }
 
 /// Parses the next leaf key, and pushes the operators that precede it onto `open`.
-fn simple_key(cursor: &mut Cursor<'_>, open: &mut Vec<Open>) -> Parsed<SearchKey> {
+fn simple_key(cursor: &mut Cursor<'_>, open: &mut Vec<PendingOperator>) -> Parsed<SearchKey> {
     loop {
         match cursor.peek() {
             Some(b'(') => {
                 cursor.open()?;
-                open.push(Open::List(None));
+                open.push(PendingOperator::List(None));
             }
             Some(b'0'..=b'9' | b'*') => return bare_set(cursor).map(SearchKey::Sequence),
             Some(_) | None => {
                 open.push(match cursor.word()?.as_str() {
-                    "NOT" => Open::Not,
-                    "OR" => Open::Or(None),
+                    "NOT" => PendingOperator::Not,
+                    "OR" => PendingOperator::Or(None),
                     name => return simple(name).map_or_else(|| with_argument(name, cursor), Ok),
                 });
                 cursor.space()?;
@@ -134,10 +134,10 @@ fn simple_key(cursor: &mut Cursor<'_>, open: &mut Vec<Open>) -> Parsed<SearchKey
 }
 
 /// An operator that is waiting for its last operand, with the operands parsed so far.
-enum Open {
+enum PendingOperator {
     Not,
-    Or(Option<Tree>),
-    List(Option<Tree>),
+    Or(Option<KeyTree>),
+    List(Option<KeyTree>),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -147,7 +147,7 @@ enum Join {
 }
 
 /// A search key under construction. Operands can be added at either end.
-struct Tree {
+struct KeyTree {
     /// `None` if there is only one key.
     join: Option<Join>,
     keys: VecDeque<SearchKey>,
@@ -156,7 +156,7 @@ struct Tree {
     is_negated: bool,
 }
 
-impl Tree {
+impl KeyTree {
     fn of(key: SearchKey) -> Self {
         Self { join: None, keys: [key].into(), depth: 1, is_negated: false }
     }

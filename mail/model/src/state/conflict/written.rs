@@ -1,15 +1,15 @@
 //! Conflicts over ACLs, metadata and Sieve scripts (conflict table rows 33 to 38).
 
-use super::Theirs;
+use super::PeerChange;
 use crate::{Dot, MailboxId, Op, Record, SpecialUse, Stamp};
 
 /// The metadata key of a mailbox's special use (RFC 6154 §5.4).
-const PURPOSE: &str = "/private/specialuse";
+const SPECIAL_USE_KEY: &str = "/private/specialuse";
 
 /// A conflict over a setting, and its outcome. `ours` refers to this site, which detected it, and `theirs` to
 /// the peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Written {
+pub enum SettingConflict {
     /// Both sites set an identifier's rights (`None` means no rights). Only the rights that both granted
     /// apply (V6).
     Rights { mailbox: MailboxId, identifier: String, ours: Option<String>, theirs: Option<String> },
@@ -25,7 +25,7 @@ pub enum Written {
     MissingScript { name: String },
 }
 
-impl Written {
+impl SettingConflict {
     pub(super) fn row(&self) -> u8 {
         match self {
             Self::Rights { .. } => 33,
@@ -49,12 +49,12 @@ impl Written {
     }
 }
 
-impl Theirs<'_> {
-    pub(super) fn write(&self, record: &Record) -> Option<Written> {
+impl PeerChange<'_> {
+    pub(super) fn change_setting(&self, record: &Record) -> Option<SettingConflict> {
         if let Op::Metadata { mailbox, key, value } = &record.op {
             self.set_value(*mailbox, key, value.as_deref())
         } else if let Op::SpecialUse { mailbox, purpose } = &record.op {
-            self.set_purpose(*mailbox, *purpose)
+            self.set_special_use(*mailbox, *purpose)
         } else if let Op::Acl { mailbox, identifier, rights, observed } = &record.op {
             self.grant(*mailbox, identifier, rights.as_deref(), (observed, record.dot))
         } else if let Op::ScriptPut { name, observed, .. } = &record.op {
@@ -68,13 +68,18 @@ impl Theirs<'_> {
         }
     }
 
-    fn set_value(&self, mailbox: Option<MailboxId>, key: &str, theirs: Option<&[u8]>) -> Option<Written> {
+    fn set_value(
+        &self,
+        mailbox: Option<MailboxId>,
+        key: &str,
+        theirs: Option<&[u8]>,
+    ) -> Option<SettingConflict> {
         let ours = match mailbox {
-            Some(mailbox) => self.state.mailbox(mailbox)?.written(key)?,
+            Some(mailbox) => self.state.mailbox(mailbox)?.metadata_register(key)?,
             None => self.state.facts.metadata.get(key)?,
         };
         let differs = ours.get().as_deref() != theirs && self.is_before(ours.stamp());
-        differs.then(|| Written::Value {
+        differs.then(|| SettingConflict::Value {
             mailbox,
             key: key.to_owned(),
             ours_is_set: ours.get().is_some(),
@@ -82,13 +87,13 @@ impl Theirs<'_> {
         })
     }
 
-    fn set_purpose(&self, mailbox: MailboxId, theirs: Option<SpecialUse>) -> Option<Written> {
-        let ours = self.state.mailbox(mailbox)?.purpose_written()?;
+    fn set_special_use(&self, mailbox: MailboxId, theirs: Option<SpecialUse>) -> Option<SettingConflict> {
+        let ours = self.state.mailbox(mailbox)?.special_use_register()?;
         // A value from the configuration is not a user's change (R-ID2).
         let differs = *ours.get() != theirs && self.is_before(ours.stamp()) && self.stamp != Stamp::ZERO;
-        differs.then(|| Written::Value {
+        differs.then(|| SettingConflict::Value {
             mailbox: Some(mailbox),
-            key: PURPOSE.to_owned(),
+            key: SPECIAL_USE_KEY.to_owned(),
             ours_is_set: ours.get().is_some(),
             theirs_is_set: theirs.is_some(),
         })
@@ -102,10 +107,10 @@ impl Theirs<'_> {
         identifier: &str,
         theirs: Option<&str>,
         (observed, by): (&[Dot], Dot),
-    ) -> Option<Written> {
+    ) -> Option<SettingConflict> {
         let site = self.state.clock().site();
         let ours = self.state.mailbox(mailbox)?.unseen_rights(identifier, observed, site)?;
-        (ours != theirs && site > by.rid().site()).then(|| Written::Rights {
+        (ours != theirs && site > by.rid().site()).then(|| SettingConflict::Rights {
             mailbox,
             identifier: identifier.to_owned(),
             ours: ours.map(str::to_owned),
@@ -113,25 +118,25 @@ impl Theirs<'_> {
         })
     }
 
-    fn put_script(&self, name: &str, observed: Option<Stamp>) -> Option<Written> {
-        let ours = self.state.facts.scripts.unseen(name, observed, self.state.clock().site())?;
-        self.is_before(ours).then(|| Written::Script { name: name.to_owned() })
+    fn put_script(&self, name: &str, observed: Option<Stamp>) -> Option<SettingConflict> {
+        let ours = self.state.facts.scripts.concurrent_version(name, observed, self.state.clock().site())?;
+        self.is_before(ours).then(|| SettingConflict::Script { name: name.to_owned() })
     }
 
-    fn delete_script(&self, name: &str, observed: Stamp) -> Option<Written> {
-        self.state.facts.scripts.unseen(name, Some(observed), self.state.clock().site())?;
-        Some(Written::KeptScript { name: name.to_owned() })
+    fn delete_script(&self, name: &str, observed: Stamp) -> Option<SettingConflict> {
+        self.state.facts.scripts.concurrent_version(name, Some(observed), self.state.clock().site())?;
+        Some(SettingConflict::KeptScript { name: name.to_owned() })
     }
 
     /// A site can only activate a script that it has. If the script is missing here, it was deleted.
-    fn activate(&self, theirs: Option<&str>) -> Option<Written> {
+    fn activate(&self, theirs: Option<&str>) -> Option<SettingConflict> {
         let scripts = &self.state.facts.scripts;
         if let Some(ours) = scripts.activation().filter(|ours| ours.stamp() > self.stamp) {
             let differs = ours.get().as_deref() != theirs && self.is_ours(ours.stamp());
             let (ours, theirs) = (ours.get().clone(), theirs.map(str::to_owned));
-            return differs.then_some(Written::Activated { ours, theirs });
+            return differs.then_some(SettingConflict::Activated { ours, theirs });
         }
         let missing = theirs.filter(|name| !scripts.has(name))?;
-        Some(Written::MissingScript { name: missing.to_owned() })
+        Some(SettingConflict::MissingScript { name: missing.to_owned() })
     }
 }

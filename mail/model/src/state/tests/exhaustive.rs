@@ -10,11 +10,11 @@
 //! contain all operations. Duplicate delivery is checked in every history.
 //!
 //! Symmetric histories are skipped without loss of coverage. They differ from another history only in:
-//! - the order of two stamps that are never compared (`History::is_told_elsewhere`),
-//! - the slots of the sites (`Scene::sites_are_alike`), or
+//! - the order of two stamps that are never compared (`History::is_order_symmetric`),
+//! - the slots of the sites (`ModelScenario::sites_are_alike`), or
 //! - the names of two mailboxes (`Action::like`).
 //!
-//! Each test's `Reach` sets its depth. `ROOST_MODEL_FURTHER=1` adds one operation, which takes about ten
+//! Each test's `SearchBounds` sets its depth. `ROOST_MODEL_FURTHER=1` adds one operation, which takes about ten
 //! times as long. Longer histories are sampled at random, here and in `histories`.
 
 mod alphabets;
@@ -27,16 +27,16 @@ mod mutants;
 use proptest::collection::vec;
 use proptest::prelude::*;
 
-pub(super) use explorer::{Case, memory};
-pub(super) use history::{Issued, Named};
+pub(super) use explorer::{Case, full_digest};
+pub(super) use history::{IssuedOp, ObservedMailbox};
 
-use alphabets::{EVERYTHING, MAILBOXES, MESSAGES, NAMES, NUMBERS, PLACES, RIGHTS, Scene};
-use explorer::{Explorer, Reach};
+use alphabets::{EVERYTHING, MAILBOXES, MESSAGES, ModelScenario, NAMES, NUMBERS, PLACES, RIGHTS};
+use explorer::{Explorer, SearchBounds};
 
-fn hold(scene: &'static Scene, reach: Reach) {
+fn check_exhaustively(scene: &'static ModelScenario, reach: SearchBounds) {
     let further = std::env::var("ROOST_MODEL_FURTHER").map_or(0, |further| further.parse().unwrap());
-    let reach = Reach { operations: reach.operations + further, ..reach };
-    let mut explorer = Explorer::new(judged::HONEST, scene, reach);
+    let reach = SearchBounds { operations: reach.operations + further, ..reach };
+    let mut explorer = Explorer::new(judged::UNMUTATED, scene, reach);
     if let Err(broken) = explorer.explore() {
         panic!("{broken}");
     }
@@ -44,54 +44,54 @@ fn hold(scene: &'static Scene, reach: Reach) {
 }
 
 #[test]
-fn two_sites_agree_where_a_message_is_whatever_six_moves_and_removals_they_make() {
-    hold(&PLACES, Reach { sites: 2, operations: 6, merged: 5 });
+fn two_sites_converge_after_any_six_moves_and_removals() {
+    check_exhaustively(&PLACES, SearchBounds { sites: 2, operations: 6, merged: 5 });
 }
 
 #[test]
 #[ignore = "soak: explores millions of histories"]
-fn three_sites_agree_where_a_message_is_whatever_six_moves_and_removals_they_make() {
-    hold(&PLACES, Reach { sites: 3, operations: 6, merged: 4 });
+fn three_sites_converge_after_any_six_moves_and_removals() {
+    check_exhaustively(&PLACES, SearchBounds { sites: 3, operations: 6, merged: 4 });
 }
 
 #[test]
 fn invariants_hold_while_a_message_is_moved_flagged_and_removed() {
-    hold(&MESSAGES, Reach { sites: 2, operations: 4, merged: 4 });
-    hold(&MESSAGES, Reach { sites: 3, operations: 4, merged: 3 });
+    check_exhaustively(&MESSAGES, SearchBounds { sites: 2, operations: 4, merged: 4 });
+    check_exhaustively(&MESSAGES, SearchBounds { sites: 3, operations: 4, merged: 3 });
 }
 
 #[test]
-fn invariants_hold_while_two_sites_delete_rename_and_bring_back_a_mailbox() {
-    hold(&MAILBOXES, Reach { sites: 2, operations: 6, merged: 3 });
+fn invariants_hold_while_two_sites_delete_rename_and_undelete_a_mailbox() {
+    check_exhaustively(&MAILBOXES, SearchBounds { sites: 2, operations: 6, merged: 3 });
 }
 
 #[test]
-fn invariants_hold_while_three_sites_delete_rename_and_bring_back_a_mailbox() {
-    hold(&MAILBOXES, Reach { sites: 3, operations: 4, merged: 3 });
+fn invariants_hold_while_three_sites_delete_rename_and_undelete_a_mailbox() {
+    check_exhaustively(&MAILBOXES, SearchBounds { sites: 3, operations: 4, merged: 3 });
 }
 
 #[test]
 fn invariants_hold_while_mailboxes_take_each_others_names() {
-    hold(&NAMES, Reach { sites: 2, operations: 5, merged: 3 });
-    hold(&NAMES, Reach { sites: 3, operations: 3, merged: 3 });
+    check_exhaustively(&NAMES, SearchBounds { sites: 2, operations: 5, merged: 3 });
+    check_exhaustively(&NAMES, SearchBounds { sites: 3, operations: 3, merged: 3 });
 }
 
 #[test]
-fn invariants_hold_while_sites_that_see_nobody_number_messages() {
-    hold(&NUMBERS, Reach { sites: 2, operations: 4, merged: 3 });
-    hold(&NUMBERS, Reach { sites: 3, operations: 3, merged: 2 });
+fn invariants_hold_while_partitioned_sites_assign_uids() {
+    check_exhaustively(&NUMBERS, SearchBounds { sites: 2, operations: 4, merged: 3 });
+    check_exhaustively(&NUMBERS, SearchBounds { sites: 3, operations: 3, merged: 2 });
 }
 
 #[test]
-fn nobody_gets_a_right_that_somebody_withheld() {
-    hold(&RIGHTS, Reach { sites: 2, operations: 4, merged: 4 });
-    hold(&RIGHTS, Reach { sites: 3, operations: 3, merged: 3 });
+fn concurrent_acl_writes_never_grant_a_withheld_right() {
+    check_exhaustively(&RIGHTS, SearchBounds { sites: 2, operations: 4, merged: 4 });
+    check_exhaustively(&RIGHTS, SearchBounds { sites: 3, operations: 3, merged: 3 });
 }
 
 #[test]
 fn invariants_hold_after_any_three_operations_of_any_kind() {
-    hold(&EVERYTHING, Reach { sites: 2, operations: 3, merged: 2 });
-    hold(&EVERYTHING, Reach { sites: 3, operations: 2, merged: 2 });
+    check_exhaustively(&EVERYTHING, SearchBounds { sites: 2, operations: 3, merged: 2 });
+    check_exhaustively(&EVERYTHING, SearchBounds { sites: 3, operations: 2, merged: 2 });
 }
 
 /// Random steps. Each selects a site, the operations that it has seen, and an action.
@@ -99,21 +99,21 @@ fn steps() -> impl Strategy<Value = Vec<(u8, u8, u8)>> {
     vec(any::<(u8, u8, u8)>(), 4..11)
 }
 
-const AT_RANDOM: Reach = Reach { sites: 3, operations: 0, merged: 0 };
+const AT_RANDOM: SearchBounds = SearchBounds { sites: 3, operations: 0, merged: 0 };
 
-fn hold_at_random(scene: &'static Scene, steps: &[(u8, u8, u8)]) -> Result<(), TestCaseError> {
-    let mut explorer = Explorer::new(judged::HONEST, scene, AT_RANDOM);
-    explorer.wander(steps).map_err(|broken| TestCaseError::fail(broken.to_string()))
+fn check_random_history(scene: &'static ModelScenario, steps: &[(u8, u8, u8)]) -> Result<(), TestCaseError> {
+    let mut explorer = Explorer::new(judged::UNMUTATED, scene, AT_RANDOM);
+    explorer.random_walk(steps).map_err(|broken| TestCaseError::fail(broken.to_string()))
 }
 
 proptest! {
     #[test]
-    fn invariants_hold_at_three_sites_whatever_they_do(steps in steps()) {
-        hold_at_random(&EVERYTHING, &steps)?;
+    fn invariants_hold_in_random_three_site_histories(steps in steps()) {
+        check_random_history(&EVERYTHING, &steps)?;
     }
 
     #[test]
-    fn invariants_hold_at_three_sites_however_they_number_messages(steps in steps()) {
-        hold_at_random(&NUMBERS, &steps)?;
+    fn invariants_hold_in_random_three_site_uid_histories(steps in steps()) {
+        check_random_history(&NUMBERS, &steps)?;
     }
 }

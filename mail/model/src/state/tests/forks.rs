@@ -1,11 +1,11 @@
 //! Merges after a fork, in which a replica was restored from a backup and reused its dots (R-JR6). Also
 //! merges of two states that have equal versions but different contents.
 
-use super::sites::{Site, honest, shown};
+use super::sites::{Site, real_apply, shown};
 
 #[test]
-fn two_histories_of_one_replica_join_to_all_that_either_holds() {
-    let (mut first, mut there) = (Site::new(0, honest), Site::new(1, honest));
+fn merging_forked_histories_keeps_the_entries_of_both() {
+    let (mut first, mut there) = (Site::new(0, real_apply), Site::new(1, real_apply));
     let inbox = first.create_inbox();
     let [p, q] = ["p", "q"].map(|level| first.create(None, level));
     let [moved, gone, stays] = ["moved", "gone", "stays"].map(|text| first.append(inbox, text));
@@ -39,8 +39,8 @@ fn two_histories_of_one_replica_join_to_all_that_either_holds() {
 
 /// The entry is lost through a bug or disk fault. No operation removed it.
 #[test]
-fn what_one_of_two_lost_that_have_seen_the_same_comes_back_and_is_not_removed_at_the_other() {
-    let (mut whole, mut there) = (Site::new(0, honest), Site::new(1, honest));
+fn at_equal_versions_a_merge_restores_a_lost_entry() {
+    let (mut whole, mut there) = (Site::new(0, real_apply), Site::new(1, real_apply));
     let inbox = whole.create_inbox();
     let [gone, stays, lost] = ["gone", "stays", "lost"].map(|text| whole.append(inbox, text));
     whole.expunge(gone);

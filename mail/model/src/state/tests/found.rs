@@ -1,12 +1,12 @@
 //! Messages that a site recovered from its files after losing its journal. Their history at other sites takes
 //! precedence.
 
-use super::sites::{Site, honest, shown};
+use super::sites::{Site, real_apply, shown};
 use crate::op::Append;
 use crate::{Dot, EntryId, MailboxId, Op, Stamp};
 
 /// Adds the entries as a site without a journal would: as new messages in the mailbox that holds their files.
-fn find(site: &mut Site, of: &Site, mailbox: MailboxId, entries: &[EntryId]) {
+fn recover(site: &mut Site, of: &Site, mailbox: MailboxId, entries: &[EntryId]) {
     for entry in entries {
         let header = of.state.entry(*entry).unwrap().header().clone();
         let append = Append { entry: *entry, mailbox, header, flags: Vec::new(), uid: None };
@@ -15,8 +15,8 @@ fn find(site: &mut Site, of: &Site, mailbox: MailboxId, entries: &[EntryId]) {
 }
 
 #[test]
-fn whichever_is_heard_of_first_what_became_of_a_message_counts_and_not_that_its_file_was_found() {
-    let (mut before, mut there) = (Site::new(0, honest), Site::new(1, honest));
+fn known_history_overrides_a_recovered_file_in_any_order() {
+    let (mut before, mut there) = (Site::new(0, real_apply), Site::new(1, real_apply));
     let inbox = before.create_inbox();
     let p = before.create(None, "p");
     let [removed, moved, stays] = ["removed", "moved", "stays"].map(|text| before.append(inbox, text));
@@ -25,13 +25,13 @@ fn whichever_is_heard_of_first_what_became_of_a_message_counts_and_not_that_its_
     there.expunge(removed);
     there.move_to(moved, p);
 
-    let mut after = Site::new(2, honest);
+    let mut after = Site::new(2, real_apply);
     after.create_inbox();
-    find(&mut after, &before, inbox, &[removed, moved, stays, unheard]);
+    recover(&mut after, &before, inbox, &[removed, moved, stays, unheard]);
     assert_eq!(after.messages(inbox).len(), 4, "as long as nobody knows better");
 
     let (mut by_states, mut by_operations, mut found_first) =
-        (after.clone(), after.clone(), Site::new(3, honest));
+        (after.clone(), after.clone(), Site::new(3, real_apply));
     by_states.merge(&there);
     there.send_all(&mut by_operations);
     after.send_all(&mut found_first);
@@ -51,22 +51,22 @@ fn whichever_is_heard_of_first_what_became_of_a_message_counts_and_not_that_its_
 /// Otherwise a state whose version claims more than it holds could remove every recovered message unnoticed
 /// (R-L3G).
 #[test]
-fn what_a_merge_would_take_away_of_what_was_found_is_told_before() {
-    let (mut before, mut there) = (Site::new(0, honest), Site::new(1, honest));
+fn inferred_removals_include_recovered_entries() {
+    let (mut before, mut there) = (Site::new(0, real_apply), Site::new(1, real_apply));
     let inbox = before.create_inbox();
     let [removed, stays] = ["removed", "stays"].map(|text| before.append(inbox, text));
     before.send_all(&mut there);
     there.expunge(removed);
-    let mut after = Site::new(2, honest);
+    let mut after = Site::new(2, real_apply);
     after.create_inbox();
-    find(&mut after, &before, inbox, &[removed, stays]);
+    recover(&mut after, &before, inbox, &[removed, stays]);
     let removals = after.state.removals_by(&there.state.clone().into());
     assert_eq!((removals.entries, removals.counted), (vec![removed], 1));
 }
 
 #[test]
-fn so_is_what_it_would_take_away_of_what_a_former_server_had_lost() {
-    let (mut here, mut there) = (Site::new(0, honest), Site::new(1, honest));
+fn inferred_removals_include_imported_entries_with_stamp_zero() {
+    let (mut here, mut there) = (Site::new(0, real_apply), Site::new(1, real_apply));
     let inbox = here.create_inbox();
     let like = here.append(inbox, "like this");
     let (entry, header) = (EntryId::new(Dot::unpack(1), 7), here.state.entry(like).unwrap().header().clone());

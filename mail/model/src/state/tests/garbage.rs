@@ -5,10 +5,10 @@ use proptest::prelude::*;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::sites::{Site, account, honest, shown, validity_of};
-use crate::op::{Append, Claim, Header, Path};
-use crate::state::ranges::{Comparison, Summary};
-use crate::state::{AccountState, Applied, Parts};
+use super::sites::{Site, account, real_apply, shown, validity_of};
+use crate::op::{Append, EntryHeader, MailboxClaim, MailboxPath};
+use crate::state::ranges::{RangeComparison, StateSummary};
+use crate::state::{AccountState, Applied, PartialState};
 use crate::{
     ContentId, DeliveryKey, Dot, EntryId, Flag, MailboxId, MessageId, ModSeq, Op, Record, ReplicaId, SiteId,
     Stamp, SystemFlag, Uid, VersionVector,
@@ -35,7 +35,7 @@ fn entry() -> impl Strategy<Value = EntryId> {
     (0..3_u8).prop_map(|n| EntryId::from_bytes([n; 16]))
 }
 
-fn path() -> impl Strategy<Value = Path> {
+fn path() -> impl Strategy<Value = MailboxPath> {
     let level = prop_oneof![
         "[aA]",
         "\\PC{0,3}",
@@ -44,12 +44,12 @@ fn path() -> impl Strategy<Value = Path> {
         Just("iNBOX".into()),
         Just("x".repeat(199))
     ];
-    (prop::option::of(mailbox()), level).prop_map(|(parent, level)| Path { parent, level })
+    (prop::option::of(mailbox()), level).prop_map(|(parent, level)| MailboxPath { parent, level })
 }
 
-fn claim() -> impl Strategy<Value = Claim> {
+fn claim() -> impl Strategy<Value = MailboxClaim> {
     (mailbox(), path(), prop::option::of(path()), dots(), dots(), 0..3_u8).prop_map(
-        |(mailbox, path, left, observed, seen_deletes, slot)| Claim {
+        |(mailbox, path, left, observed, seen_deletes, slot)| MailboxClaim {
             mailbox,
             path,
             left,
@@ -63,7 +63,7 @@ fn claim() -> impl Strategy<Value = Claim> {
 
 fn append() -> impl Strategy<Value = Append> {
     (entry(), mailbox(), any::<u8>(), prop::option::of(0..2_u64)).prop_map(|(entry, mailbox, text, key)| {
-        let header = Header {
+        let header = EntryHeader {
             message: MessageId::from_bytes([text; 16]),
             content: ContentId::of(&[text % 2]),
             size: u64::MAX,
@@ -129,7 +129,7 @@ proptest! {
         for (op, dot, stamp) in ops {
             let dot = state.version().next_dot(dot.rid()).unwrap();
             let record = Record { dot, stamp: Stamp::from_u64(stamp), modseq: ModSeq(0), op, kept: None };
-            done += u64::from(matches!(honest(&mut state, &record), Applied::Done(_)));
+            done += u64::from(matches!(real_apply(&mut state, &record), Applied::Done(_)));
             let seen = shown(&state);
             let names: std::collections::BTreeSet<_> = seen.mailboxes.iter().map(|m| m.name.clone()).collect();
             prop_assert_eq!(names.len(), seen.mailboxes.len(), "two mailboxes have one name");
@@ -161,11 +161,16 @@ fn garbled<T: Serialize + DeserializeOwned>(sent: &T, harm: &[(usize, u8)]) -> O
 
 /// Runs a comparison in which message number `harmed` is corrupted, and returns the parts sent. If there are
 /// fewer messages, the parts themselves are corrupted.
-fn compared(from: &AccountState, to: &AccountState, harm: &[(usize, u8)], harmed: usize) -> Option<Parts> {
-    let theirs = Summary::of(to);
-    let mut comparison = Comparison::new(from.clone());
+fn compared(
+    from: &AccountState,
+    to: &AccountState,
+    harm: &[(usize, u8)],
+    harmed: usize,
+) -> Option<PartialState> {
+    let theirs = StateSummary::of(to);
+    let mut comparison = RangeComparison::new(from.clone());
     let mut messages = 0;
-    while let Some(mut question) = comparison.question() {
+    while let Some(mut question) = comparison.next_query() {
         if messages == harmed {
             question = garbled(&question, harm)?;
         }
@@ -173,7 +178,7 @@ fn compared(from: &AccountState, to: &AccountState, harm: &[(usize, u8)], harmed
         if messages + 1 == harmed {
             answer = garbled(&answer, harm)?;
         }
-        comparison.hear(&answer).ok()?;
+        comparison.handle_reply(&answer).ok()?;
         messages += 2;
     }
     let parts = comparison.into_parts();
@@ -184,22 +189,22 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(3000))]
 
     #[test]
-    fn nothing_that_another_site_tells_of_its_state_makes_a_merge_panic(
+    fn no_corrupt_peer_state_makes_a_merge_panic(
         harm in prop::collection::vec((any::<usize>(), any::<u8>()), 1..4),
         harmed in 0..4_usize,
     ) {
-        let (mut here, mut there) = (Site::new(0, honest), Site::new(1, honest));
+        let (mut here, mut there) = (Site::new(0, real_apply), Site::new(1, real_apply));
         let inbox = here.create_inbox();
         here.append(inbox, "ours");
         here.send_all(&mut there);
         let folder = there.create(None, "Folder");
         let [kept, moved, gone] = ["kept", "moved", "gone"].map(|text| there.append(inbox, text));
         there.store(kept, "\\Seen later", "\\Flagged");
-        there.number(kept, 9);
+        there.assign_uid(kept, 9);
         there.copy(kept, folder);
         there.move_to(moved, folder);
         there.expunge(gone);
-        let whole = garbled(&there.state, &harm).map(Parts::from);
+        let whole = garbled(&there.state, &harm).map(PartialState::from);
         let parts = compared(&there.state, &here.state, &harm, harmed);
         for theirs in [whole, parts].into_iter().flatten() {
             here.state.removals_by(&theirs);
@@ -213,17 +218,17 @@ proptest! {
 }
 
 #[test]
-fn a_record_out_of_turn_changes_nothing() {
-    let mut site = Site::new(0, honest);
+fn an_out_of_order_record_changes_nothing() {
+    let mut site = Site::new(0, real_apply);
     let inbox = site.create_inbox();
     let mut late = site.clone();
     site.append(inbox, "one");
     site.append(inbox, "two");
     let before = late.state.digest();
-    assert_eq!(late.take(&site.journal[2]), Applied::Gap);
-    assert_eq!(late.take(&site.journal[0]), Applied::Known);
+    assert_eq!(late.receive(&site.journal[2]), Applied::Gap);
+    assert_eq!(late.receive(&site.journal[0]), Applied::Known);
     assert_eq!(late.state.digest(), before);
-    assert!(matches!(late.take(&site.journal[1]), Applied::Done(_)));
-    assert!(matches!(late.take(&site.journal[2]), Applied::Done(_)));
+    assert!(matches!(late.receive(&site.journal[1]), Applied::Done(_)));
+    assert!(matches!(late.receive(&site.journal[2]), Applied::Done(_)));
     assert_eq!(late.state.digest(), site.state.digest());
 }

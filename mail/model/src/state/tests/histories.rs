@@ -8,8 +8,8 @@ use proptest::prelude::*;
 use proptest::strategy::ValueTree;
 use proptest::test_runner::TestRunner;
 
-use super::sites::{Apply, Shown, Site, content_digest, honest, shown, validity_of};
-use crate::op::Path;
+use super::sites::{Apply, Site, VisibleState, content_digest, real_apply, shown, validity_of};
+use crate::op::MailboxPath;
 use crate::state::{AccountState, Applied, Effects};
 use crate::{EntryId, MailboxId, Op, Record, SpecialUse, VersionVector};
 
@@ -56,7 +56,7 @@ fn act(site: &mut Site, step: Step) {
             let flag = FLAGS[usize::from(step.with) % FLAGS.len()];
             if step.with < 128 { site.store(entry, flag, "") } else { site.store(entry, "", flag) }
         }
-        (23..26, Some(entry)) => site.number(entry, 1 + u32::from(step.with)),
+        (23..26, Some(entry)) => site.assign_uid(entry, 1 + u32::from(step.with)),
         (26, Some(entry)) => {
             let tags = site.state.observed_tags(entry).into_iter().map(|tag| (entry, tag)).collect();
             let exposed_next = u32::from(step.with);
@@ -73,7 +73,7 @@ fn act_on_mailboxes(site: &mut Site, step: Step, mailbox: MailboxId, any: Mailbo
     let parent = choose(live, step.pick / 4).filter(|_| step.pick.is_multiple_of(3));
     match step.what {
         27..30 => {
-            let path = Path { parent, level: level.to_owned() };
+            let path = MailboxPath { parent, level: level.to_owned() };
             if !live.contains(&site.state.mailbox_id_for(&path)) {
                 site.create(parent, level);
             }
@@ -123,19 +123,19 @@ fn act_on_account(site: &mut Site, step: Step, mailbox: MailboxId) {
 /// Delivers one record and checks what must hold of every delivery.
 fn deliver(to: &mut Site, record: &Record) -> Result<(), String> {
     let before = shown(&to.state);
-    let applied = to.take(record);
+    let applied = to.receive(record);
     let after = shown(&to.state);
     match applied {
         Applied::Known => Err(format!("{} was not known before", record.dot)),
         Applied::Gap => Err(format!("{} comes after a gap", record.dot)),
-        Applied::Done(effects) => complete(&before, &after, &effects, record),
+        Applied::Done(effects) => check_effects(&before, &after, &effects, record),
     }
 }
 
 /// Checks that `Effects` lists everything whose visible state changed.
-fn complete(
-    before: &Shown,
-    after: &Shown,
+fn check_effects(
+    before: &VisibleState,
+    after: &VisibleState,
     effects: &Effects,
     record: &dyn std::fmt::Debug,
 ) -> Result<(), String> {
@@ -147,17 +147,17 @@ fn complete(
     if let Some(mailbox) = mailboxes.iter().find(|mailbox| !effects.mailboxes.contains(mailbox)) {
         return Err(format!("mailbox {mailbox} looks different and is not named: {record:?}"));
     }
-    if before.differs_beside_entries(after) && effects.mailboxes.is_empty() && !effects.account {
+    if before.differs_apart_from_entries(after) && effects.mailboxes.is_empty() && !effects.account {
         return Err(format!("names look different and nothing is named: {record:?}"));
     }
     Ok(())
 }
 
-fn twice_is_once(site: &mut Site, pick: u8) -> Result<(), String> {
+fn check_idempotent(site: &mut Site, pick: u8) -> Result<(), String> {
     let records = site.journal.clone();
     let Some(record) = records.get(usize::from(pick) % records.len().max(1)) else { return Ok(()) };
     let before = site.state.digest();
-    if site.take(record) != Applied::Known || site.state.digest() != before {
+    if site.receive(record) != Applied::Known || site.state.digest() != before {
         return Err(format!("{} applied twice is not as applied once", record.dot));
     }
     Ok(())
@@ -176,7 +176,7 @@ fn stable(sites: &[Site], at: usize) -> Option<VersionVector> {
     sites.iter().all(|site| site.state.version().covers_all(&least)).then_some(least)
 }
 
-fn forget(sites: &mut [Site], at: usize) -> Result<(), String> {
+fn collect_garbage(sites: &mut [Site], at: usize) -> Result<(), String> {
     let Some(stable) = stable(sites, at) else { return Ok(()) };
     let site = &mut sites[at];
     let (digest, seen) = (site.state.digest(), shown(&site.state));
@@ -209,19 +209,19 @@ fn run(steps: &[Step], count: usize, apply: Apply) -> Result<AccountState, Strin
                 act(&mut sites[here], *step);
                 log.extend(sites[here].journal[known..].iter().cloned());
             }
-            44..56 => hand_on(&mut sites, here, there, 1 + usize::from(step.with) % 8)?,
+            44..56 => replicate(&mut sites, here, there, 1 + usize::from(step.with) % 8)?,
             56..58 => merge(&mut sites, here, there)?,
-            58..62 => twice_is_once(&mut sites[here], step.with)?,
-            _ => forget(&mut sites, here)?,
+            58..62 => check_idempotent(&mut sites[here], step.with)?,
+            _ => collect_garbage(&mut sites, here)?,
         }
     }
-    heal(&mut sites)?;
-    agree(&mut sites, &log)
+    replicate_all(&mut sites)?;
+    check_converged(&mut sites, &log)
 }
 
 /// Sends up to `most` missing operations, or the whole state if the journal does not go back far enough.
-fn hand_on(sites: &mut [Site], here: usize, there: usize, most: usize) -> Result<(), String> {
-    if !sites[here].reaches(&sites[there]) {
+fn replicate(sites: &mut [Site], here: usize, there: usize, most: usize) -> Result<(), String> {
+    if !sites[here].journal_reaches(&sites[there]) {
         return merge(sites, here, there);
     }
     let records = sites[here].missing_at(&sites[there]);
@@ -232,36 +232,36 @@ fn hand_on(sites: &mut [Site], here: usize, there: usize, most: usize) -> Result
 fn merge(sites: &mut [Site], here: usize, there: usize) -> Result<(), String> {
     let from = sites[here].clone();
     let to = &mut sites[there];
-    super::parts::mean_the_same(&from.state, &to.earlier, &to.state)?;
+    super::parts::check_partial_merge(&from.state, &to.earlier, &to.state)?;
     let before = shown(&to.state);
     let effects = to.merge(&from);
-    complete(&before, &shown(&to.state), &effects, &"a merge")?;
+    check_effects(&before, &shown(&to.state), &effects, &"a merge")?;
     let digest = to.state.digest();
     to.merge(&from);
     if to.state.digest() == digest { Ok(()) } else { Err("a state merged twice is not as once".to_owned()) }
 }
 
-fn heal(sites: &mut [Site]) -> Result<(), String> {
+fn replicate_all(sites: &mut [Site]) -> Result<(), String> {
     for here in 0..sites.len() {
         for there in (0..sites.len()).filter(|there| *there != here) {
-            hand_on(sites, here, there, usize::MAX)?;
+            replicate(sites, here, there, usize::MAX)?;
         }
     }
     // The last site now has everything. A second pass brings the others up to date.
     for there in 0..sites.len() {
         for here in (0..sites.len()).rev().filter(|here| *here != there) {
-            hand_on(sites, here, there, usize::MAX)?;
+            replicate(sites, here, there, usize::MAX)?;
         }
     }
     Ok(())
 }
 
 /// Checks that the sites have converged, and returns their common state.
-fn agree(sites: &mut [Site], log: &[Record]) -> Result<AccountState, String> {
+fn check_converged(sites: &mut [Site], log: &[Record]) -> Result<AccountState, String> {
     // The reference state applies every operation in the order of issue.
     let mut witness = AccountState::new(super::sites::account(), crate::SiteId::new(15).unwrap());
     for record in log {
-        honest(&mut witness, record);
+        real_apply(&mut witness, record);
     }
     let truth = shown(&witness);
     for at in 0..sites.len() {
@@ -277,7 +277,7 @@ fn agree(sites: &mut [Site], log: &[Record]) -> Result<AccountState, String> {
         if shown(&read) != truth || read.digest() != witness.digest() {
             return Err(format!("a checkpoint of site {at} reads back as another state"));
         }
-        forget(sites, at)?;
+        collect_garbage(sites, at)?;
     }
     Ok(witness)
 }
@@ -285,20 +285,20 @@ fn agree(sites: &mut [Site], log: &[Record]) -> Result<AccountState, String> {
 proptest! {
     #[test]
     fn two_sites_converge_whatever_they_do(steps in steps(60)) {
-        run(&steps, 2, honest).map_err(TestCaseError::fail)?;
+        run(&steps, 2, real_apply).map_err(TestCaseError::fail)?;
     }
 
     #[test]
     fn three_sites_converge_whatever_they_do(steps in steps(90)) {
-        run(&steps, 3, honest).map_err(TestCaseError::fail)?;
+        run(&steps, 3, real_apply).map_err(TestCaseError::fail)?;
     }
 }
 
 /// Runs a history in which every operation reaches all sites before the next is issued.
-fn run_in_step(steps: &[Step], count: usize) -> Result<(), String> {
-    let mut sites: Vec<_> = (0..count).map(|slot| Site::new(slot as u8, honest)).collect();
+fn run_in_lockstep(steps: &[Step], count: usize) -> Result<(), String> {
+    let mut sites: Vec<_> = (0..count).map(|slot| Site::new(slot as u8, real_apply)).collect();
     sites.iter_mut().for_each(|site| _ = site.create_inbox());
-    heal(&mut sites)?;
+    replicate_all(&mut sites)?;
     for step in steps {
         let here = usize::from(step.site) % count;
         act(&mut sites[here], *step);
@@ -306,7 +306,7 @@ fn run_in_step(steps: &[Step], count: usize) -> Result<(), String> {
         if step.with % 4 == 0 {
             merge(&mut sites, here, (here + 1) % count)?;
         }
-        heal(&mut sites)?;
+        replicate_all(&mut sites)?;
         if let Some(site) = sites.iter().find(|site| !site.conflicts.is_empty()) {
             return Err(format!("{:?} is no conflict", site.conflicts));
         }
@@ -316,8 +316,8 @@ fn run_in_step(steps: &[Step], count: usize) -> Result<(), String> {
 
 proptest! {
     #[test]
-    fn nothing_is_a_conflict_where_everybody_knows_of_everything(steps in steps(60)) {
-        run_in_step(&steps, 3).map_err(TestCaseError::fail)?;
+    fn sites_in_lockstep_report_no_conflicts(steps in steps(60)) {
+        run_in_lockstep(&steps, 3).map_err(TestCaseError::fail)?;
     }
 }
 
@@ -328,14 +328,14 @@ fn random_histories_reach_every_hard_case() {
     let mut met = [0; 6];
     for _ in 0..300 {
         let history = steps(90).new_tree(&mut runner).unwrap().current();
-        let mut state = run(&history, 3, honest).unwrap();
+        let mut state = run(&history, 3, real_apply).unwrap();
         let names = shown(&state).mailboxes;
         let voided = |(_, mailbox): (_, &crate::state::Mailbox)| {
             mailbox.deletes().next().is_some() && mailbox.is_live() && mailbox.deletes_in_force().is_empty()
         };
         let shadowed = |(id, _)| state.observed_tags(id).len() > 1;
         let cases = [
-            state.twinned().any(|entry| state.twin_shown(entry).is_some()),
+            state.duplicate_candidates().any(|entry| state.shown_duplicate(entry).is_some()),
             names.iter().any(|mailbox| mailbox.name.as_str().contains('~')),
             names.iter().any(|mailbox| !mailbox.selectable),
             state.scripts().iter().any(|script| script.name.contains(".conflict-")),
@@ -351,7 +351,7 @@ fn random_histories_reach_every_hard_case() {
 }
 
 /// Fails unless the checker finds a history that shows `mutant` to be wrong.
-fn is_caught(mutant: Apply) {
+fn assert_caught(mutant: Apply) {
     let mut runner = TestRunner::deterministic();
     let found = (0..2000).find(|_| {
         let history = steps(80).new_tree(&mut runner).unwrap().current();
@@ -362,7 +362,7 @@ fn is_caught(mutant: Apply) {
 
 #[test]
 fn the_checker_catches_a_merge_that_lets_the_last_to_arrive_win() {
-    is_caught(|state, record| {
+    assert_caught(|state, record| {
         let mut late = record.clone();
         late.stamp = state.clock_mut().issue(0);
         state.apply(&late, content_digest(record))
@@ -371,12 +371,12 @@ fn the_checker_catches_a_merge_that_lets_the_last_to_arrive_win() {
 
 #[test]
 fn the_checker_catches_a_merge_that_ignores_the_site_when_times_are_equal() {
-    is_caught(|state, record| {
+    assert_caught(|state, record| {
         let mut mutated = record.clone();
         if let Op::Flags { entries, set, clear } = &record.op {
             let mut ids = Vec::new();
             for flag in set.iter().chain(clear) {
-                ids.push(state.facts.keywords.number(flag));
+                ids.push(state.facts.keywords.intern(flag));
             }
             let written = entries.iter().filter_map(|entry| state.facts.entries.get(*entry));
             let registers = written
@@ -393,7 +393,7 @@ fn the_checker_catches_a_merge_that_ignores_the_site_when_times_are_equal() {
 
 #[test]
 fn the_checker_catches_an_expunge_that_removes_tags_it_has_not_seen() {
-    is_caught(|state, record| {
+    assert_caught(|state, record| {
         let mut greedy = record.clone();
         if let Op::Expunge { entries } = &mut greedy.op {
             entries.iter_mut().for_each(|(entry, observed)| *observed = state.observed_tags(*entry));
@@ -403,8 +403,8 @@ fn the_checker_catches_an_expunge_that_removes_tags_it_has_not_seen() {
 }
 
 #[test]
-fn the_checker_catches_effects_that_name_nothing() {
-    is_caught(|state, record| match honest(state, record) {
+fn the_checker_catches_empty_effects() {
+    assert_caught(|state, record| match real_apply(state, record) {
         Applied::Done(_) => Applied::Done(Effects::default()),
         Applied::Known => Applied::Known,
         Applied::Gap => Applied::Gap,

@@ -78,7 +78,7 @@ static ELSEWHERE: [(&str, &str, &str); 9] = [
     ),
     (
         "I12",
-        "a_site_has_the_accounts_and_does_the_things_that_it_may",
+        "a_policy_limits_users_direction_and_roles",
         include_str!("../../../../../node/src/sites/policy.rs"),
     ),
     (
@@ -99,7 +99,7 @@ static ELSEWHERE: [(&str, &str, &str); 9] = [
 ];
 
 #[test]
-fn every_invariant_has_a_test_that_judges_it() {
+fn every_invariant_has_a_test() {
     for (tag, test, file) in &ELSEWHERE {
         assert!(file.contains(&format!("fn {test}(")), "{tag}: there is no {test} any more");
     }

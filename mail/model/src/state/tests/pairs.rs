@@ -1,12 +1,12 @@
 //! Tests every pair of short actions, run concurrently at two sites, in every delivery order.
 
-use super::sites::{Site, honest, shown};
+use super::sites::{Site, real_apply, shown};
 use crate::state::AccountState;
 use crate::{EntryId, MailboxId, Op, SiteId};
 
 /// The state that both sites have before the partition: INBOX and mailboxes P and Q, with one message each.
 #[derive(Clone, Copy)]
-struct Known {
+struct PairFixture {
     inbox: MailboxId,
     p: MailboxId,
     q: MailboxId,
@@ -14,7 +14,7 @@ struct Known {
     in_p: EntryId,
 }
 
-type Action = fn(&mut Site, Known);
+type Action = fn(&mut Site, PairFixture);
 
 const ACTIONS: [Action; 28] = [
     |site, known| _ = site.append(known.p, "new"),
@@ -27,8 +27,8 @@ const ACTIONS: [Action; 28] = [
     |site, known| site.expunge(known.in_p),
     |site, known| site.store(known.in_p, "\\Seen $Kw", ""),
     |site, known| site.store(known.in_p, "", "\\Seen $kw"),
-    |site, known| site.number(known.in_p, 5),
-    |site, known| site.number(known.in_p, 6),
+    |site, known| site.assign_uid(known.in_p, 5),
+    |site, known| site.assign_uid(known.in_p, 6),
     |site, _| _ = site.create(None, "New"),
     |site, known| _ = site.create(Some(known.p), "Child"),
     |site, known| site.rename(known.p, None, "New"),
@@ -59,14 +59,14 @@ const ACTIONS: [Action; 28] = [
     |site, known| site.set_acl(known.p, "bob", Some("lr")),
 ];
 
-fn parted() -> (Site, Site, Known) {
-    let (mut a, mut b) = (Site::new(0, honest), Site::new(1, honest));
+fn partitioned() -> (Site, Site, PairFixture) {
+    let (mut a, mut b) = (Site::new(0, real_apply), Site::new(1, real_apply));
     let inbox = a.create_inbox();
     let (p, q) = (a.create(None, "P"), a.create(None, "Q"));
     let (in_inbox, in_p) = (a.append(inbox, "one"), a.append(p, "two"));
     a.append(q, "three");
     a.send_all(&mut b);
-    (a, b, Known { inbox, p, q, in_inbox, in_p })
+    (a, b, PairFixture { inbox, p, q, in_inbox, in_p })
 }
 
 /// Applies all interleavings of two lists of records to copies of a state; each keeps its own order.
@@ -85,22 +85,22 @@ fn interleave(
     ] {
         if let Some(record) = first {
             let mut next = state.clone();
-            honest(&mut next, record);
+            real_apply(&mut next, record);
             interleave(&next, left, right, ends);
         }
     }
 }
 
 #[test]
-fn every_pair_of_operations_joins_to_the_same_in_every_order() {
-    let (a, b, known) = parted();
+fn every_pair_of_operations_converges_in_every_order() {
+    let (a, b, known) = partitioned();
     for (i, left) in ACTIONS.iter().enumerate() {
         for (j, right) in ACTIONS.iter().enumerate() {
             let (mut a_now, mut b_now) = (a.clone(), b.clone());
             left(&mut a_now, known);
             right(&mut b_now, known);
             let mut third = AccountState::new(super::sites::account(), SiteId::new(2).unwrap());
-            a.journal.iter().for_each(|record| _ = honest(&mut third, record));
+            a.journal.iter().for_each(|record| _ = real_apply(&mut third, record));
             let mut ends = Vec::new();
             interleave(&third, &a_now.missing_at(&b), &b_now.missing_at(&a), &mut ends);
             a_now.clone().send_all(&mut b_now);

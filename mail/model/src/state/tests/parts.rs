@@ -1,36 +1,36 @@
 //! Checks that range reconciliation gives the same result as merging whole states.
 
-use super::sites::{Site, honest, shown};
-use crate::state::ranges::{Comparison, Summary};
-use crate::state::{AccountState, Effects, Parts, Unmerged};
+use super::sites::{Site, real_apply, shown};
+use crate::state::ranges::{RangeComparison, StateSummary};
+use crate::state::{AccountState, Effects, PartialState, StateMergeError};
 
 /// Returns the parts that `from` sends after a comparison with `to`, and the number of queries needed.
-fn compare(from: &AccountState, to: &AccountState) -> (Parts, usize) {
-    let theirs = Summary::of(to);
-    let mut comparison = Comparison::new(from.clone());
+fn compare(from: &AccountState, to: &AccountState) -> (PartialState, usize) {
+    let theirs = StateSummary::of(to);
+    let mut comparison = RangeComparison::new(from.clone());
     let mut questions = 0;
-    while let Some(question) = comparison.question() {
-        comparison.hear(&theirs.answer(&question).unwrap()).unwrap();
+    while let Some(question) = comparison.next_query() {
+        comparison.handle_reply(&theirs.answer(&question).unwrap()).unwrap();
         questions += 1;
     }
     (comparison.into_parts(), questions)
 }
 
-fn merged(into: &AccountState, theirs: &Parts) -> Result<(AccountState, Effects), Unmerged> {
+fn merged(into: &AccountState, theirs: &PartialState) -> Result<(AccountState, Effects), StateMergeError> {
     let mut state = into.clone();
     let effects = state.merge(theirs, &state.version().clone(), &mut |_, header| header.base.clone())?;
     Ok((state, effects))
 }
 
 /// Checks that the differing parts are enough to reconstruct the peer's state and to predict the merged one.
-fn show_both(here: &AccountState, there: &AccountState, truth: &AccountState) -> Result<(), String> {
-    let mut comparison = Comparison::new(here.clone());
-    let theirs = Summary::of(there);
-    while let Some(question) = comparison.question() {
-        comparison.hear(&theirs.answer(&question).unwrap()).unwrap();
+fn check_preview(here: &AccountState, there: &AccountState, truth: &AccountState) -> Result<(), String> {
+    let mut comparison = RangeComparison::new(here.clone());
+    let theirs = StateSummary::of(there);
+    while let Some(question) = comparison.next_query() {
+        comparison.handle_reply(&theirs.answer(&question).unwrap()).unwrap();
     }
-    let parts = comparison.wanted().of(there.clone());
-    let both = comparison.both(&parts).map_err(|unmerged| unmerged.to_string())?;
+    let parts = comparison.wanted().extract(there.clone());
+    let both = comparison.preview(&parts).map_err(|unmerged| unmerged.to_string())?;
     for (whose, known, is) in
         [("here", &both.here, here), ("there", &both.there, there), ("merged", &both.merged, truth)]
     {
@@ -44,12 +44,12 @@ fn show_both(here: &AccountState, there: &AccountState, truth: &AccountState) ->
 
 /// Checks that merging the differing parts of `from` into `now` equals merging all of it. `earlier` is a
 /// previous state of the receiver.
-pub(super) fn mean_the_same(
+pub(super) fn check_partial_merge(
     from: &AccountState,
     earlier: &AccountState,
     now: &AccountState,
 ) -> Result<(), String> {
-    let whole = Parts::from(from.clone());
+    let whole = PartialState::from(from.clone());
     let (truth, effects) = merged(now, &whole).map_err(|unmerged| unmerged.to_string())?;
     let (parts, _) = compare(from, now);
     let (state, same_effects) = merged(now, &parts).map_err(|unmerged| unmerged.to_string())?;
@@ -63,7 +63,7 @@ pub(super) fn mean_the_same(
     if (shown(&state), state.digest(), state.version()) != (shown(&truth), truth.digest(), truth.version()) {
         return Err(format!("the whole comes to\n{truth:#?}\nand parts for an earlier state to\n{state:#?}"));
     }
-    show_both(now, from, &truth)?;
+    check_preview(now, from, &truth)?;
     if now.removals_by(&parts) != now.removals_by(&whole) {
         return Err("parts are believed about removals that the whole is not believed about".to_owned());
     }
@@ -71,8 +71,8 @@ pub(super) fn mean_the_same(
 }
 
 /// Two sites that have the same messages.
-fn level(messages: usize) -> (Site, Site) {
-    let (mut here, mut there) = (Site::new(0, honest), Site::new(1, honest));
+fn synced_sites(messages: usize) -> (Site, Site) {
+    let (mut here, mut there) = (Site::new(0, real_apply), Site::new(1, real_apply));
     let inbox = here.create_inbox();
     for number in 0..messages {
         here.append(inbox, &format!("m{number}"));
@@ -81,13 +81,13 @@ fn level(messages: usize) -> (Site, Site) {
     (here, there)
 }
 
-fn octets(parts: &Parts) -> usize {
+fn octets(parts: &PartialState) -> usize {
     bincode::serialize(parts).unwrap().len()
 }
 
 #[test]
-fn an_account_in_which_nothing_differs_costs_one_question() {
-    let (mut here, there) = level(1000);
+fn comparing_equal_accounts_takes_one_query() {
+    let (mut here, there) = synced_sites(1000);
     // The presence of bodies is not replicated state, so this operation changes no item.
     here.issue(crate::Op::Filled { entries: Vec::new() });
     let (parts, questions) = compare(&here.state, &there.state);
@@ -98,8 +98,8 @@ fn an_account_in_which_nothing_differs_costs_one_question() {
 }
 
 #[test]
-fn of_many_messages_only_those_travel_that_differ_and_their_neighbours() {
-    let (mut here, mut there) = level(5000);
+fn only_differing_messages_and_their_neighbours_are_sent() {
+    let (mut here, mut there) = synced_sites(5000);
     let entries: Vec<_> = here.state.entries().map(|(id, _)| id).collect();
     let inbox = here.state.inbox();
     here.expunge(entries[100]);
@@ -108,7 +108,7 @@ fn of_many_messages_only_those_travel_that_differ_and_their_neighbours() {
     there.expunge(entries[3000]);
     there.store(entries[2000], "\\Flagged", "");
     there.append(inbox, "new there");
-    mean_the_same(&here.state, &there.earlier, &there.state).unwrap();
+    check_partial_merge(&here.state, &there.earlier, &there.state).unwrap();
     let (parts, questions) = compare(&here.state, &there.state);
     assert!(questions <= 3 && (4..=16).contains(&parts.entries()), "{questions}, {}", parts.entries());
     let (state, _) = merged(&there.state, &parts).unwrap();
@@ -118,8 +118,8 @@ fn of_many_messages_only_those_travel_that_differ_and_their_neighbours() {
 }
 
 #[test]
-fn parts_are_refused_by_who_has_less_than_when_it_was_compared() {
-    let (mut here, there) = level(100);
+fn a_site_that_rolled_back_since_the_comparison_rejects_the_parts() {
+    let (mut here, there) = synced_sites(100);
     let mut later = there.clone();
     let inbox = later.state.inbox();
     let lost = later.append(inbox, "lost again");
@@ -129,5 +129,5 @@ fn parts_are_refused_by_who_has_less_than_when_it_was_compared() {
     here.expunge(first);
     let (parts, _) = compare(&here.state, &later.state);
     assert!(merged(&later.state, &parts).is_ok());
-    assert_eq!(merged(&there.state, &parts).err(), Some(Unmerged::Behind));
+    assert_eq!(merged(&there.state, &parts).err(), Some(StateMergeError::Behind));
 }

@@ -4,9 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::clock::STAMP_EPOCH_UNIX_MS;
-use crate::op::{Append, Claim, Header, NumberedUid, Path, digest};
+use crate::op::{Append, EntryHeader, MailboxClaim, MailboxPath, QualifiedUid, digest};
 use crate::state::{
-    AccountState, Applied, Conflict, ConflictFinder, Effects, Home, Mailbox, Parts, Place, ShownScript,
+    AccountState, Applied, Conflict, ConflictFinder, Effects, EntryPlacement, Home, Mailbox, PartialState,
+    ShownScript,
 };
 use crate::view::{self, ShownMailbox};
 use crate::{
@@ -26,7 +27,7 @@ pub(crate) fn content_digest(record: &Record) -> u64 {
     digest(record.dot, record.stamp, &bincode::serialize(&record.op).unwrap())
 }
 
-pub(crate) fn honest(state: &mut AccountState, record: &Record) -> Applied {
+pub(crate) fn real_apply(state: &mut AccountState, record: &Record) -> Applied {
     state.apply(record, content_digest(record))
 }
 
@@ -74,7 +75,7 @@ impl Site {
     }
 
     /// Creates a site with the given state that writes operations to its journal without applying them.
-    pub(crate) fn that_says(
+    pub(crate) fn dry_run(
         slot: u8,
         mut state: AccountState,
         now_ms: u64,
@@ -112,11 +113,11 @@ impl Site {
     pub(crate) fn issue_at(&mut self, stamp: Stamp, op: Op) -> Dot {
         let dot = self.next_dot();
         let record = Record { dot, stamp, modseq: ModSeq::from(stamp), op, kept: None };
-        assert!(matches!(self.take(&record), Applied::Done(_)));
+        assert!(matches!(self.receive(&record), Applied::Done(_)));
         dot
     }
 
-    pub(crate) fn take(&mut self, record: &Record) -> Applied {
+    pub(crate) fn receive(&mut self, record: &Record) -> Applied {
         if record.dot.rid() != self.rid && !self.state.version().covers(record.dot) {
             self.conflicts.extend(self.finder.find(&self.state, record));
         }
@@ -133,12 +134,12 @@ impl Site {
     }
 
     /// Whether the journal goes back to the peer's version. If not, the peer needs the whole state (R-JR4).
-    pub(crate) fn reaches(&self, to: &Site) -> bool {
+    pub(crate) fn journal_reaches(&self, to: &Site) -> bool {
         to.state.version().covers_all(&self.base)
     }
 
     pub(crate) fn merge(&mut self, from: &Site) -> Effects {
-        let theirs = Parts::from(from.state.clone());
+        let theirs = PartialState::from(from.state.clone());
         self.conflicts.extend(ConflictFinder::find_between(&self.state, &theirs));
         let merged =
             self.state.merge(&theirs, &self.state.version().clone(), &mut |_, header| header.base.clone());
@@ -149,7 +150,7 @@ impl Site {
 
     pub(crate) fn send_all(&self, to: &mut Site) {
         for record in self.missing_at(to) {
-            assert!(matches!(to.take(&record), Applied::Done(_)));
+            assert!(matches!(to.receive(&record), Applied::Done(_)));
         }
     }
 }
@@ -161,7 +162,7 @@ impl Site {
         let entry = EntryId::new(self.next_dot(), 7);
         let mut message = [0; 16];
         message.copy_from_slice(&content.as_bytes()[..16]);
-        let header = Header {
+        let header = EntryHeader {
             message: MessageId::from_bytes(message),
             content,
             size: text.len() as u64,
@@ -186,7 +187,7 @@ impl Site {
         entry
     }
 
-    pub(crate) fn append_numbered(&mut self, mailbox: MailboxId, text: &str, uid: Option<NumberedUid>) {
+    pub(crate) fn append_with_uid(&mut self, mailbox: MailboxId, text: &str, uid: Option<QualifiedUid>) {
         let append = Append { uid, ..self.append_op(mailbox, text, None) };
         self.issue(Op::Append(append));
     }
@@ -213,16 +214,16 @@ impl Site {
         self.issue(Op::Flags { entries: vec![entry], set: flags(set), clear: flags(clear) });
     }
 
-    pub(crate) fn number(&mut self, entry: EntryId, uid: u32) {
+    pub(crate) fn assign_uid(&mut self, entry: EntryId, uid: u32) {
         let place = self.state.place_of(entry).unwrap();
         let validity = self.state.mailbox(place.mailbox).and_then(Mailbox::uid_validity);
-        let uid: NumberedUid = (validity.unwrap_or(validity_of(1)), Uid::new(uid).unwrap());
+        let uid: QualifiedUid = (validity.unwrap_or(validity_of(1)), Uid::new(uid).unwrap());
         self.issue(Op::AssignUid { uids: vec![(entry, place.tag, uid)] });
     }
 
-    fn claim(&self, mailbox: MailboxId, path: Path, left: Option<Path>) -> Claim {
+    fn claim(&self, mailbox: MailboxId, path: MailboxPath, left: Option<MailboxPath>) -> MailboxClaim {
         let known = self.state.mailbox(mailbox);
-        Claim {
+        MailboxClaim {
             mailbox,
             path,
             left,
@@ -236,7 +237,7 @@ impl Site {
     }
 
     pub(crate) fn create(&mut self, parent: Option<MailboxId>, level: &str) -> MailboxId {
-        let path = Path { parent, level: level.to_owned() };
+        let path = MailboxPath { parent, level: level.to_owned() };
         let mailbox = self.state.mailbox_id_for(&path);
         let claim = self.claim(mailbox, path, None);
         self.issue(Op::MailboxCreate(claim));
@@ -249,20 +250,20 @@ impl Site {
 
     /// Creates a mailbox as the configuration does, independently at every site (R-ID2).
     pub(crate) fn create_configured(&mut self, level: &str) -> MailboxId {
-        let path = Path { parent: None, level: level.to_owned() };
+        let path = MailboxPath { parent: None, level: level.to_owned() };
         let mailbox = self.state.mailbox_id_for(&path);
         let claim = self.claim(mailbox, path, None);
         self.issue_at(Stamp::ZERO, Op::MailboxCreate(claim));
         mailbox
     }
 
-    pub(crate) fn path_of(&self, mailbox: MailboxId) -> Path {
+    pub(crate) fn path_of(&self, mailbox: MailboxId) -> MailboxPath {
         self.state.mailbox(mailbox).and_then(Mailbox::name).unwrap().path.clone()
     }
 
     pub(crate) fn rename(&mut self, mailbox: MailboxId, parent: Option<MailboxId>, level: &str) {
         let left = Some(self.path_of(mailbox));
-        let claim = self.claim(mailbox, Path { parent, level: level.to_owned() }, left);
+        let claim = self.claim(mailbox, MailboxPath { parent, level: level.to_owned() }, left);
         self.issue(Op::MailboxRename(claim));
     }
 
@@ -328,11 +329,11 @@ pub(crate) fn validity_of(slot: u8) -> UidValidity {
 
 /// Everything that any client can see.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Shown {
-    pub(crate) entries: BTreeMap<EntryId, (Place, SystemFlags, Vec<String>)>,
+pub(crate) struct VisibleState {
+    pub(crate) entries: BTreeMap<EntryId, (EntryPlacement, SystemFlags, Vec<String>)>,
     pub(crate) mailboxes: Vec<ShownMailbox>,
     subscribed: Vec<MailboxName>,
-    on_mailboxes: BTreeMap<MailboxId, OnMailbox>,
+    on_mailboxes: BTreeMap<MailboxId, MailboxAttrs>,
     metadata: Vec<(String, Vec<u8>)>,
     scripts: Vec<ShownScript>,
     active: Option<String>,
@@ -340,9 +341,9 @@ pub(crate) struct Shown {
 }
 
 /// Metadata, rights and horizon of one mailbox.
-type OnMailbox = (Vec<(String, Vec<u8>)>, Vec<(String, String)>, Option<u32>);
+type MailboxAttrs = (Vec<(String, Vec<u8>)>, Vec<(String, String)>, Option<u32>);
 
-pub(crate) fn shown(state: &AccountState) -> Shown {
+pub(crate) fn shown(state: &AccountState) -> VisibleState {
     let owned = |(key, value): (&str, &[u8])| (key.to_owned(), value.to_vec());
     let mut entries = BTreeMap::new();
     let mut on_mailboxes = BTreeMap::new();
@@ -358,7 +359,7 @@ pub(crate) fn shown(state: &AccountState) -> Shown {
         on_mailboxes.insert(id, (mailbox.metadata().map(owned).collect(), rights, horizon));
     }
     let mailboxes = view::mailboxes(state);
-    Shown {
+    VisibleState {
         entries,
         subscribed: view::subscriptions_without_mailbox(state, &mailboxes),
         mailboxes,
@@ -370,7 +371,7 @@ pub(crate) fn shown(state: &AccountState) -> Shown {
     }
 }
 
-impl Shown {
+impl VisibleState {
     /// Entries that look different in `after`.
     pub(crate) fn changed_entries(&self, after: &Self) -> BTreeSet<EntryId> {
         let ids = self.entries.keys().chain(after.entries.keys()).copied();
@@ -390,7 +391,7 @@ impl Shown {
     }
 
     /// Whether anything other than entries looks different in `after`.
-    pub(crate) fn differs_beside_entries(&self, after: &Self) -> bool {
+    pub(crate) fn differs_apart_from_entries(&self, after: &Self) -> bool {
         let without = |shown: &Self| {
             let mut shown = shown.clone();
             shown.entries.clear();

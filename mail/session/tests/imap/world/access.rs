@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use account::MessageView;
-use account::access::{AccessLists, Change, Grant};
-use account::door::{Expunge, Numbered, Refused, Reply};
+use account::access::{AccessLists, Grant, RightsUpdate};
+use account::door::{Expunge, MailboxRef, Refused, Reply};
 use account::metadata::Annotation;
 use model::Uid;
 use model::rights::{AccessList, Rights};
@@ -28,9 +28,9 @@ impl World {
         for Grant { identifier, change, rights } in grants {
             let known = list.entry(identifier).or_default();
             *known = match change {
-                Change::Replace => rights,
-                Change::Add => *known | rights,
-                Change::Remove => known.without(rights),
+                RightsUpdate::Replace => rights,
+                RightsUpdate::Add => *known | rights,
+                RightsUpdate::Remove => known.without(rights),
             };
         }
         self.tick();
@@ -64,7 +64,7 @@ impl World {
         Ok(Reply::Done)
     }
 
-    pub(super) fn expunge_which(&mut self, mailbox: Numbered, which: Expunge) -> Result<Reply, Refused> {
+    pub(super) fn expunge_which(&mut self, mailbox: MailboxRef, which: Expunge) -> Result<Reply, Refused> {
         let tick = self.tick();
         let mailbox = self.numbered(mailbox)?;
         let deleted = |message: &&MessageView| message.flags.contains(model::SystemFlag::Deleted);

@@ -5,14 +5,16 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use model::MailboxName;
-use model::rights::Who;
+use model::rights::AclPrincipal;
 use session::imap::{Imap, Sharing};
-use session::{Answer, Input, LoggedIn, Session, Ticket, Visit, VisitFailed, Visitor};
+use session::{
+    BackendReply, GuestLogin, Input, LoggedIn, Session, SharedSession, SharedSessionError, Ticket,
+};
 
 use super::{NOW_UNIX_S, World, connection};
 
 #[derive(Default)]
-pub(crate) struct Others {
+pub(crate) struct OtherAccounts {
     pub(crate) worlds: BTreeMap<String, World>,
     pub(crate) unreachable: BTreeSet<String>,
     /// If true, the other accounts never respond.
@@ -31,7 +33,7 @@ pub(super) fn sharing() -> Option<Arc<Sharing>> {
 
 impl World {
     /// A world with sharing enabled and a second account, Bob's.
-    pub(crate) fn beside_bob() -> Self {
+    pub(crate) fn with_bob() -> Self {
         let mut world = Self::new();
         world.shares = true;
         let mut bob = Self::new();
@@ -54,10 +56,10 @@ impl World {
     }
 
     /// Opens a guest session for `user`, treating this account as Bob's.
-    pub(crate) fn visited(&mut self, user: &str) -> usize {
-        let who = Who { user: user.to_owned(), groups: vec!["staff".to_owned()] };
+    pub(crate) fn open_guest(&mut self, user: &str) -> usize {
+        let who = AclPrincipal { user: user.to_owned(), groups: vec!["staff".to_owned()] };
         let root = Some(MailboxName::new("shared/bob@example.org").unwrap());
-        self.admit_visitor(Visitor {
+        self.add_guest(GuestLogin {
             who,
             root,
             condstore: false,
@@ -66,38 +68,43 @@ impl World {
         })
     }
 
-    fn admit_visitor(&mut self, visitor: Visitor) -> usize {
+    fn add_guest(&mut self, visitor: GuestLogin) -> usize {
         let snapshot = self.snapshot();
         let logged_in = LoggedIn { user: "bob@example.org".to_owned(), snapshot, final_data: None };
-        let session = Imap::visited(connection(), self.options(), self.now, NOW_UNIX_S, logged_in, visitor);
-        self.enter(session)
+        let session = Imap::for_guest(connection(), self.options(), self.now, NOW_UNIX_S, logged_in, visitor);
+        self.add_client(session)
     }
 
-    pub(super) fn visit(&mut self, client: usize, ticket: Ticket, visit: Visit) -> Option<Answer> {
+    pub(super) fn shared_request(
+        &mut self,
+        client: usize,
+        ticket: Ticket,
+        visit: SharedSession,
+    ) -> Option<BackendReply> {
         match visit {
-            Visit::Begin { user, root, condstore, qresync, subscribed } => {
-                let who = Who { user: "ada@example.org".to_owned(), groups: Vec::new() };
-                let visitor = Visitor { who, root, condstore, qresync, subscribed };
+            SharedSession::Begin { user, root, condstore, qresync, subscribed } => {
+                let who = AclPrincipal { user: "ada@example.org".to_owned(), groups: Vec::new() };
+                let visitor = GuestLogin { who, root, condstore, qresync, subscribed };
                 let host = self.others.worlds.get_mut(&*user);
                 if let Some(host) = host.filter(|_| !self.others.unreachable.contains(&*user)) {
-                    let there = host.admit_visitor(visitor);
+                    let there = host.add_guest(visitor);
                     let before = self.others.open.insert((client, user.to_string()), there);
                     assert_eq!(before, None, "one visit at a time to {user}");
                 }
                 None
             }
-            Visit::Tell { user, octets } => {
+            SharedSession::Tell { user, octets } => {
                 let there = self.others.open.get(&(client, user.to_string())).copied();
                 if let (Some(there), Some(host)) = (there, self.others.worlds.get_mut(&*user)) {
                     host.input(there, Input::Received(&octets));
                 }
                 None
             }
-            Visit::Listen { user } => {
+            SharedSession::Listen { user } => {
                 self.others.listening = Some((client, ticket, user.to_string()));
                 None
             }
-            Visit::End { user } => {
+            SharedSession::End { user } => {
                 if let Some(there) = self.others.open.remove(&(client, user.to_string()))
                     && let Some(host) = self.others.worlds.get_mut(&*user)
                 {
@@ -110,7 +117,7 @@ impl World {
     }
 
     /// Passes a shared-mailbox session's output to the waiting client. Returns `false` if there is none.
-    pub(crate) fn hear(&mut self, client: usize) -> bool {
+    pub(crate) fn relay(&mut self, client: usize) -> bool {
         if self.others.silent {
             return false;
         }
@@ -120,9 +127,9 @@ impl World {
         let unreachable = self.others.unreachable.contains(&user);
         let open = self.others.open.get(&(client, user.clone())).copied();
         let heard = match (self.others.worlds.get_mut(&user), open) {
-            (None, _) => Err(VisitFailed::NoSuchUser),
-            (Some(_), None) => Err(VisitFailed::NotBegun("cut off".into())),
-            (Some(_), Some(_)) if unreachable => Err(VisitFailed::Broken("cut off".into())),
+            (None, _) => Err(SharedSessionError::NoSuchUser),
+            (Some(_), None) => Err(SharedSessionError::NotBegun("cut off".into())),
+            (Some(_), Some(_)) if unreachable => Err(SharedSessionError::Broken("cut off".into())),
             (Some(host), Some(there)) => {
                 let received = std::mem::take(&mut host.clients[there].received);
                 if received.is_empty() && host.clients[there].closed.is_none() {
@@ -130,13 +137,13 @@ impl World {
                     return false;
                 }
                 if received.is_empty() {
-                    Err(VisitFailed::Broken("closed".into()))
+                    Err(SharedSessionError::Broken("closed".into()))
                 } else {
                     Ok(Bytes::from(received))
                 }
             }
         };
-        self.clients[client].session.handle(self.now, Input::Answered(ticket, Answer::Heard(heard)));
+        self.clients[client].session.handle(self.now, Input::Answered(ticket, BackendReply::Heard(heard)));
         true
     }
 

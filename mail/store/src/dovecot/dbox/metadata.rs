@@ -14,7 +14,7 @@ pub(crate) const MAGIC: &[u8; 4] = b"\n\x01\x03\n";
 
 /// A message's metadata. All fields are empty if the file ends before the block.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Metadata {
+pub(crate) struct DboxMetadata {
     pub(crate) guid: Option<Arc<str>>,
     pub(crate) received: Option<i64>,
     /// The size with CRLF line endings.
@@ -33,8 +33,8 @@ pub(crate) struct Metadata {
 /// Parses the bytes after the magic, up to an empty line or a line that cannot be metadata. Also returns the
 /// block's length, or `None` if the block does not end within `bytes`. In that case the last line may be
 /// truncated and is ignored.
-pub(crate) fn parse(bytes: &[u8]) -> (Metadata, Option<usize>) {
-    let mut metadata = Metadata::default();
+pub(crate) fn parse(bytes: &[u8]) -> (DboxMetadata, Option<usize>) {
+    let mut metadata = DboxMetadata::default();
     let mut at = 0;
     while let Some(length) = memchr::memchr(b'\n', &bytes[at..]) {
         let line = &bytes[at..at + length];
@@ -53,7 +53,7 @@ pub(crate) fn parse(bytes: &[u8]) -> (Metadata, Option<usize>) {
     (metadata, None)
 }
 
-impl Metadata {
+impl DboxMetadata {
     fn read(&mut self, key: u8, value: &str) {
         let hex = || u64::from_str_radix(value, 16).ok();
         let text = || (!value.is_empty()).then(|| Arc::from(value));
@@ -114,7 +114,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn metadata_is_read_to_its_end_and_without_a_cut_line() {
+    fn parsing_stops_at_the_end_and_ignores_a_truncated_line() {
         let text = b"Z10\nR5e0e2d5e\nV12\nPa b\nO7\nGx,S=1\nBA/&AMQ-\nQ?\n\nnext";
         let (metadata, length) = parse(text);
         assert_eq!(length, Some(text.len() - 4));
@@ -126,15 +126,15 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_reads_the_same() {
-        let written = Metadata {
+    fn metadata_round_trips() {
+        let written = DboxMetadata {
             guid: Some("0123456789abcdef0123456789abcdef".into()),
             received: Some(-7),
             wire_size: Some(300),
             mailbox: Some("A/&AMQ-".into()),
             pop3_uidl: Some("a b".into()),
             mailbox_id: Some(MailboxId::from_bytes([7; 16])),
-            ..Metadata::default()
+            ..DboxMetadata::default()
         };
         let bytes = written.write();
         let text = bytes.strip_prefix(MAGIC).unwrap();

@@ -7,20 +7,20 @@ use std::sync::Arc;
 use model::{SystemFlags, Uid};
 use nfs_compat::{Error, File, Fs, Result};
 
-use super::damage::Damage;
+use super::damage::DamageLog;
 use super::fields::{array_at, u32_at};
-use super::former::{FormerMailbox, FormerMessage, Spoilt};
-use super::index::{Known, Message, Read};
-use super::listed::Listed;
+use super::former::{DamagedMessage, LegacyMailbox, LegacyMessage};
+use super::index::{IndexRow, KnownExtension, LoadedIndex};
+use super::listed::ListIndexEntry;
 use super::marks::{self, Keywords, Pop3};
-use super::place::Place;
+use super::place::BodyExtent;
 use super::tree::Directory;
 
 pub(crate) mod metadata;
 pub(crate) mod scan;
 pub(super) mod window;
 
-use scan::Stored;
+use scan::DboxRecord;
 
 /// Size of the header that Roost writes before each message.
 pub(crate) const HEADER_BYTES: u64 = 30;
@@ -29,7 +29,7 @@ const NAMED_MAX: usize = 20;
 
 /// Identifies a dbox file by its relative path and its storage (primary or alternative).
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Source {
+pub(super) struct SourceFile {
     pub(super) file: Arc<str>,
     pub(super) is_alternative: bool,
 }
@@ -54,18 +54,22 @@ pub(crate) fn read_at(file: &dyn File, offset: u64, length: usize) -> Result<Vec
 }
 
 /// Returns all readable messages in a file.
-pub(crate) fn messages(file: &dyn File, name: &str) -> Result<Vec<Stored>> {
-    scan::scan(&mut window::Window::new(file)?, name, &mut Damage::default())
+pub(crate) fn messages(file: &dyn File, name: &str) -> Result<Vec<DboxRecord>> {
+    scan::scan(&mut window::Window::new(file)?, name, &mut DamageLog::default())
 }
 
 /// Mailbox-wide index data needed to interpret a message's record.
-pub(super) struct Marks {
+pub(super) struct IndexContext {
     keywords: Keywords,
     pop3: Pop3,
 }
 
-impl Marks {
-    pub(super) fn of(read: Option<&Read>, directory: &Directory, damage: &mut Damage) -> Option<Self> {
+impl IndexContext {
+    pub(super) fn of(
+        read: Option<&LoadedIndex>,
+        directory: &Directory,
+        damage: &mut DamageLog,
+    ) -> Option<Self> {
         let index = &read?.index;
         Some(Self { keywords: Keywords::of(index, &directory.below, damage), pop3: Pop3::of(index) })
     }
@@ -73,8 +77,8 @@ impl Marks {
 
 /// True if the mailbox's index has its complete history. A log truncated between two records looks complete,
 /// so this also checks the mailbox list index.
-pub(super) fn is_whole(directory: &Directory, read: &Read) -> bool {
-    let is_ahead = |listed: &Listed| {
+pub(super) fn is_whole(directory: &Directory, read: &LoadedIndex) -> bool {
+    let is_ahead = |listed: &ListIndexEntry| {
         listed.uid_validity == read.index.uid_validity() && listed.uid_next > read.index.uid_next()
     };
     !read.has_gap && !read.is_cut && !directory.listed.as_ref().is_some_and(is_ahead)
@@ -85,8 +89,8 @@ pub(super) fn mailbox(
     fs: &dyn Fs,
     root: &Path,
     directory: &Directory,
-    read: Option<&Read>,
-) -> Result<FormerMailbox> {
+    read: Option<&LoadedIndex>,
+) -> Result<LegacyMailbox> {
     let listed = directory.listed.as_ref();
     let is_cut = read.is_some_and(|read| read.is_cut);
     let was_marked =
@@ -99,11 +103,11 @@ pub(super) fn mailbox(
     let is_whole = read.is_some_and(|read| is_whole(directory, read));
     // The list may be older than the index. Use it only if the UIDVALIDITY matches, and only to raise values.
     let listed = listed.filter(|listed| listed.uid_validity == uid_validity);
-    let guid = index.and_then(|index| array_at(index.header(Known::DboxHeader), 4));
+    let guid = index.and_then(|index| array_at(index.header(KnownExtension::DboxHeader), 4));
     let uid_next = index.map_or(1, |index| index.uid_next()).max(listed.map_or(1, |listed| listed.uid_next));
     let indexed_modseq = index.map_or(1, |index| index.highest_modseq());
     let listed_modseq = listed.map_or(1, |listed| listed.highest_modseq);
-    Ok(FormerMailbox {
+    Ok(LegacyMailbox {
         was_marked,
         uid_validity: Some(uid_validity).filter(|uid_validity| *uid_validity != 0),
         uid_next,
@@ -113,15 +117,15 @@ pub(super) fn mailbox(
         highest_modseq: indexed_modseq.max(listed_modseq),
         guid: guid.or(directory.listed.as_ref().map(|listed| listed.guid)).filter(|guid| *guid != [0; 16]),
         first_recent: index.filter(|_| !has_gap).map_or(uid_next, |index| index.first_recent()),
-        ..FormerMailbox::empty(directory.name.clone())
+        ..LegacyMailbox::empty(directory.name.clone())
     })
 }
 
 /// Builds a message from its dbox record and its UID.
-pub(super) fn message(uid: Uid, stored: &Stored, source: &Source) -> FormerMessage {
+pub(super) fn message(uid: Uid, stored: &DboxRecord, source: &SourceFile) -> LegacyMessage {
     let metadata = &stored.metadata;
     let size = metadata.plain_size.unwrap_or(stored.size);
-    FormerMessage {
+    LegacyMessage {
         uid,
         flags: SystemFlags::NONE,
         keywords: Vec::new(),
@@ -133,7 +137,7 @@ pub(super) fn message(uid: Uid, stored: &Stored, source: &Source) -> FormerMessa
         pop3_order: metadata.pop3_order,
         size,
         wire_size: metadata.wire_size,
-        place: Place {
+        place: BodyExtent {
             file: Arc::clone(&source.file),
             is_alternative: source.is_alternative,
             offset: stored.body,
@@ -145,17 +149,22 @@ pub(super) fn message(uid: Uid, stored: &Stored, source: &Source) -> FormerMessa
 }
 
 /// Returns a damage entry if the file ends inside this message's body.
-pub(super) fn cut(message: &FormerMessage, stored: &Stored) -> Option<Spoilt> {
+pub(super) fn truncated_message(message: &LegacyMessage, stored: &DboxRecord) -> Option<DamagedMessage> {
     let file = Arc::clone(&message.place.file);
-    stored.is_cut.then_some(Spoilt { uid: message.uid, file, is_cut: true, indexed: None })
+    stored.is_cut.then_some(DamagedMessage { uid: message.uid, file, is_cut: true, indexed: None })
 }
 
 /// Returns a damage entry for a message that is absent from its file, or whose file is missing.
-pub(super) fn gone(uid: Uid, file: &str, indexed: Option<(Message<'_>, &Marks)>) -> Spoilt {
-    let known = |(indexed, marks): (Message<'_>, &Marks)| {
-        let (size, save_date) = (indexed.wire_size(), u32_at(indexed.field(Known::Mdbox), 4).map(i64::from));
-        let guid = indexed.guid().filter(is_dovecots_own);
-        let mut message = FormerMessage {
+pub(super) fn missing_message(
+    uid: Uid,
+    file: &str,
+    indexed: Option<(IndexRow<'_>, &IndexContext)>,
+) -> DamagedMessage {
+    let known = |(indexed, marks): (IndexRow<'_>, &IndexContext)| {
+        let (size, save_date) =
+            (indexed.wire_size(), u32_at(indexed.field(KnownExtension::Mdbox), 4).map(i64::from));
+        let guid = indexed.guid().filter(is_generated_guid);
+        let mut message = LegacyMessage {
             uid,
             flags: SystemFlags::NONE,
             keywords: Vec::new(),
@@ -168,24 +177,24 @@ pub(super) fn gone(uid: Uid, file: &str, indexed: Option<(Message<'_>, &Marks)>)
             // With a size of zero, the missing body would go unnoticed.
             size: size.unwrap_or(0).max(1),
             wire_size: None,
-            place: Place::nowhere_in(file),
+            place: BodyExtent::missing_in(file),
         };
-        mark(&mut message, indexed, marks);
+        apply_index(&mut message, indexed, marks);
         message
     };
-    Spoilt { uid, file: file.into(), is_cut: false, indexed: indexed.map(known) }
+    DamagedMessage { uid, file: file.into(), is_cut: false, indexed: indexed.map(known) }
 }
 
 /// True if 16 bytes from an index look like a GUID that Dovecot generated, as opposed to the hash of a
 /// textual GUID. Dovecot builds GUIDs from nanoseconds, seconds, process id and host.
-fn is_dovecots_own(guid: &[u8; 16]) -> bool {
+fn is_generated_guid(guid: &[u8; 16]) -> bool {
     u32_at(guid, 0) < Some(1_000_000_000) && u32_at(guid, 8) <= Some(1 << 22)
 }
 
 /// Applies the flags, keywords, modseq and POP3 settings from the mailbox index to `message`.
-pub(super) fn mark(message: &mut FormerMessage, indexed: Message<'_>, marks: &Marks) {
+pub(super) fn apply_index(message: &mut LegacyMessage, indexed: IndexRow<'_>, marks: &IndexContext) {
     message.flags = marks::flags(indexed.flags());
-    message.keywords = marks.keywords.on(indexed);
+    message.keywords = marks.keywords.of_message(indexed);
     message.modseq = indexed.modseq();
     if !marks.pop3.has_uidl(indexed.uid()) {
         message.pop3_uidl = None;
@@ -197,7 +206,7 @@ pub(super) fn mark(message: &mut FormerMessage, indexed: Message<'_>, marks: &Ma
 
 /// Fails if the alternative storage is absent or empty. Missing files may then just be on an unmounted
 /// volume.
-pub(crate) fn is_mounted(fs: &dyn Fs, alternative: Option<&Path>) -> Result<()> {
+pub(crate) fn check_mounted(fs: &dyn Fs, alternative: Option<&Path>) -> Result<()> {
     let Some(alternative) = alternative else { return Ok(()) };
     match fs.read_dir(alternative) {
         Ok(entries) if !entries.is_empty() => Ok(()),
@@ -215,7 +224,7 @@ pub(crate) fn is_mounted(fs: &dyn Fs, alternative: Option<&Path>) -> Result<()> 
 }
 
 /// Formats a list of UIDs for a damage report.
-pub(super) fn named(uids: &[u32]) -> String {
+pub(super) fn format_uids(uids: &[u32]) -> String {
     let names: Vec<String> = uids.iter().take(NAMED_MAX).map(u32::to_string).collect();
     match (uids.len() - names.len(), uids) {
         (0, [_]) => format!("UID {}", names.join(", ")),

@@ -9,9 +9,9 @@
 
 use nfs_compat::Result;
 
-use super::metadata::{self, Metadata};
+use super::metadata::{self, DboxMetadata};
 use super::window::Window;
-use crate::dovecot::damage::Damage;
+use crate::dovecot::damage::DamageLog;
 
 const HEADER_LINE_MAX: usize = 256;
 const HEADER_BYTES_MIN: usize = 30;
@@ -25,13 +25,13 @@ const HEADER_MAGIC: &[u8] = b"\x01\x02N ";
 
 /// The position and metadata of one message in a dbox file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Stored {
+pub(crate) struct DboxRecord {
     /// Offset of the message header. The mdbox map stores this offset.
     pub(crate) at: u64,
     pub(crate) body: u64,
     pub(crate) size: u64,
     end: u64,
-    pub(crate) metadata: Metadata,
+    pub(crate) metadata: DboxMetadata,
     /// True if the metadata block is complete.
     is_whole: bool,
     /// True if the file ends inside the body.
@@ -69,16 +69,16 @@ pub(crate) fn message_header(bytes: &[u8]) -> Option<u64> {
 pub(in crate::dovecot) fn scan(
     file: &mut Window<'_>,
     name: &str,
-    damage: &mut Damage,
-) -> Result<Vec<Stored>> {
+    damage: &mut DamageLog,
+) -> Result<Vec<DboxRecord>> {
     let header = match file_header(file.at(0, HEADER_LINE_MAX)?) {
         Some(header) => header,
         None if file.length == 0 => {
-            damage.tell(name, "is empty");
+            damage.report(name, "is empty");
             return Ok(Vec::new());
         }
         None => {
-            damage.tell(name, "the file header is unreadable; scanning for messages");
+            damage.report(name, "the file header is unreadable; scanning for messages");
             FileHeader { length: 0, message_header: HEADER_BYTES_MIN }
         }
     };
@@ -87,7 +87,7 @@ pub(in crate::dovecot) fn scan(
     while at < file.length {
         if let Some(message) = message(file, at, header.message_header)? {
             if !message.is_whole {
-                damage.tell(
+                damage.report(
                     name,
                     format!("the metadata of the message at {at} is truncated; dates or sizes may be lost"),
                 );
@@ -97,16 +97,16 @@ pub(in crate::dovecot) fn scan(
             continue;
         }
         let next = search(file, at + 1)?;
-        let mended = mend(file, at, next.unwrap_or(file.length), header.message_header)?;
+        let mended = recover_message(file, at, next.unwrap_or(file.length), header.message_header)?;
         let (message, what) = match (mended, next) {
             (Some(mended), _) => (Some(mended), "is damaged; it was recovered using its metadata"),
             (None, Some(_)) => (None, "is damaged; it is lost"),
-            (None, None) => match cut(file, at, header.message_header)? {
+            (None, None) => match partial_message(file, at, header.message_header)? {
                 Some(cut) => (Some(cut), "is cut off by the end of the file; the partial message is kept"),
                 None => (None, "was not completely written; it is skipped"),
             },
         };
-        damage.tell(name, format!("the message at {at} {what}"));
+        damage.report(name, format!("the message at {at} {what}"));
         found.extend(message);
         let Some(next) = next else { break };
         at = next;
@@ -116,26 +116,26 @@ pub(in crate::dovecot) fn scan(
 
 /// Reads the message whose header starts at `at`, if its body and metadata are present. Truncated metadata is
 /// accepted at the end of the file, because the body matters more than its dates.
-fn message(file: &mut Window<'_>, at: u64, header: usize) -> Result<Option<Stored>> {
+fn message(file: &mut Window<'_>, at: u64, header: usize) -> Result<Option<DboxRecord>> {
     let bytes = file.at(at, header)?;
     let Some(size) = bytes.get(..header).and_then(message_header) else { return Ok(None) };
     let body = at + header as u64;
     let Some(end) = body.checked_add(size).filter(|end| *end <= file.length) else { return Ok(None) };
     let Some((metadata, length, is_whole)) = metadata_at(file, end)? else { return Ok(None) };
-    Ok(Some(Stored { at, body, size, end: end + length, metadata, is_whole, is_cut: false }))
+    Ok(Some(DboxRecord { at, body, size, end: end + length, metadata, is_whole, is_cut: false }))
 }
 
 /// Returns the partial message at `at` when the file ends inside it.
-fn cut(file: &mut Window<'_>, at: u64, header: usize) -> Result<Option<Stored>> {
+fn partial_message(file: &mut Window<'_>, at: u64, header: usize) -> Result<Option<DboxRecord>> {
     let whole = file.at(at, header)?.get(..header).and_then(message_header);
     let body = at + header as u64;
     let size = whole.and_then(|_| file.length.checked_sub(body)).filter(|size| *size > 0);
-    let message = |size| Stored {
+    let message = |size| DboxRecord {
         at,
         body,
         size,
         end: file.length,
-        metadata: Metadata::default(),
+        metadata: DboxMetadata::default(),
         is_whole: false,
         is_cut: Some(size) < whole,
     };
@@ -144,7 +144,7 @@ fn cut(file: &mut Window<'_>, at: u64, header: usize) -> Result<Option<Stored>> 
 
 /// Returns the metadata at `at`, its length including the magic, and whether it is complete. Returns `None`
 /// if there is no metadata.
-fn metadata_at(file: &mut Window<'_>, at: u64) -> Result<Option<(Metadata, u64, bool)>> {
+fn metadata_at(file: &mut Window<'_>, at: u64) -> Result<Option<(DboxMetadata, u64, bool)>> {
     let mut wanted = METADATA_BYTES;
     loop {
         let bytes = file.at(at, wanted)?;
@@ -185,7 +185,7 @@ fn search(file: &mut Window<'_>, from: u64) -> Result<Option<u64>> {
 }
 
 /// Recovers a message with a damaged header, if its metadata ends exactly where the next message starts.
-fn mend(file: &mut Window<'_>, at: u64, next: u64, header: usize) -> Result<Option<Stored>> {
+fn recover_message(file: &mut Window<'_>, at: u64, next: u64, header: usize) -> Result<Option<DboxRecord>> {
     let body = at + header as u64;
     let finder = memchr::memmem::Finder::new(metadata::MAGIC);
     let mut from = body;
@@ -206,7 +206,7 @@ fn mend(file: &mut Window<'_>, at: u64, next: u64, header: usize) -> Result<Opti
             && found + length == next
             && metadata.guid.is_some()
         {
-            return Ok(Some(Stored {
+            return Ok(Some(DboxRecord {
                 at,
                 body,
                 size: found - body,
@@ -226,7 +226,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn headers_say_their_sizes() {
+    fn sizes_are_parsed_from_headers() {
         let line = file_header(b"2 M1e C6b0267f4\n\x01\x02N").unwrap();
         assert_eq!(line, FileHeader { length: 16, message_header: 30 });
         assert_eq!(file_header(b"3 M1e\n"), None);
@@ -248,14 +248,14 @@ mod tests {
         let fs = nfs_compat::SimFs::new(1);
         let file = nfs_compat::Fs::create(&fs, "/m.1".as_ref()).unwrap();
         file.write_at(&bytes, 0).unwrap();
-        let mut damage = Damage::default();
+        let mut damage = DamageLog::default();
         let found = scan(&mut Window::new(&*file).unwrap(), "m.1", &mut damage).unwrap();
         let found = found.iter().map(|one| (one.at, one.size, one.metadata.guid.is_some()));
-        (found.collect(), damage.into_sentences().len())
+        (found.collect(), damage.into_reports().len())
     }
 
     #[test]
-    fn damage_costs_the_message_that_it_hit() {
+    fn damage_affects_only_the_damaged_message() {
         let (one, two, three) = ((16, 4, true), (58, 8, true), (104, 6, true));
         assert_eq!(scanned(|_| {}), (vec![one, two, three], 0));
         let header_lost = scanned(|bytes| bytes[58..70].fill(0));

@@ -80,7 +80,7 @@ impl<'a> Log<'a> {
     }
 
     /// True if the log ends in the middle of a record.
-    pub(super) fn is_cut(&self) -> bool {
+    pub(super) fn is_truncated(&self) -> bool {
         self.records().last().map_or(self.header_size, |record| record.end) < self.bytes.len()
     }
 }
@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn an_expunge_without_its_guard_is_no_expunge() {
+    fn an_expunge_without_guard_bits_is_rejected() {
         assert_eq!(Change::of(0x1000_cd91), Some(Change::Expunge));
         assert_eq!(Change::of(0x1000_ed90), Some(Change::ExpungeWithGuid));
         assert_eq!(Change::of(0x1000_0001), None);

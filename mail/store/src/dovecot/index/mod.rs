@@ -11,7 +11,7 @@ use std::path::Path;
 
 use nfs_compat::{Fs, Result};
 
-use super::damage::Damage;
+use super::damage::DamageLog;
 
 mod log;
 mod replay;
@@ -19,8 +19,8 @@ mod snapshot;
 mod state;
 
 pub(super) use log::read_size;
-pub(super) use replay::Request;
-pub(super) use state::{DIRTY, Index, Known, Message};
+pub(super) use replay::PendingChange;
+pub(super) use state::{DIRTY, Index, IndexRow, KnownExtension};
 
 use log::Log;
 use replay::Replay;
@@ -33,10 +33,10 @@ const FILE_BYTES_MAX: u64 = 1 << 30;
 const TRIES: u32 = 3;
 
 /// An index after its logs have been replayed.
-pub(super) struct Read {
+pub(super) struct LoadedIndex {
     pub(super) index: Index,
     /// Changes not yet applied to the mail storage.
-    pub(super) pending: Vec<Request>,
+    pub(super) pending: Vec<PendingChange>,
     /// Whether a part of the history is missing.
     pub(super) has_gap: bool,
     /// True if a log ends in the middle of a record. A crash may have torn just that record, but truncation
@@ -46,14 +46,14 @@ pub(super) struct Read {
 
 /// The contents of an index's files. Missing files are `None`.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Files {
+pub(super) struct IndexFiles {
     pub(super) snapshot: Option<Vec<u8>>,
     pub(super) backup: Option<Vec<u8>>,
     pub(super) log: Option<Vec<u8>>,
     pub(super) previous_log: Option<Vec<u8>>,
 }
 
-impl Files {
+impl IndexFiles {
     /// Reads the snapshot first, so that concurrent appends to the log only make the state newer.
     fn read(fs: &dyn Fs, directory: &Path, name: &str) -> Result<Self> {
         let read = |suffix: &str| match fs.read(&directory.join(format!("{name}{suffix}")), FILE_BYTES_MAX) {
@@ -77,13 +77,13 @@ pub(super) fn read(
     directory: &Path,
     name: &str,
     called: &str,
-    damage: &mut Damage,
-) -> Result<Option<Read>> {
+    damage: &mut DamageLog,
+) -> Result<Option<LoadedIndex>> {
     let mut tries = 1;
     loop {
-        let files = Files::read(fs, directory, name)?;
-        let mut found = Damage::default();
-        let read = rebuild(&files, &below(called, name), &mut found);
+        let files = IndexFiles::read(fs, directory, name)?;
+        let mut found = DamageLog::default();
+        let read = rebuild(&files, &join_path(called, name), &mut found);
         // Retry, because a concurrent log rotation looks like a gap and a concurrent write looks like
         // truncation.
         if tries == TRIES || !read.as_ref().is_some_and(|read| read.has_gap || read.is_cut) {
@@ -95,13 +95,13 @@ pub(super) fn read(
 }
 
 /// Joins two parts of a path relative to the store's root. The root itself is the empty string.
-pub(super) fn below(directory: &str, name: &str) -> String {
+pub(super) fn join_path(directory: &str, name: &str) -> String {
     let separator = if directory.is_empty() || name.is_empty() { "" } else { "/" };
     format!("{directory}{separator}{name}")
 }
 
 /// The logs to replay on top of a base state, each with its start offset.
-struct Route<'a> {
+struct ReplayPlan<'a> {
     steps: Vec<(&'a Log<'a>, usize)>,
     /// True if the base state must be discarded.
     is_reset: bool,
@@ -110,7 +110,7 @@ struct Route<'a> {
 }
 
 /// Reconstructs the newest state from these files.
-pub(super) fn rebuild(files: &Files, name: &str, damage: &mut Damage) -> Option<Read> {
+pub(super) fn rebuild(files: &IndexFiles, name: &str, damage: &mut DamageLog) -> Option<LoadedIndex> {
     let snapshot = parse_snapshot(files.snapshot.as_deref(), name, damage);
     let is_backup_needed = snapshot.as_ref().is_none_or(|snapshot| snapshot.damage.is_some());
     let backup = files.backup.as_deref().filter(|_| is_backup_needed);
@@ -119,9 +119,9 @@ pub(super) fn rebuild(files: &Files, name: &str, damage: &mut Damage) -> Option<
     let previous = parse_log(files.previous_log.as_deref(), &format!("{name}.log.2"), damage);
 
     let mut bases = [snapshot, backup, None].into_iter().enumerate().collect::<Vec<_>>();
-    let routes: Vec<Route<'_>> = bases
+    let routes: Vec<ReplayPlan<'_>> = bases
         .iter()
-        .map(|(_, base)| route(base.as_ref().map(|base| &base.index), log.as_ref(), previous.as_ref()))
+        .map(|(_, base)| plan_replay(base.as_ref().map(|base| &base.index), log.as_ref(), previous.as_ref()))
         .collect();
     let is_sound = |(number, base): &(usize, Option<Snapshot>)| {
         routes[*number].gap.is_none() && base.as_ref().is_none_or(|base| base.damage.is_none())
@@ -135,33 +135,33 @@ pub(super) fn rebuild(files: &Files, name: &str, damage: &mut Damage) -> Option<
     let (number, base) = bases.swap_remove(chosen);
     let route = &routes[number];
     if number == 1 && base.is_some() {
-        damage.tell(name, "the state of dovecot.index.backup is used instead");
+        damage.report(name, "the state of dovecot.index.backup is used instead");
     }
     let cut = base.as_ref().and_then(|base| base.damage);
     for why in cut.into_iter().chain(route.gap) {
-        damage.tell(name, format!("{why}; changes are missing"));
+        damage.report(name, format!("{why}; changes are missing"));
     }
-    let is_cut = route.steps.iter().any(|(log, _)| log.is_cut());
+    let is_cut = route.steps.iter().any(|(log, _)| log.is_truncated());
     if is_cut {
-        damage.tell(format!("{name}.log"), "the last record is incomplete; skipped");
+        damage.report(format!("{name}.log"), "the last record is incomplete; skipped");
     }
     let (index, broken) = replay(base.map(|base| base.index), route);
     if broken > 0 {
-        damage.tell(format!("{name}.log"), format!("{broken} records are invalid; skipped"));
+        damage.report(format!("{name}.log"), format!("{broken} records are invalid; skipped"));
     }
     let (index, pending) = index;
-    Some(Read { index, pending, has_gap: route.gap.is_some() || cut.is_some(), is_cut })
+    Some(LoadedIndex { index, pending, has_gap: route.gap.is_some() || cut.is_some(), is_cut })
 }
 
-fn parse_snapshot(bytes: Option<&[u8]>, name: &str, damage: &mut Damage) -> Option<Snapshot> {
-    snapshot::parse(bytes?).map_err(|why| damage.tell(name, format!("{why}; left out"))).ok()
+fn parse_snapshot(bytes: Option<&[u8]>, name: &str, damage: &mut DamageLog) -> Option<Snapshot> {
+    snapshot::parse(bytes?).map_err(|why| damage.report(name, format!("{why}; left out"))).ok()
 }
 
-fn parse_log<'a>(bytes: Option<&'a [u8]>, name: &str, damage: &mut Damage) -> Option<Log<'a>> {
-    Log::parse(bytes?).map_err(|why| damage.tell(name, format!("{why}; left out"))).ok()
+fn parse_log<'a>(bytes: Option<&'a [u8]>, name: &str, damage: &mut DamageLog) -> Option<Log<'a>> {
+    Log::parse(bytes?).map_err(|why| damage.report(name, format!("{why}; left out"))).ok()
 }
 
-fn replay(base: Option<Index>, route: &Route<'_>) -> ((Index, Vec<Request>), u64) {
+fn replay(base: Option<Index>, route: &ReplayPlan<'_>) -> ((Index, Vec<PendingChange>), u64) {
     let id = route.steps.first().map_or(0, |(log, _)| log.index_id);
     let base = base.filter(|_| !route.is_reset).unwrap_or_else(|| Index::empty(id));
     let tail = (base.get(LOG_SEQUENCE), base.get(LOG_TAIL) as usize);
@@ -174,9 +174,13 @@ fn replay(base: Option<Index>, route: &Route<'_>) -> ((Index, Vec<Request>), u64
 }
 
 /// Chooses the logs to replay on top of `base`, or on an empty index if `base` is `None`.
-fn route<'a>(base: Option<&Index>, log: Option<&'a Log<'a>>, previous: Option<&'a Log<'a>>) -> Route<'a> {
-    let gap = |steps, why| Route { steps, is_reset: false, gap: Some(why) };
-    let whole = |steps, is_reset| Route { steps, is_reset, gap: None };
+fn plan_replay<'a>(
+    base: Option<&Index>,
+    log: Option<&'a Log<'a>>,
+    previous: Option<&'a Log<'a>>,
+) -> ReplayPlan<'a> {
+    let gap = |steps, why| ReplayPlan { steps, is_reset: false, gap: Some(why) };
+    let whole = |steps, is_reset| ReplayPlan { steps, is_reset, gap: None };
     let Some(log) = log else { return gap(Vec::new(), "its log is missing") };
     // The previous log, if `log` continues exactly where it ends.
     let before = previous.filter(|previous| {

@@ -11,7 +11,7 @@
 use std::ops::RangeInclusive;
 
 use super::log::{Change, Log, Record, ranges};
-use super::state::{Index, Known, LOG_TAIL, NEXT_UID};
+use super::state::{Index, KnownExtension, LOG_TAIL, NEXT_UID};
 use crate::dovecot::fields::{padded, u16_at, u32_at, u64_at};
 
 /// A log position: the log file's sequence number and an offset.
@@ -19,7 +19,7 @@ pub(super) type Position = (u32, usize);
 
 /// A logged change that has not yet been applied to the mail storage.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Request {
+pub(crate) enum PendingChange {
     Expunge(RangeInclusive<u32>),
     Flags { uids: RangeInclusive<u32>, add: u8, remove: u8 },
     Keyword { uids: RangeInclusive<u32>, name: Box<str>, is_added: bool },
@@ -34,7 +34,7 @@ pub(super) struct Replay {
     current: Option<(usize, usize)>,
     /// The number of the last introduced extension, regardless of its reset id.
     introduced: Option<usize>,
-    requests: Vec<(Position, Request)>,
+    requests: Vec<(Position, PendingChange)>,
     tail: Position,
     pub(super) broken: u64,
 }
@@ -54,7 +54,7 @@ impl Replay {
             self.modseq = record.modseq_after(self.modseq);
             let position = (log.sequence, record.at);
             if position >= self.tail && !record.is_external {
-                self.note(position, &record);
+                self.record_pending(position, &record);
             }
             if record.at >= from && self.apply(log.sequence, &record).is_none() {
                 self.broken += 1;
@@ -63,31 +63,31 @@ impl Replay {
     }
 
     /// Returns the final state and the pending changes in log order.
-    pub(super) fn finish(mut self) -> (Index, Vec<Request>) {
+    pub(super) fn finish(mut self) -> (Index, Vec<PendingChange>) {
         self.index.highest_modseq = self.index.highest_modseq.max(self.modseq);
         let tail = self.tail;
         let pending = self.requests.into_iter().filter(|(position, _)| *position >= tail);
         (self.index, pending.map(|(_, request)| request).collect())
     }
 
-    fn note(&mut self, position: Position, record: &Record<'_>) {
+    fn record_pending(&mut self, position: Position, record: &Record<'_>) {
         let mut note = |request| self.requests.push((position, request));
         match record.change {
             Some(Change::Expunge | Change::ExpungeWithGuid) => {
-                record.expunged().for_each(|uids| note(Request::Expunge(uids)));
+                record.expunged().for_each(|uids| note(PendingChange::Expunge(uids)));
             }
             Some(Change::Flags) => {
                 for update in record.flag_updates().filter(|update| !update.is_internal()) {
-                    note(Request::Flags { uids: update.uids, add: update.add, remove: update.remove });
+                    note(PendingChange::Flags { uids: update.uids, add: update.add, remove: update.remove });
                 }
             }
             Some(Change::Keyword) => {
                 if let Some((name, is_added, uids)) = record.keyword() {
-                    uids.for_each(|uids| note(Request::Keyword { uids, name: name.into(), is_added }));
+                    uids.for_each(|uids| note(PendingChange::Keyword { uids, name: name.into(), is_added }));
                 }
             }
             Some(Change::KeywordReset) => {
-                ranges(record.payload).for_each(|uids| note(Request::NoKeywords(uids)));
+                ranges(record.payload).for_each(|uids| note(PendingChange::NoKeywords(uids)));
             }
             None
             | Some(
@@ -125,7 +125,7 @@ impl Replay {
                     for row in self.index.rows_of(&update.uids) {
                         self.index.change_flags(row, update.add, update.remove);
                         if !update.is_internal() {
-                            self.raise(row, self.modseq);
+                            self.raise_modseq(row, self.modseq);
                         }
                     }
                 }
@@ -145,10 +145,10 @@ impl Replay {
             Change::KeywordReset => {
                 for uids in ranges(record.payload) {
                     for row in self.index.rows_of(&uids) {
-                        if let Some(extension) = self.index.extension_mut(Known::Keywords) {
+                        if let Some(extension) = self.index.extension_mut(KnownExtension::Keywords) {
                             extension.records.row_mut(row).fill(0);
                         }
-                        self.raise(row, self.modseq);
+                        self.raise_modseq(row, self.modseq);
                     }
                 }
                 Some(())
@@ -156,7 +156,7 @@ impl Replay {
             Change::Modseq => {
                 for (uid, modseq) in record.modseqs() {
                     if let Some(row) = self.index.row_of(uid) {
-                        self.raise(row, modseq);
+                        self.raise_modseq(row, modseq);
                     }
                 }
                 Some(())
@@ -174,15 +174,15 @@ impl Replay {
             if uid < self.index.uid_next() || !self.index.append(uid, flags) {
                 all = None;
             } else if let Some(row) = self.index.row_of(uid) {
-                self.raise(row, self.modseq);
+                self.raise_modseq(row, self.modseq);
             }
         }
         all
     }
 
     /// Raises a message's modseq to `modseq`. Does nothing if the mailbox does not track modseqs.
-    fn raise(&mut self, row: usize, modseq: u64) {
-        if let Some(extension) = self.index.extension_mut(Known::Modseq) {
+    fn raise_modseq(&mut self, row: usize, modseq: u64) {
+        if let Some(extension) = self.index.extension_mut(KnownExtension::Modseq) {
             let own = u64_at(extension.records.row(row), 0).unwrap_or(0);
             extension.records.write(row, &own.max(modseq).to_le_bytes());
         }
@@ -259,13 +259,13 @@ impl Replay {
 
     fn extension_header(&mut self, payload: &[u8], field: usize) -> Option<()> {
         let Some((number, _)) = self.current else { return Some(()) };
-        let highest = |index: &Index| u64_at(index.header(Known::Modseq), 0).unwrap_or(0);
+        let highest = |index: &Index| u64_at(index.header(KnownExtension::Modseq), 0).unwrap_or(0);
         let before = highest(&self.index);
         let extension = self.index.extensions.get_mut(number)?;
         for (at, data) in patches(payload, field) {
             extension.write_header(at, data);
         }
-        let is_modseq = extension.known == Some(Known::Modseq);
+        let is_modseq = extension.known == Some(KnownExtension::Modseq);
         let after = highest(&self.index);
         self.index.highest_modseq = self.index.highest_modseq.max(after);
         if is_modseq && before == 0 && after != 0 {
@@ -274,8 +274,8 @@ impl Replay {
                 let has_none = |extension: &super::state::Extension| {
                     extension.records.row(row).iter().all(|byte| *byte == 0)
                 };
-                if self.index.extension(Known::Modseq).is_some_and(has_none) {
-                    self.raise(row, after);
+                if self.index.extension(KnownExtension::Modseq).is_some_and(has_none) {
+                    self.raise_modseq(row, after);
                 }
             }
         }
@@ -298,7 +298,7 @@ impl Replay {
     /// Applies increments to integer fields. Only reference counts are tracked.
     fn increase(&mut self, payload: &[u8]) -> Option<()> {
         let Some((number, _)) = self.current else { return Some(()) };
-        if self.index.extensions.get(number)?.known != Some(Known::References) {
+        if self.index.extensions.get(number)?.known != Some(KnownExtension::References) {
             return Some(());
         }
         let mut all = Some(());
@@ -327,13 +327,13 @@ impl Replay {
         let number = self.index.keyword(name)?;
         for uids in uids {
             for row in self.index.rows_of(&uids) {
-                if let Some(extension) = self.index.extension_mut(Known::Keywords)
+                if let Some(extension) = self.index.extension_mut(KnownExtension::Keywords)
                     && let Some(byte) = extension.records.row_mut(row).get_mut(number / 8)
                 {
                     let bit = 1 << (number % 8);
                     *byte = if is_added { *byte | bit } else { *byte & !bit };
                 }
-                self.raise(row, self.modseq);
+                self.raise_modseq(row, self.modseq);
             }
         }
         Some(())

@@ -1,7 +1,7 @@
 //! Parses `dovecot.index`, a periodically rewritten snapshot of the index state. Later changes are in the
 //! log.
 
-use super::state::{BASE_BYTES, INDEX_ID, Index, KEYWORDS_MAX, Known, NEXT_UID, UID_VALIDITY};
+use super::state::{BASE_BYTES, INDEX_ID, Index, KEYWORDS_MAX, KnownExtension, NEXT_UID, UID_VALIDITY};
 use crate::dovecot::fields::{padded, u16_at, u32_at, u64_at};
 
 const MAJOR: u8 = 7;
@@ -19,7 +19,7 @@ pub(super) struct Snapshot {
 }
 
 /// The position of an extension's data within a message record.
-struct Part {
+struct ExtensionSlot {
     number: usize,
     offset: usize,
     size: usize,
@@ -64,7 +64,7 @@ pub(super) fn parse(bytes: &[u8]) -> Result<Snapshot, &'static str> {
     if there < count {
         damage = Some("it is cut off in the middle of its messages");
     }
-    let modseq = index.header(Known::Modseq);
+    let modseq = index.header(KnownExtension::Modseq);
     index.highest_modseq = u64_at(modseq, 0).unwrap_or(0);
     Ok(Snapshot { index, damage })
 }
@@ -92,7 +92,7 @@ fn extensions(
     base_size: usize,
     record_size: usize,
     index: &mut Index,
-) -> Result<Vec<Part>, &'static str> {
+) -> Result<Vec<ExtensionSlot>, &'static str> {
     const BROKEN: &str = "its extensions cannot be read";
     let mut parts = Vec::new();
     let mut at = padded(base_size, 8);
@@ -116,12 +116,12 @@ fn extensions(
         extension.reset_id = reset_id;
         extension.record_size = extension_size;
         extension.write_header(0, data);
-        if extension.known == Some(Known::Keywords) {
+        if extension.known == Some(KnownExtension::Keywords) {
             index.keywords = keywords(data).ok_or("its keywords cannot be read")?;
             index.widen_keywords(extension_size);
         }
         if index.extensions[count].known.is_some() && extension_size > 0 {
-            parts.push(Part { number: count, offset, size: extension_size });
+            parts.push(ExtensionSlot { number: count, offset, size: extension_size });
         }
         at = padded(data_end, 8);
     }

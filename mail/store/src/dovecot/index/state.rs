@@ -33,7 +33,7 @@ const FORMERLY_RECENT: u8 = 0x20;
 
 /// Extensions that we read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Known {
+pub(crate) enum KnownExtension {
     Keywords,
     Modseq,
     /// `dbox-hdr` and `mdbox-hdr`: a u32, the mailbox's GUID, flags.
@@ -59,7 +59,7 @@ pub(crate) enum Known {
     Counted,
 }
 
-impl Known {
+impl KnownExtension {
     /// Looks up an extension by name. Also returns how many record bytes and header bytes to keep.
     fn of(name: &[u8]) -> Option<(Self, usize, usize)> {
         Some(match name {
@@ -85,7 +85,7 @@ impl Known {
 
 pub(super) struct Extension {
     pub(super) name: Box<[u8]>,
-    pub(super) known: Option<Known>,
+    pub(super) known: Option<KnownExtension>,
     pub(super) reset_id: u32,
     /// Bytes per record on disk.
     pub(super) record_size: usize,
@@ -209,19 +209,19 @@ impl Index {
 
     /// Returns the index id and sequence number of the cache file that the cache offsets refer to.
     pub(crate) fn cache_identity(&self) -> Option<(u32, u32)> {
-        self.extension(Known::Cache).map(|extension| (self.get(INDEX_ID), extension.reset_id))
+        self.extension(KnownExtension::Cache).map(|extension| (self.get(INDEX_ID), extension.reset_id))
     }
 
     /// The header of an extension; empty if there is none.
-    pub(crate) fn header(&self, known: Known) -> &[u8] {
+    pub(crate) fn header(&self, known: KnownExtension) -> &[u8] {
         self.extension(known).map_or(&[], |extension| &extension.header)
     }
 
-    pub(super) fn extension(&self, known: Known) -> Option<&Extension> {
+    pub(super) fn extension(&self, known: KnownExtension) -> Option<&Extension> {
         self.extensions.iter().find(|extension| extension.known == Some(known))
     }
 
-    pub(super) fn extension_mut(&mut self, known: Known) -> Option<&mut Extension> {
+    pub(super) fn extension_mut(&mut self, known: KnownExtension) -> Option<&mut Extension> {
         self.extensions.iter_mut().find(|extension| extension.known == Some(known))
     }
 
@@ -233,7 +233,7 @@ impl Index {
         if self.extensions.len() >= EXTENSIONS_MAX {
             return None;
         }
-        let known = Known::of(name);
+        let known = KnownExtension::of(name);
         let (width, header_max) = known.map_or((0, 0), |(_, width, header_max)| (width, header_max));
         self.extensions.push(Extension {
             name: name.into(),
@@ -294,29 +294,29 @@ impl Index {
 
     pub(super) fn widen_keywords(&mut self, width: usize) {
         let rows = self.uids.len();
-        if let Some(extension) = self.extension_mut(Known::Keywords) {
+        if let Some(extension) = self.extension_mut(KnownExtension::Keywords) {
             extension.records.widen(width.min(KEYWORDS_MAX / 8), rows);
         }
     }
 
     /// Iterates over unexpunged messages in UID order.
-    pub(crate) fn messages(&self) -> impl Iterator<Item = Message<'_>> {
-        (0..self.uids.len()).filter(|row| !self.expunged[*row]).map(|row| Message { index: self, row })
+    pub(crate) fn messages(&self) -> impl Iterator<Item = IndexRow<'_>> {
+        (0..self.uids.len()).filter(|row| !self.expunged[*row]).map(|row| IndexRow { index: self, row })
     }
 
-    pub(crate) fn message(&self, uid: u32) -> Option<Message<'_>> {
-        self.row_of(uid).map(|row| Message { index: self, row })
+    pub(crate) fn message(&self, uid: u32) -> Option<IndexRow<'_>> {
+        self.row_of(uid).map(|row| IndexRow { index: self, row })
     }
 }
 
 /// A message's row in an index.
 #[derive(Clone, Copy)]
-pub(crate) struct Message<'a> {
+pub(crate) struct IndexRow<'a> {
     index: &'a Index,
     row: usize,
 }
 
-impl<'a> Message<'a> {
+impl<'a> IndexRow<'a> {
     pub(crate) fn uid(self) -> u32 {
         self.index.uids[self.row]
     }
@@ -327,14 +327,14 @@ impl<'a> Message<'a> {
 
     /// Numbers of its keywords in [`Index::keywords`].
     pub(crate) fn keywords(self) -> impl Iterator<Item = usize> + use<'a> {
-        let bitmap = self.field(Known::Keywords);
+        let bitmap = self.field(KnownExtension::Keywords);
         let is_set = |number: &usize| bitmap[number / 8] >> (number % 8) & 1 == 1;
         (0..bitmap.len() * 8).filter(is_set)
     }
 
     /// Returns `None` if the message has no modseq of its own and uses the mailbox's.
     pub(crate) fn own_modseq(self) -> Option<u64> {
-        u64_at(self.field(Known::Modseq), 0).filter(|own| *own != 0)
+        u64_at(self.field(KnownExtension::Modseq), 0).filter(|own| *own != 0)
     }
 
     pub(crate) fn modseq(self) -> u64 {
@@ -342,17 +342,17 @@ impl<'a> Message<'a> {
     }
 
     /// Returns the message's data for an extension, or an empty slice if the extension is absent.
-    pub(crate) fn field(self, known: Known) -> &'a [u8] {
+    pub(crate) fn field(self, known: KnownExtension) -> &'a [u8] {
         self.index.extension(known).map_or(&[], |extension| extension.records.row(self.row))
     }
 
     /// The index stores the size plus one, so that 0 means unknown.
     pub(crate) fn wire_size(self) -> Option<u64> {
-        u32_at(self.field(Known::VirtualSize), 0)?.checked_sub(1).map(u64::from)
+        u32_at(self.field(KnownExtension::VirtualSize), 0)?.checked_sub(1).map(u64::from)
     }
 
     /// Returns the 16-byte form of the message's GUID.
     pub(crate) fn guid(self) -> Option<[u8; 16]> {
-        array_at(self.field(Known::Guid), 0).filter(|guid| *guid != [0; 16])
+        array_at(self.field(KnownExtension::Guid), 0).filter(|guid| *guid != [0; 16])
     }
 }

@@ -63,18 +63,18 @@ fn intro(id: u32, name: &str, header: u32, size: u8) -> Vec<u8> {
     record(0x40, &payload)
 }
 
-fn read(files: &Files) -> (Option<Read>, Vec<String>) {
-    let mut damage = Damage::default();
-    (rebuild(files, "i", &mut damage), damage.into_sentences())
+fn read(files: &IndexFiles) -> (Option<LoadedIndex>, Vec<String>) {
+    let mut damage = DamageLog::default();
+    (rebuild(files, "i", &mut damage), damage.into_reports())
 }
 
-fn uids(files: &Files) -> (Vec<u32>, Vec<String>) {
+fn uids(files: &IndexFiles) -> (Vec<u32>, Vec<String>) {
     let (read, damage) = read(files);
     let index = read.map(|read| read.index);
     (index.iter().flat_map(|index| index.messages().map(|message| message.uid())).collect(), damage)
 }
 
-fn whole(files: &Files) -> Vec<u32> {
+fn undamaged_uids(files: &IndexFiles) -> Vec<u32> {
     let (uids, damage) = uids(files);
     assert_eq!(damage, [""; 0]);
     uids
@@ -83,14 +83,14 @@ fn whole(files: &Files) -> Vec<u32> {
 #[test]
 fn a_log_is_read_up_to_a_record_that_is_cut_off() {
     let mut bytes = log(2, (0, 0), 1, &[append(&[1]), append(&[2]), append(&[3])]);
-    assert_eq!(whole(&Files { log: Some(bytes.clone()), ..Files::default() }), [1, 2, 3]);
+    assert_eq!(undamaged_uids(&IndexFiles { log: Some(bytes.clone()), ..IndexFiles::default() }), [1, 2, 3]);
     bytes.pop();
-    let (read, damage) = uids(&Files { log: Some(bytes), ..Files::default() });
+    let (read, damage) = uids(&IndexFiles { log: Some(bytes), ..IndexFiles::default() });
     assert_eq!((read, damage.len()), (vec![1, 2], 1));
 }
 
 #[test]
-fn modseqs_rise_with_what_clients_are_told() {
+fn only_client_visible_changes_raise_the_modseq() {
     let bytes = log(
         2,
         (0, 0),
@@ -114,37 +114,48 @@ fn modseqs_rise_with_what_clients_are_told() {
 }
 
 #[test]
-fn a_snapshot_is_gone_on_with_where_it_ends() {
+fn replay_starts_where_the_snapshot_ends() {
     let before = log(4, (3, 100), 1, &[append(&[1, 2]), append(&[3])]);
     let (middle, end) = (40 + 24, before.len() as u32);
     let after = Some(log(5, (4, end), 5, &[append(&[4])]));
-    let files =
-        |snapshot, log, previous_log| Files { snapshot: Some(snapshot), log, previous_log, backup: None };
+    let files = |snapshot, log, previous_log| IndexFiles {
+        snapshot: Some(snapshot),
+        log,
+        previous_log,
+        backup: None,
+    };
     let files = [
         files(snapshot(4, middle, &[1, 2]), Some(before.clone()), None),
         files(snapshot(4, end, &[1, 2, 3]), after.clone(), None),
         files(snapshot(4, middle, &[1, 2]), after.clone(), Some(before)),
     ];
-    assert_eq!(files.each_ref().map(whole), [vec![1, 2, 3], vec![1, 2, 3, 4], vec![1, 2, 3, 4]]);
+    assert_eq!(files.each_ref().map(undamaged_uids), [vec![1, 2, 3], vec![1, 2, 3, 4], vec![1, 2, 3, 4]]);
     let read = read(&files[2]).0.unwrap();
     assert_eq!((read.index.highest_modseq(), read.index.uid_next(), read.index.uid_validity()), (6, 5, 5));
 }
 
 #[test]
-fn a_log_without_a_past_begins_anew() {
+fn a_log_without_a_predecessor_resets_the_index() {
     let log = Some(log(5, (0, 0), 1, &[append(&[1])]));
-    assert_eq!(whole(&Files { log: log.clone(), ..Files::default() }), [1]);
-    assert_eq!(whole(&Files { snapshot: Some(snapshot(3, 40, &[7, 8])), log, ..Files::default() }), [1]);
-    assert!(read(&Files::default()).0.is_none());
+    assert_eq!(undamaged_uids(&IndexFiles { log: log.clone(), ..IndexFiles::default() }), [1]);
+    assert_eq!(
+        undamaged_uids(&IndexFiles {
+            snapshot: Some(snapshot(3, 40, &[7, 8])),
+            log,
+            ..IndexFiles::default()
+        }),
+        [1]
+    );
+    assert!(read(&IndexFiles::default()).0.is_none());
 }
 
 #[test]
-fn a_gap_is_told_and_what_is_known_counts() {
+fn a_gap_is_reported_and_the_remaining_state_is_used() {
     let log = Some(log(9, (8, 500), 30, &[append(&[9])]));
     let rubbish = Some(vec![0xaa; 300]);
     let backup = Some(snapshot(3, 40, &[1, 2]));
     let (read_uids, damage) =
-        uids(&Files { snapshot: rubbish, backup, log: log.clone(), previous_log: None });
+        uids(&IndexFiles { snapshot: rubbish, backup, log: log.clone(), previous_log: None });
     assert_eq!(read_uids, [1, 2, 9]);
     assert_eq!(
         damage,
@@ -154,13 +165,13 @@ fn a_gap_is_told_and_what_is_known_counts() {
             "i: logs after it are missing; changes are missing",
         ]
     );
-    let (read, _) = read(&Files { log, ..Files::default() });
+    let (read, _) = read(&IndexFiles { log, ..IndexFiles::default() });
     let read = read.unwrap();
     assert!(read.has_gap && read.index.highest_modseq() == 31);
 }
 
 #[test]
-fn extensions_are_counted_with_the_one_that_no_record_introduces() {
+fn the_implicit_keywords_extension_takes_a_number() {
     let log = log(
         2,
         (0, 0),
@@ -176,9 +187,9 @@ fn extensions_are_counted_with_the_one_that_no_record_introduces() {
             keyword("ONE", 2),
         ],
     );
-    let read = read(&Files { log: Some(log), ..Files::default() }).0.unwrap();
+    let read = read(&IndexFiles { log: Some(log), ..IndexFiles::default() }).0.unwrap();
     let references: Vec<_> =
-        read.index.messages().map(|message| message.field(Known::References).to_vec()).collect();
+        read.index.messages().map(|message| message.field(KnownExtension::References).to_vec()).collect();
     assert_eq!(references, [[2, 0], [5, 0]]);
     let keywords: Vec<Vec<usize>> =
         read.index.messages().map(|message| message.keywords().collect()).collect();
@@ -186,13 +197,17 @@ fn extensions_are_counted_with_the_one_that_no_record_introduces() {
 }
 
 #[test]
-fn what_the_storage_has_not_followed_is_pending() {
+fn changes_after_the_tail_are_pending() {
     let mut records = vec![append(&[1, 2, 3]), flags(1, 8), record(EXPUNGE, &u32s(&[1, 1]))];
     let tail = 40 + records.concat().len() as u32;
     records.push(record(0x20 | EXTERNAL, &[u32s(&[64 | 4 << 16]), u32s(&[tail])].concat()));
     records.push(flags(2, 1));
     records.push(record(EXPUNGE, &u32s(&[3, 3])));
-    let read = read(&Files { log: Some(log(2, (0, 0), 1, &records)), ..Files::default() }).0.unwrap();
-    assert_eq!(read.pending, [Request::Flags { uids: 2..=2, add: 1, remove: 0 }, Request::Expunge(3..=3)]);
+    let read =
+        read(&IndexFiles { log: Some(log(2, (0, 0), 1, &records)), ..IndexFiles::default() }).0.unwrap();
+    assert_eq!(
+        read.pending,
+        [PendingChange::Flags { uids: 2..=2, add: 1, remove: 0 }, PendingChange::Expunge(3..=3)]
+    );
     assert_eq!(read.index.messages().count(), 3);
 }

@@ -6,7 +6,7 @@
 //! - Memory use is bounded by the longest header, which is limited to [`HEADER_BYTES_MAX`].
 
 use message::date;
-use message::wire::Counter;
+use message::wire::WireSizeCounter;
 use model::{Keyword, SystemFlag, SystemFlags};
 use nfs_compat::{File, Result};
 
@@ -14,18 +14,18 @@ const READ_BYTES: usize = 256 << 10;
 /// Header data beyond this size is treated as body text.
 const HEADER_BYTES_MAX: usize = 1 << 20;
 /// Appears in the subject of the pseudo-message that holds mailbox metadata.
-const ALONE: &[u8] = b"FOLDER INTERNAL DATA";
+const PSEUDO_SUBJECT: &[u8] = b"FOLDER INTERNAL DATA";
 const DAYS: [&str; 7] = ["Mon", "Tue", "Wed", "Thu", "Fri", "Sat", "Sun"];
 
 /// A message's position in the file and the metadata from its header.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Letter {
+pub(super) struct MboxEntry {
     /// Offset of the `From` line.
     pub(super) at: u64,
     /// Length in the file, starting at `at`.
     pub(super) stored: u64,
-    pub(super) sent: Sent,
-    pub(super) notes: Notes,
+    pub(super) sent: FromLineDate,
+    pub(super) notes: InternalHeaders,
     /// Size of the message itself with the stored line endings. `wire_size` is the size with CRLF.
     pub(super) size: u64,
     pub(super) wire_size: u64,
@@ -33,15 +33,15 @@ pub(super) struct Letter {
 
 /// The arrival time from the `From` line, in UNIX seconds. It is local time if the line has no zone.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Sent {
+pub(super) struct FromLineDate {
     pub(super) unix_s: i64,
     pub(super) is_local: bool,
 }
 
 /// Metadata that servers store in header fields and hide from clients.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Notes {
-    pub(super) numbers: Option<Numbers>,
+pub(super) struct InternalHeaders {
+    pub(super) numbers: Option<ImapBase>,
     pub(super) uid: Option<u32>,
     pub(super) flags: SystemFlags,
     pub(super) keywords: Vec<Keyword>,
@@ -50,7 +50,7 @@ pub(super) struct Notes {
 
 /// The mailbox's UID state, from `X-IMAPbase` in the first message or `X-IMAP` in a pseudo-message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Numbers {
+pub(super) struct ImapBase {
     pub(super) uid_validity: u32,
     pub(super) last: u32,
     /// True for a pseudo-message, which exists only to hold this state and is hidden from clients.
@@ -58,24 +58,24 @@ pub(super) struct Numbers {
 }
 
 /// Returns all messages in a file, or `None` if it is not an mbox.
-pub(super) fn letters(file: &dyn File) -> Result<Option<Vec<Letter>>> {
+pub(super) fn scan_messages(file: &dyn File) -> Result<Option<Vec<MboxEntry>>> {
     let (mut lines, mut letters) = (Lines::new(file, 0), Vec::new());
-    let mut open: Option<Open> = None;
+    let mut open: Option<PartialEntry> = None;
     let mut follows_blank = true;
     while let Some(line) = lines.next()? {
         let may_begin =
             follows_blank && line.is_start && open.as_ref().is_none_or(|open| line.at >= open.ends_at);
-        if let Some(sent) = may_begin.then(|| begins(line.octets)).flatten() {
-            letters.extend(open.take().map(Open::end));
-            open = Some(Open::new(line.at, line.octets.len(), sent));
+        if let Some(sent) = may_begin.then(|| parse_from_line(line.octets)).flatten() {
+            letters.extend(open.take().map(PartialEntry::end));
+            open = Some(PartialEntry::new(line.at, line.octets.len(), sent));
             follows_blank = false;
             continue;
         }
         let Some(open) = &mut open else { return Ok(None) };
         follows_blank = line.is_start && is_blank(line.octets);
-        open.take(file, &line)?;
+        open.push_line(file, &line)?;
     }
-    letters.extend(open.map(Open::end));
+    letters.extend(open.map(PartialEntry::end));
     Ok(Some(letters))
 }
 
@@ -83,7 +83,7 @@ pub(super) fn letters(file: &dyn File) -> Result<Option<Vec<Letter>>> {
 /// there. The header includes the final empty line and excludes internal fields.
 pub(super) fn header(file: &dyn File, at: u64) -> Result<Option<(Vec<u8>, u64)>> {
     let mut lines = Lines::new(file, at);
-    if lines.next()?.and_then(|line| begins(line.octets)).is_none() {
+    if lines.next()?.and_then(|line| parse_from_line(line.octets)).is_none() {
         return Ok(None);
     }
     let mut header = Vec::new();
@@ -103,24 +103,30 @@ pub(super) fn header(file: &dyn File, at: u64) -> Result<Option<(Vec<u8>, u64)>>
 }
 
 /// The message currently being parsed.
-struct Open {
-    letter: Letter,
+struct PartialEntry {
+    letter: MboxEntry,
     /// `None` once the parser has reached the body.
     header: Option<Vec<u8>>,
-    counter: Counter,
+    counter: WireSizeCounter,
     /// A buffered empty line. It belongs to the message only if more of the message follows.
     held: Vec<u8>,
     /// The earliest offset at which the message can end, from `Content-Length`.
     ends_at: u64,
 }
 
-impl Open {
-    fn new(at: u64, line: usize, sent: Sent) -> Self {
-        let letter = Letter { at, stored: line as u64, sent, ..Letter::default() };
-        Self { letter, header: Some(Vec::new()), counter: Counter::default(), held: Vec::new(), ends_at: 0 }
+impl PartialEntry {
+    fn new(at: u64, line: usize, sent: FromLineDate) -> Self {
+        let letter = MboxEntry { at, stored: line as u64, sent, ..MboxEntry::default() };
+        Self {
+            letter,
+            header: Some(Vec::new()),
+            counter: WireSizeCounter::default(),
+            held: Vec::new(),
+            ends_at: 0,
+        }
     }
 
-    fn take(&mut self, file: &dyn File, line: &Line<'_>) -> Result<()> {
+    fn push_line(&mut self, file: &dyn File, line: &Line<'_>) -> Result<()> {
         let is_blank = line.is_start && is_blank(line.octets);
         let Some(header) = &mut self.header else {
             let held = std::mem::take(&mut self.held);
@@ -142,7 +148,7 @@ impl Open {
             }
             let text = line.at + line.octets.len() as u64;
             if let Some(end) = self.letter.notes.length.and_then(|length| text.checked_add(length))
-                && ends(file, end)?
+                && is_message_end(file, end)?
             {
                 self.ends_at = end;
             }
@@ -164,14 +170,14 @@ impl Open {
         self.letter.stored += octets.len() as u64;
     }
 
-    fn end(mut self) -> Letter {
+    fn end(mut self) -> MboxEntry {
         self.end_header();
-        Letter { wire_size: self.counter.size(), ..self.letter }
+        MboxEntry { wire_size: self.counter.size(), ..self.letter }
     }
 }
 
 /// True if a message can end at `at`: either the file ends, or an empty line and another message follow.
-fn ends(file: &dyn File, at: u64) -> Result<bool> {
+fn is_message_end(file: &dyn File, at: u64) -> Result<bool> {
     let mut next = [0; 8];
     let count = file.read_at(&mut next, at)?;
     let next = &next[..count];
@@ -187,7 +193,7 @@ fn is_blank(line: &[u8]) -> bool {
 
 /// Parses a line such as `From ada@example.org Tue Nov 24 08:00:00 2026`. An optional zone may precede or
 /// follow the year.
-fn begins(line: &[u8]) -> Option<Sent> {
+fn parse_from_line(line: &[u8]) -> Option<FromLineDate> {
     // The sender of spam is not always valid UTF-8.
     let line = String::from_utf8_lossy(line.strip_prefix(b"From ")?);
     let words: Vec<&str> = line.split_ascii_whitespace().collect();
@@ -199,12 +205,12 @@ fn begins(line: &[u8]) -> Option<Sent> {
     let zone = rest.iter().find(is_zone);
     let text = format!("{day} {month} {year} {time} {}", zone.unwrap_or(&"+0000"));
     let unix_s = date::parse(text.as_bytes())?.unix;
-    Some(Sent { unix_s, is_local: zone.is_none() })
+    Some(FromLineDate { unix_s, is_local: zone.is_none() })
 }
 
 /// Splits a header into the visible fields and the parsed internal fields.
-fn split(header: &[u8]) -> (Vec<u8>, Notes) {
-    let (mut shown, mut notes) = (Vec::with_capacity(header.len()), Notes::default());
+fn split(header: &[u8]) -> (Vec<u8>, InternalHeaders) {
+    let (mut shown, mut notes) = (Vec::with_capacity(header.len()), InternalHeaders::default());
     let mut rest = header;
     while !rest.is_empty() {
         // A line that starts with whitespace continues the previous field.
@@ -218,12 +224,12 @@ fn split(header: &[u8]) -> (Vec<u8>, Notes) {
     }
     // Any sender can forge `X-IMAP`, so the field alone must not hide a message.
     if let Some(numbers) = &mut notes.numbers {
-        numbers.is_alone &= memchr::memmem::find(&shown, ALONE).is_some();
+        numbers.is_alone &= memchr::memmem::find(&shown, PSEUDO_SUBJECT).is_some();
     }
     (shown, notes)
 }
 
-impl Notes {
+impl InternalHeaders {
     /// Parses `field` and returns true if it is an internal field.
     fn read(&mut self, field: &[u8]) -> bool {
         let field = String::from_utf8_lossy(field);
@@ -247,7 +253,7 @@ impl Notes {
             name @ ("x-imap" | "x-imapbase") => {
                 let mut number = || words.next().and_then(|number| number.parse::<u32>().ok());
                 let numbers = number().zip(number());
-                self.numbers = numbers.map(|(uid_validity, last)| Numbers {
+                self.numbers = numbers.map(|(uid_validity, last)| ImapBase {
                     uid_validity,
                     last,
                     is_alone: name == "x-imap",

@@ -12,17 +12,17 @@ use std::path::{Path, PathBuf};
 use model::{MailboxName, Uid};
 use nfs_compat::{EntryKind, Error, File, Fs, Result};
 
-use super::damage::Damage;
-use super::former::{FormerMailbox, FormerMessage, FormerStore};
+use super::damage::DamageLog;
+use super::former::{LegacyMailbox, LegacyMessage, LegacyStore};
 use super::index::{self, DIRTY, Index};
 use super::marks::{self, Keywords};
-use super::place::Place;
-use super::tree::Names;
+use super::place::BodyExtent;
+use super::tree::NameAllocator;
 use crate::format::maildir::lists::parse_subscriptions;
 
 mod file;
 
-use file::{Letter, Numbers, Sent};
+use file::{FromLineDate, ImapBase, MboxEntry};
 
 /// Deeper than any valid name. Stops symlink cycles.
 const LEVELS_MAX: usize = 64;
@@ -37,9 +37,9 @@ const INDEXES: &str = ".imap";
 pub type Zone<'a> = &'a dyn Fn(i64) -> i64;
 
 /// Reads a directory of mbox files, or a single file as INBOX. Returns `None` if there is no mailbox.
-pub fn read_mbox(fs: &dyn Fs, path: &Path, zone: Zone<'_>) -> Result<Option<FormerStore>> {
-    let mut damage = Damage::default();
-    let mut reading = Reading { fs, root: path, zone, damage: &mut damage };
+pub fn read_mbox(fs: &dyn Fs, path: &Path, zone: Zone<'_>) -> Result<Option<LegacyStore>> {
+    let mut damage = DamageLog::default();
+    let mut reading = MboxReader { fs, root: path, zone, damage: &mut damage };
     let mailboxes = if fs.metadata(path)?.kind == EntryKind::Directory {
         reading.directory()?
     } else {
@@ -49,30 +49,30 @@ pub fn read_mbox(fs: &dyn Fs, path: &Path, zone: Zone<'_>) -> Result<Option<Form
         return Ok(None);
     }
     let subscriptions = subscriptions(fs, path, &mailboxes)?;
-    Ok(Some(FormerStore { root: path.to_owned(), mailboxes, subscriptions, damage: damage.into_sentences() }))
+    Ok(Some(LegacyStore { root: path.to_owned(), mailboxes, subscriptions, damage: damage.into_reports() }))
 }
 
 /// An entry in a directory of mailboxes.
 enum Entry {
-    Mailbox(Box<FormerMailbox>),
+    Mailbox(Box<LegacyMailbox>),
     Directory,
     Other,
 }
 
-struct Reading<'a> {
+struct MboxReader<'a> {
     fs: &'a dyn Fs,
     root: &'a Path,
     zone: Zone<'a>,
-    damage: &'a mut Damage,
+    damage: &'a mut DamageLog,
 }
 
 fn at(root: &Path, below: &str) -> PathBuf {
     if below.is_empty() { root.to_owned() } else { root.join(below) }
 }
 
-impl Reading<'_> {
-    fn directory(&mut self) -> Result<Vec<FormerMailbox>> {
-        let (mut mailboxes, mut names) = (Vec::new(), Names::default());
+impl MboxReader<'_> {
+    fn directory(&mut self) -> Result<Vec<LegacyMailbox>> {
+        let (mut mailboxes, mut names) = (Vec::new(), NameAllocator::default());
         let mut waiting: Vec<Vec<String>> = vec![Vec::new()];
         // Guards against symlink cycles.
         let mut entered = HashSet::new();
@@ -85,28 +85,28 @@ impl Reading<'_> {
                     Ok(_) => continue,
                     Err(error) if levels.is_empty() => return Err(error),
                     Err(error) => {
-                        self.damage.tell(here, error);
+                        self.damage.report(here, error);
                         continue;
                     }
                 };
             let mut inside: Vec<_> = entries
                 .iter()
                 .filter_map(|entry| entry.name.to_str())
-                .filter(|name| is_shown(name))
+                .filter(|name| is_mailbox_name(name))
                 .collect();
             inside.sort_unstable();
             for name in inside {
                 let levels: Vec<String> = levels.iter().cloned().chain([name.to_owned()]).collect();
-                let below = index::below(&here, name);
+                let below = index::join_path(&here, name);
                 match self.entry(&levels, &below) {
                     Ok(Entry::Mailbox(mut mailbox)) => {
-                        mailbox.name = names.give(&levels, &below, self.damage);
+                        mailbox.name = names.assign(&levels, &below, self.damage);
                         mailboxes.push(*mailbox);
                     }
                     Ok(Entry::Directory) => waiting.push(levels),
                     Ok(Entry::Other) => {}
                     // A dangling link or inaccessible file must not block the other mailboxes.
-                    Err(error) => self.damage.tell(below, error),
+                    Err(error) => self.damage.report(below, error),
                 }
             }
         }
@@ -127,16 +127,16 @@ impl Reading<'_> {
     }
 
     /// Returns `None` if the file is not an mbox. An empty file is an empty mailbox.
-    fn mailbox(&mut self, name: MailboxName, below: &str) -> Result<Option<FormerMailbox>> {
+    fn mailbox(&mut self, name: MailboxName, below: &str) -> Result<Option<LegacyMailbox>> {
         let file = self.fs.open(&at(self.root, below))?;
-        let Some(letters) = file::letters(&*file)? else {
+        let Some(letters) = file::scan_messages(&*file)? else {
             let mut first = [0; 5];
             if file.read_at(&mut first, 0)? == 5 && &first == b"From " {
-                self.damage.tell(below, "the first line is not a valid From line; left out");
+                self.damage.report(below, "the first line is not a valid From line; left out");
             }
             return Ok(None);
         };
-        let mut mailbox = FormerMailbox::empty(name);
+        let mut mailbox = LegacyMailbox::empty(name);
         let numbers = letters.first().and_then(|letter| letter.notes.numbers);
         // An implausibly high last UID was forged by a sender.
         let numbers = numbers.filter(|numbers| numbers.last <= LAST_UID_MAX);
@@ -144,21 +144,21 @@ impl Reading<'_> {
             letters.get(usize::from(numbers.is_some_and(|numbers| numbers.is_alone))..).unwrap_or_default();
         mailbox.uid_validity = numbers.map(|numbers| numbers.uid_validity).filter(|validity| *validity != 0);
         mailbox.is_whole = numbers.is_some();
-        let (uids, next) = number(shown, numbers);
+        let (uids, next) = assign_uids(shown, numbers);
         mailbox.uid_next = next;
         mailbox.messages =
             uids.into_iter().zip(shown).map(|(uid, letter)| self.message(uid, letter, below)).collect();
         mailbox.messages.sort_by_key(|message| message.uid);
-        self.follow_index(below, &mut mailbox)?;
+        self.apply_index(below, &mut mailbox)?;
         Ok(Some(mailbox))
     }
 
-    fn message(&self, uid: Uid, letter: &Letter, below: &str) -> FormerMessage {
-        let Sent { unix_s, is_local } = letter.sent;
+    fn message(&self, uid: Uid, letter: &MboxEntry, below: &str) -> LegacyMessage {
+        let FromLineDate { unix_s, is_local } = letter.sent;
         let mut keywords = letter.notes.keywords.clone();
         keywords.sort();
         keywords.dedup();
-        FormerMessage {
+        LegacyMessage {
             uid,
             flags: letter.notes.flags,
             keywords,
@@ -170,7 +170,7 @@ impl Reading<'_> {
             pop3_order: None,
             size: letter.size,
             wire_size: Some(letter.wire_size),
-            place: Place {
+            place: BodyExtent {
                 file: below.into(),
                 is_alternative: false,
                 offset: letter.at,
@@ -183,10 +183,10 @@ impl Reading<'_> {
 
     /// Applies flags from the index. Dovecot writes flags to the mbox lazily and marks unwritten ones as
     /// dirty.
-    fn follow_index(&mut self, below: &str, mailbox: &mut FormerMailbox) -> Result<()> {
+    fn apply_index(&mut self, below: &str, mailbox: &mut LegacyMailbox) -> Result<()> {
         let (directory, file) = below.rsplit_once('/').unwrap_or(("", below));
         let name = if mailbox.name.is_inbox() { mailbox.name.as_str() } else { file };
-        let called = index::below(&index::below(directory, INDEXES), name);
+        let called = index::join_path(&index::join_path(directory, INDEXES), name);
         if file.is_empty() {
             return Ok(());
         }
@@ -197,7 +197,7 @@ impl Reading<'_> {
         let keywords = Keywords::of(&read.index, &called, self.damage);
         let dirty = |index: &Index, uid: Uid| {
             let message = index.message(uid.get()).filter(|message| message.flags() & DIRTY != 0)?;
-            Some((marks::flags(message.flags()), keywords.on(message)))
+            Some((marks::flags(message.flags()), keywords.of_message(message)))
         };
         for message in &mut mailbox.messages {
             if let Some(marks) = dirty(&read.index, message.uid) {
@@ -211,15 +211,15 @@ impl Reading<'_> {
 }
 
 /// True if `name` can be a mailbox or a parent. Excludes hidden files, locks and subscription lists.
-fn is_shown(name: &str) -> bool {
+fn is_mailbox_name(name: &str) -> bool {
     !name.starts_with('.') && !name.ends_with(".lock") && !SUBSCRIPTIONS.contains(&name)
 }
 
 /// Returns the messages' UIDs and the next UID. A message without a trustworthy UID gets a new one.
-fn number(letters: &[Letter], numbers: Option<Numbers>) -> (Vec<Uid>, u32) {
+fn assign_uids(letters: &[MboxEntry], numbers: Option<ImapBase>) -> (Vec<Uid>, u32) {
     let (mut before, last) = (0, numbers.map_or(0, |numbers| numbers.last));
     let mut next = last.saturating_add(1);
-    let mut number = |letter: &Letter| {
+    let mut number = |letter: &MboxEntry| {
         let known = letter.notes.uid.filter(|uid| *uid > before && *uid <= last);
         let uid = known.unwrap_or(next);
         match known {
@@ -233,7 +233,7 @@ fn number(letters: &[Letter], numbers: Option<Numbers>) -> (Vec<Uid>, u32) {
     (uids, next)
 }
 
-fn subscriptions(fs: &dyn Fs, directory: &Path, mailboxes: &[FormerMailbox]) -> Result<Vec<MailboxName>> {
+fn subscriptions(fs: &dyn Fs, directory: &Path, mailboxes: &[LegacyMailbox]) -> Result<Vec<MailboxName>> {
     let exists = |name: &MailboxName| mailboxes.iter().any(|mailbox| mailbox.name == *name);
     for name in SUBSCRIPTIONS {
         match fs.read(&directory.join(name), LIST_BYTES_MAX) {
@@ -256,7 +256,7 @@ pub struct MboxMessage {
 
 impl MboxMessage {
     /// Opens a message. `path` is the path passed to [`read_mbox`], and `place` comes from its result.
-    pub fn open(fs: &dyn Fs, path: &Path, place: &Place) -> Result<Self> {
+    pub fn open(fs: &dyn Fs, path: &Path, place: &BodyExtent) -> Result<Self> {
         let path = at(path, &place.file);
         let file = fs.open(&path)?;
         let end = place.offset.saturating_add(place.stored);

@@ -5,7 +5,7 @@ use nfs_compat::DiskFs;
 use super::*;
 
 /// Parses `text` as an mbox. Returns the mailbox and the contents of each message.
-fn read(text: &str) -> Option<(FormerMailbox, Vec<String>)> {
+fn read(text: &str) -> Option<(LegacyMailbox, Vec<String>)> {
     let directory = tempfile::tempdir().unwrap();
     let (fs, path) = (DiskFs::new(), directory.path().join("ada"));
     fs.create(&path).unwrap().write_at(text.as_bytes(), 0).unwrap();
@@ -31,7 +31,7 @@ fn read(text: &str) -> Option<(FormerMailbox, Vec<String>)> {
 }
 
 #[test]
-fn messages_come_without_the_notes_that_servers_kept_in_them() {
+fn internal_header_fields_are_stripped() {
     let (mailbox, octets) = read(
         "From MAILER-DAEMON Tue Nov 24 08:00:00 2026\nX-IMAP: 1700000000 0000000009 $Label1 Foo\nSubject: DON'T DELETE THIS MESSAGE -- FOLDER INTERNAL DATA\n\nx\n\n\
          From ada@example.org Tue Nov 24 08:00:00 2026\nX-UID: 3\nSubject: one\nStatus: RO\nX-Status: AF\nX-Keywords: Foo\n $Label1\n\n\
@@ -60,7 +60,7 @@ fn messages_come_without_the_notes_that_servers_kept_in_them() {
 }
 
 #[test]
-fn a_message_may_say_how_long_it_is_instead_of_quoting() {
+fn content_length_can_replace_from_quoting() {
     let text = "a\n\nFrom x Tue Nov 24 08:00:00 2026\n\nb\n";
     let message = |length: usize| {
         format!("From x Tue Nov 24 08:00:00 2026\nContent-Length: {length}\nSubject: s\n\n{text}\n")
@@ -78,7 +78,7 @@ fn a_message_may_say_how_long_it_is_instead_of_quoting() {
 }
 
 #[test]
-fn what_is_no_mbox_is_none() {
+fn a_file_that_is_not_an_mbox_is_rejected() {
     assert!(read("Subject: x\n\nFrom x Tue Nov 24 08:00:00 2026\n").is_none());
     assert!(read("From x with love\n").is_none());
     assert_eq!(read("").unwrap().1.len(), 0);
@@ -119,14 +119,14 @@ fn a_directory_has_a_mailbox_for_each_file() {
 }
 
 /// Written by Debian's Dovecot 2.3 after several deliveries, an expunge and flag changes.
-const OF_DOVECOT: &str = include_str!("dovecot.mbox");
+const DOVECOT_MBOX: &str = include_str!("dovecot.mbox");
 
 #[test]
-fn what_dovecot_wrote_reads_as_dovecot_showed_it() {
-    let (mailbox, octets) = read(OF_DOVECOT).unwrap();
+fn a_dovecot_mbox_matches_doveadm_output() {
+    let (mailbox, octets) = read(DOVECOT_MBOX).unwrap();
     assert_eq!((mailbox.uid_validity, mailbox.uid_next), (Some(1_798_101_705), 5));
     // The expected values come from `doveadm fetch 'uid size.physical flags'`.
-    let told = |message: &FormerMessage| {
+    let told = |message: &LegacyMessage| {
         let flags = message.flags.iter().map(|flag| flag.as_str().to_owned());
         let keywords = message.keywords.iter().map(|keyword| keyword.as_str().to_owned());
         (message.uid.get(), message.size, flags.chain(keywords).collect::<Vec<_>>().join(" "))

@@ -5,29 +5,29 @@ use std::path::Path;
 
 use nfs_compat::{Fs, Result};
 
-use crate::dovecot::damage::Damage;
+use crate::dovecot::damage::DamageLog;
 use crate::dovecot::fields::{u16_at, u32_at};
-use crate::dovecot::index::{self, Known};
+use crate::dovecot::index::{self, KnownExtension};
 
 const NAME: &str = "dovecot.map.index";
 
 /// File number and offset.
-type Place = (u32, u64);
+type MapPosition = (u32, u64);
 
 pub(super) struct Map {
-    places: HashMap<u32, Place>,
+    places: HashMap<u32, MapPosition>,
     /// Map UID and reference count by position.
-    counted: HashMap<Place, (u32, u16)>,
+    counted: HashMap<MapPosition, (u32, u16)>,
     uid_next: u32,
     /// True if the map covers every message ever saved.
     is_whole: bool,
 }
 
 impl Map {
-    pub(super) fn read(fs: &dyn Fs, root: &Path, damage: &mut Damage) -> Result<Self> {
+    pub(super) fn read(fs: &dyn Fs, root: &Path, damage: &mut DamageLog) -> Result<Self> {
         let read = index::read(fs, &root.join("storage"), NAME, "storage", damage)?;
         let Some(read) = read else {
-            damage.tell(format!("storage/{NAME}"), "it is lost; messages are found by their GUIDs");
+            damage.report(format!("storage/{NAME}"), "it is lost; messages are found by their GUIDs");
             return Ok(Self {
                 places: HashMap::new(),
                 counted: HashMap::new(),
@@ -38,17 +38,17 @@ impl Map {
         let (uid_next, is_whole) = (read.index.uid_next(), !read.has_gap && !read.is_cut);
         let mut map = Self { places: HashMap::new(), counted: HashMap::new(), uid_next, is_whole };
         for message in read.index.messages() {
-            let record = message.field(Known::Map);
+            let record = message.field(KnownExtension::Map);
             let (Some(file), Some(offset)) = (u32_at(record, 0), u32_at(record, 4)) else { continue };
             let place = (file, u64::from(offset));
             map.places.insert(message.uid(), place);
-            let references = u16_at(message.field(Known::References), 0).unwrap_or(0);
+            let references = u16_at(message.field(KnownExtension::References), 0).unwrap_or(0);
             map.counted.insert(place, (message.uid(), references));
         }
         Ok(map)
     }
 
-    pub(super) fn place(&self, uid: u32) -> Option<Place> {
+    pub(super) fn place(&self, uid: u32) -> Option<MapPosition> {
         self.places.get(&uid).copied()
     }
 
@@ -59,7 +59,7 @@ impl Map {
     }
 
     /// Returns the reference count of the message at `place`, or `None` if it is unknown.
-    pub(super) fn references(&self, place: Place) -> Option<u16> {
+    pub(super) fn references(&self, place: MapPosition) -> Option<u16> {
         let references = self.counted.get(&place).map(|(_, references)| *references);
         references.or(self.is_whole.then_some(0))
     }
@@ -73,7 +73,7 @@ impl Map {
     }
 
     /// Returns the map UID at `place`, or 0 if it is unknown. Map UIDs ascend in save order.
-    pub(super) fn order(&self, place: Place) -> u32 {
+    pub(super) fn order(&self, place: MapPosition) -> u32 {
         self.counted.get(&place).map_or(0, |(uid, _)| *uid)
     }
 }

@@ -12,13 +12,13 @@ use model::Uid;
 use nfs_compat::{Fs, Result};
 
 use super::access;
-use super::cache::describe_gone;
-use super::damage::Damage;
-use super::dbox::{self, Marks};
+use super::cache::describe_missing;
+use super::damage::DamageLog;
+use super::dbox::{self, IndexContext};
 use super::fields::u32_at;
-use super::former::{FormerMailbox, Location};
-use super::index::{self, Known, Message, Read};
-use super::marks::Expunged;
+use super::former::{LegacyMailbox, Location};
+use super::index::{self, IndexRow, KnownExtension, LoadedIndex};
+use super::marks::PendingExpunges;
 use super::tree::{self, Directory};
 
 mod map;
@@ -26,24 +26,24 @@ mod storage;
 mod strays;
 
 use map::Map;
-use storage::{Spot, Storage};
+use storage::{Storage, StorageSlot};
 
 /// A mailbox whose index has been read but whose messages have not been located yet.
-struct Opened {
+struct IndexedMailbox {
     directory: Directory,
-    read: Option<Read>,
+    read: Option<LoadedIndex>,
 }
 
 /// Describes a mailbox whose index may be missing messages.
-struct Lost {
+struct IncompleteIndex {
     /// The first UID that the index does not cover.
     unknown_from: u32,
     /// The highest map UID in the index.
     last_known: u32,
 }
 
-impl Lost {
-    fn of(opened: &Opened) -> Option<Self> {
+impl IncompleteIndex {
+    fn of(opened: &IndexedMailbox) -> Option<Self> {
         let read = opened.read.as_ref();
         if read.is_some_and(|read| dbox::is_whole(&opened.directory, read)) {
             return None;
@@ -55,18 +55,18 @@ impl Lost {
     }
 }
 
-pub(super) fn read(fs: &dyn Fs, at: &Location, damage: &mut Damage) -> Result<Vec<FormerMailbox>> {
+pub(super) fn read(fs: &dyn Fs, at: &Location, damage: &mut DamageLog) -> Result<Vec<LegacyMailbox>> {
     let mut opened = Vec::new();
     for directory in tree::mailboxes(fs, at, damage)? {
         let path = at.root.join(&directory.below);
         let read = index::read(fs, &path, "dovecot.index", &directory.below, damage)?;
         if read.is_none() {
-            damage.tell(
+            damage.report(
                 &directory.below,
                 "it has no index any more; flags and UIDs of its messages are lost",
             );
         }
-        opened.push(Opened { directory, read });
+        opened.push(IndexedMailbox { directory, read });
     }
     let map = Map::read(fs, &at.root, damage)?;
     let mut storage = Storage::read(fs, at, damage)?;
@@ -74,26 +74,28 @@ pub(super) fn read(fs: &dyn Fs, at: &Location, damage: &mut Damage) -> Result<Ve
     for opened in &opened {
         mailboxes.push(mailbox(fs, at, opened, &map, &mut storage, damage)?);
     }
-    let lost = opened.iter().filter_map(|opened| Some((opened.directory.name.clone(), Lost::of(opened)?)));
-    strays::take_in(&mut mailboxes, &map, &storage, &lost.collect(), damage);
+    let lost = opened
+        .iter()
+        .filter_map(|opened| Some((opened.directory.name.clone(), IncompleteIndex::of(opened)?)));
+    strays::recover(&mut mailboxes, &map, &storage, &lost.collect(), damage);
     Ok(mailboxes)
 }
 
 fn mailbox(
     fs: &dyn Fs,
     at: &Location,
-    opened: &Opened,
+    opened: &IndexedMailbox,
     map: &Map,
     storage: &mut Storage,
-    damage: &mut Damage,
-) -> Result<FormerMailbox> {
-    let Opened { directory, read } = opened;
+    damage: &mut DamageLog,
+) -> Result<LegacyMailbox> {
+    let IndexedMailbox { directory, read } = opened;
     let mut mailbox = dbox::mailbox(fs, &at.root, directory, read.as_ref())?;
     mailbox.access = access::of_mailbox(fs, at, directory, damage)?;
-    let (Some(read), Some(marks)) = (read, Marks::of(read.as_ref(), directory, damage)) else {
+    let (Some(read), Some(marks)) = (read, IndexContext::of(read.as_ref(), directory, damage)) else {
         return Ok(mailbox);
     };
-    let expunged = Expunged::of(&read.pending);
+    let expunged = PendingExpunges::of(&read.pending);
     let mut lost: BTreeMap<Option<u32>, Vec<u32>> = BTreeMap::new();
     for indexed in read.index.messages() {
         let Some(uid) = Uid::new(indexed.uid()) else { continue };
@@ -101,7 +103,7 @@ fn mailbox(
             continue;
         }
         let found = find(indexed, map, storage);
-        found.into_iter().for_each(|spot| storage.use_up(spot));
+        found.into_iter().for_each(|spot| storage.add_reference(spot));
         if expunged.has(uid.get()) {
             continue;
         }
@@ -109,42 +111,43 @@ fn mailbox(
             let number = map.place(map_uid(indexed)).map(|(file, _)| file);
             lost.entry(number).or_default().push(uid.get());
             let file = number.map_or_else(|| "storage".to_owned(), |number| format!("storage/m.{number}"));
-            mailbox.spoilt.push(dbox::gone(uid, &file, Some((indexed, &marks))));
+            mailbox.spoilt.push(dbox::missing_message(uid, &file, Some((indexed, &marks))));
             continue;
         };
         let mut message = dbox::message(uid, storage.stored(spot), storage.source(spot));
-        dbox::mark(&mut message, indexed, &marks);
-        message.save_date = u32_at(indexed.field(Known::Mdbox), 4).map(i64::from);
+        dbox::apply_index(&mut message, indexed, &marks);
+        message.save_date = u32_at(indexed.field(KnownExtension::Mdbox), 4).map(i64::from);
         if message.guid.is_none() {
             message.guid = indexed.guid().map(|guid| model::MailboxId::from_bytes(guid).to_string().into());
         }
         if storage.stored(spot).metadata.received.is_none() {
             message.internal_date = message.save_date.unwrap_or(0);
         }
-        mailbox.spoilt.extend(dbox::cut(&message, storage.stored(spot)));
+        mailbox.spoilt.extend(dbox::truncated_message(&message, storage.stored(spot)));
         mailbox.messages.push(message);
     }
-    describe_gone(fs, &at.root.join(&directory.below), &read.index, &mut mailbox.spoilt)?;
-    expunged.raise(&mut mailbox);
+    describe_missing(fs, &at.root.join(&directory.below), &read.index, &mut mailbox.spoilt)?;
+    expunged.raise_modseq(&mut mailbox);
     if lost.keys().any(|file| file.is_none_or(|file| !storage.has(file))) {
-        dbox::is_mounted(fs, at.alternative.as_deref())?;
+        dbox::check_mounted(fs, at.alternative.as_deref())?;
     }
     for (file, uids) in lost {
         let from = file.map_or_else(|| "the storage".to_owned(), |file| format!("storage/m.{file}"));
-        damage.tell(&directory.below, format!("lost with a part of {from}: {}", dbox::named(&uids)));
+        damage.report(&directory.below, format!("lost with a part of {from}: {}", dbox::format_uids(&uids)));
     }
     Ok(mailbox)
 }
 
-fn map_uid(indexed: Message<'_>) -> u32 {
-    u32_at(indexed.field(Known::Mdbox), 0).unwrap_or(0)
+fn map_uid(indexed: IndexRow<'_>) -> u32 {
+    u32_at(indexed.field(KnownExtension::Mdbox), 0).unwrap_or(0)
 }
 
 /// Locates a message through the map, or by GUID if the map entry is missing or wrong.
-fn find(indexed: Message<'_>, map: &Map, storage: &mut Storage) -> Option<Spot> {
+fn find(indexed: IndexRow<'_>, map: &Map, storage: &mut Storage) -> Option<StorageSlot> {
     let mapped = map.place(map_uid(indexed)).and_then(|(file, offset)| storage.at(file, offset));
     let Some(guid) = indexed.guid() else { return mapped };
-    let is_it = |spot: &Spot| storage.stored(*spot).metadata.short_guid().is_none_or(|found| found == guid);
+    let is_it =
+        |spot: &StorageSlot| storage.stored(*spot).metadata.short_guid().is_none_or(|found| found == guid);
     match mapped.filter(is_it) {
         Some(spot) => Some(spot),
         None => storage.of_guid(guid).or(mapped),

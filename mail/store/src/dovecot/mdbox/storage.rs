@@ -5,19 +5,19 @@ use std::path::Path;
 
 use nfs_compat::{Fs, Result};
 
-use crate::dovecot::damage::Damage;
-use crate::dovecot::dbox::Source;
-use crate::dovecot::dbox::scan::{Stored, scan};
+use crate::dovecot::damage::DamageLog;
+use crate::dovecot::dbox::SourceFile;
+use crate::dovecot::dbox::scan::{DboxRecord, scan};
 use crate::dovecot::dbox::window::Window;
 use crate::dovecot::former::{Location, names};
 
 /// Identifies a message by the index of its file in `files` and its index within that file.
-pub(super) type Spot = (usize, usize);
+pub(super) type StorageSlot = (usize, usize);
 
 struct StoredFile {
     number: u32,
-    source: Source,
-    messages: Vec<Stored>,
+    source: SourceFile,
+    messages: Vec<DboxRecord>,
     /// The number of mailbox references found for each message.
     uses: Vec<u16>,
 }
@@ -26,12 +26,12 @@ pub(super) struct Storage {
     /// Sorted by number. If a number occurs twice, the file in the primary storage comes first.
     files: Vec<StoredFile>,
     /// Built on first use.
-    by_guid: Option<HashMap<[u8; 16], Spot>>,
+    by_guid: Option<HashMap<[u8; 16], StorageSlot>>,
 }
 
 impl Storage {
     /// Scans all storage files.
-    pub(super) fn read(fs: &dyn Fs, at: &Location, damage: &mut Damage) -> Result<Self> {
+    pub(super) fn read(fs: &dyn Fs, at: &Location, damage: &mut DamageLog) -> Result<Self> {
         let mut found = list(fs, &at.root, false)?;
         if let Some(alternative) = &at.alternative {
             found.extend(list(fs, alternative, true)?);
@@ -48,7 +48,7 @@ impl Storage {
             };
             let messages = scan(&mut Window::new(&*file)?, &below, damage)?;
             let uses = vec![0; messages.len()];
-            let source = Source { file: below.into(), is_alternative };
+            let source = SourceFile { file: below.into(), is_alternative };
             files.push(StoredFile { number, source, messages, uses });
         }
         Ok(Self { files, by_guid: None })
@@ -59,7 +59,7 @@ impl Storage {
     }
 
     /// Finds the message that starts at `offset` in file `number`.
-    pub(super) fn at(&self, number: u32, offset: u64) -> Option<Spot> {
+    pub(super) fn at(&self, number: u32, offset: u64) -> Option<StorageSlot> {
         let first = self.files.partition_point(|file| file.number < number);
         let files = self.files.iter().enumerate().skip(first).take_while(|(_, file)| file.number == number);
         files.into_iter().find_map(|(at, file)| {
@@ -67,7 +67,7 @@ impl Storage {
         })
     }
 
-    pub(super) fn of_guid(&mut self, guid: [u8; 16]) -> Option<Spot> {
+    pub(super) fn of_guid(&mut self, guid: [u8; 16]) -> Option<StorageSlot> {
         let files = &self.files;
         let by_guid = self.by_guid.get_or_insert_with(|| {
             let mut by_guid = HashMap::new();
@@ -84,21 +84,21 @@ impl Storage {
         by_guid.get(&guid).copied()
     }
 
-    pub(super) fn stored(&self, (file, message): Spot) -> &Stored {
+    pub(super) fn stored(&self, (file, message): StorageSlot) -> &DboxRecord {
         &self.files[file].messages[message]
     }
 
-    pub(super) fn source(&self, (file, _): Spot) -> &Source {
+    pub(super) fn source(&self, (file, _): StorageSlot) -> &SourceFile {
         &self.files[file].source
     }
 
-    pub(super) fn use_up(&mut self, (file, message): Spot) {
+    pub(super) fn add_reference(&mut self, (file, message): StorageSlot) {
         let uses = &mut self.files[file].uses[message];
         *uses = uses.saturating_add(1);
     }
 
     /// Iterates over all messages, each with its file number and its count of mailbox references.
-    pub(super) fn messages(&self) -> impl Iterator<Item = (Spot, u32, u16)> {
+    pub(super) fn messages(&self) -> impl Iterator<Item = (StorageSlot, u32, u16)> {
         self.files.iter().enumerate().flat_map(|(at, file)| {
             let uses = file.uses.iter().enumerate();
             uses.map(move |(message, uses)| ((at, message), file.number, *uses))

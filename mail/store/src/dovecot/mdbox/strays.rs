@@ -11,12 +11,12 @@ use std::sync::Arc;
 
 use model::{MailboxName, Uid};
 
-use super::Lost;
+use super::IncompleteIndex;
 use super::map::Map;
-use super::storage::{Spot, Storage};
-use crate::dovecot::damage::Damage;
-use crate::dovecot::dbox::{self, scan::Stored};
-use crate::dovecot::former::FormerMailbox;
+use super::storage::{Storage, StorageSlot};
+use crate::dovecot::damage::DamageLog;
+use crate::dovecot::dbox::{self, scan::DboxRecord};
+use crate::dovecot::former::LegacyMailbox;
 
 /// UIDs to skip when the number of assigned UIDs is unknown. Copies use up UIDs too, and leave no trace once
 /// expunged.
@@ -30,19 +30,19 @@ type Identity = (Arc<str>, u64);
 struct Arrival {
     /// The map UID, or 0 if the message is not in the map.
     order: u32,
-    spot: Spot,
+    spot: StorageSlot,
     /// True if the message has since left the mailbox.
     is_gone: bool,
     /// True if the message was copied to the mailbox, so its arrival order is unknown.
     is_copy: bool,
 }
 
-pub(super) fn take_in(
-    mailboxes: &mut Vec<FormerMailbox>,
+pub(super) fn recover(
+    mailboxes: &mut Vec<LegacyMailbox>,
     map: &Map,
     storage: &Storage,
-    lost: &HashMap<MailboxName, Lost>,
-    damage: &mut Damage,
+    lost: &HashMap<MailboxName, IncompleteIndex>,
+    damage: &mut DamageLog,
 ) {
     for (name, mut arrivals) in find(map, storage, lost, mailboxes.is_empty()) {
         arrivals.sort();
@@ -64,11 +64,12 @@ pub(super) fn take_in(
                 let stored = storage.stored(arrival.spot);
                 let mut message = dbox::message(uid, stored, storage.source(arrival.spot));
                 message.modseq = mailbox.highest_modseq;
-                mailbox.spoilt.extend(dbox::cut(&message, stored));
+                mailbox.spoilt.extend(dbox::truncated_message(&message, stored));
                 mailbox.messages.push(message);
             }
         }
-        damage.tell("storage", format!("{count} messages belonged to no mailbox; they are added to {name}"));
+        damage
+            .report("storage", format!("{count} messages belonged to no mailbox; they are added to {name}"));
     }
 }
 
@@ -77,7 +78,7 @@ pub(super) fn take_in(
 /// UIDs were assigned in arrival order. If every arrival is known, including expunged ones, each gets its
 /// original UID. Otherwise they get UIDs that cannot have been used, so that a client does not confuse two
 /// messages.
-fn first_uid(lost: &Lost, arrivals: &mut Vec<Arrival>, map: &Map, mailbox: &FormerMailbox) -> u32 {
+fn first_uid(lost: &IncompleteIndex, arrivals: &mut Vec<Arrival>, map: &Map, mailbox: &LegacyMailbox) -> u32 {
     let uid_next = mailbox.uid_next;
     let (saved, are_there) = map.saved_since(lost.last_known);
     let is_known = |arrival: &Arrival| !arrival.is_copy && arrival.order > lost.last_known;
@@ -96,7 +97,7 @@ fn first_uid(lost: &Lost, arrivals: &mut Vec<Arrival>, map: &Map, mailbox: &Form
 fn find(
     map: &Map,
     storage: &Storage,
-    lost: &HashMap<MailboxName, Lost>,
+    lost: &HashMap<MailboxName, IncompleteIndex>,
     is_bare: bool,
 ) -> BTreeMap<MailboxName, Vec<Arrival>> {
     let mut found: BTreeMap<MailboxName, Vec<Arrival>> = BTreeMap::new();
@@ -106,14 +107,14 @@ fn find(
         let is_stray = match map.references(place) {
             Some(references) => references > uses,
             // There is no reference count. A complete mailbox index would list the message if it were live.
-            None => uses == 0 && (is_bare || lost.contains_key(&home(stored))),
+            None => uses == 0 && (is_bare || lost.contains_key(&original_mailbox(stored))),
         };
         if !is_stray && lost.is_empty() {
             continue;
         }
-        let (order, saved_to) = (map.order(place), home(stored));
+        let (order, saved_to) = (map.order(place), original_mailbox(stored));
         let came_late = lost.get(&saved_to).is_some_and(|lost| order > lost.last_known);
-        let name = match lost_home(&saved_to, lost) {
+        let name = match candidate_mailbox(&saved_to, lost) {
             _ if !is_stray && !came_late => continue,
             Some(name) => name,
             None if uses == 0 => saved_to.clone(),
@@ -124,19 +125,19 @@ fn find(
         found.entry(name).or_default().push(Arrival { order, spot, is_gone: !is_stray, is_copy });
     }
     if !found.is_empty() {
-        leave_out_twins(storage, &mut found);
+        remove_duplicates(storage, &mut found);
     }
     found
 }
 
 /// Removes duplicates. A purge copies messages, and a crash can leave both copies. A duplicate of a
 /// referenced message is not an orphan.
-fn leave_out_twins(storage: &Storage, found: &mut BTreeMap<MailboxName, Vec<Arrival>>) {
-    let identity = |spot: Spot| -> Option<Identity> {
+fn remove_duplicates(storage: &Storage, found: &mut BTreeMap<MailboxName, Vec<Arrival>>) {
+    let identity = |spot: StorageSlot| -> Option<Identity> {
         let stored = storage.stored(spot);
         Some((stored.metadata.guid.clone()?, stored.metadata.plain_size.unwrap_or(stored.size)))
     };
-    let used: HashSet<Spot> =
+    let used: HashSet<StorageSlot> =
         storage.messages().filter(|(_, _, uses)| *uses > 0).map(|(spot, ..)| spot).collect();
     let mut known: HashSet<Identity> = used.iter().filter_map(|spot| identity(*spot)).collect();
     for arrivals in found.values_mut() {
@@ -149,21 +150,24 @@ fn leave_out_twins(storage: &Storage, found: &mut BTreeMap<MailboxName, Vec<Arri
 
 /// Picks the mailbox with an incomplete index that may have held a message: the one it was saved to, or else
 /// the only such mailbox.
-fn lost_home(saved_to: &MailboxName, lost: &HashMap<MailboxName, Lost>) -> Option<MailboxName> {
+fn candidate_mailbox(
+    saved_to: &MailboxName,
+    lost: &HashMap<MailboxName, IncompleteIndex>,
+) -> Option<MailboxName> {
     let only = || lost.keys().next().filter(|_| lost.len() == 1).cloned();
     if lost.contains_key(saved_to) { Some(saved_to.clone()) } else { only() }
 }
 
 /// Returns the mailbox that a message was first saved to, or INBOX if that is unknown.
-fn home(stored: &Stored) -> MailboxName {
+fn original_mailbox(stored: &DboxRecord) -> MailboxName {
     stored.metadata.mailbox_name().unwrap_or_else(MailboxName::inbox)
 }
 
-fn mailbox_of<'a>(mailboxes: &'a mut Vec<FormerMailbox>, name: &MailboxName) -> &'a mut FormerMailbox {
+fn mailbox_of<'a>(mailboxes: &'a mut Vec<LegacyMailbox>, name: &MailboxName) -> &'a mut LegacyMailbox {
     let at = match mailboxes.binary_search_by(|mailbox| mailbox.name.cmp(name)) {
         Ok(at) => at,
         Err(at) => {
-            mailboxes.insert(at, FormerMailbox::empty(name.clone()));
+            mailboxes.insert(at, LegacyMailbox::empty(name.clone()));
             at
         }
     };

@@ -12,13 +12,13 @@ use crate::dovecot::place::{Attachment, Base64Lines};
 /// Maximum number of encoded bytes that one read produces.
 const ENCODED_BYTES: u64 = 64 * 1024;
 
-pub(super) struct Attached {
+pub(super) struct AttachmentReader {
     file: Box<dyn File>,
     length: u64,
     base64: Option<Base64Lines>,
 }
 
-impl Attached {
+impl AttachmentReader {
     pub(super) fn open(fs: &dyn Fs, at: &Location, attachment: &Attachment) -> Result<Self> {
         // The attachment is unreachable, so it must not be reported as missing.
         let Some(directory) = &at.attachments else {
@@ -31,7 +31,10 @@ impl Attached {
         let stored = file.metadata()?.length;
         let length = attachment.base64.map_or(stored, |lines| lines.encoded(stored));
         if length != attachment.length {
-            return Err(invalid(file.path(), "the attachment's length differs from the length recorded in its message"));
+            return Err(invalid(
+                file.path(),
+                "the attachment's length differs from the length recorded in its message",
+            ));
         }
         Ok(Self { file, length, base64: attachment.base64 })
     }
@@ -58,7 +61,9 @@ impl Attached {
                 None => {
                     let character = usize::try_from(lines.characters_before(at) - first * 4).ok();
                     let character = character.and_then(|character| text.as_bytes().get(character));
-                    *character.ok_or_else(|| invalid(self.file.path(), "the attachment was truncated during the read"))?
+                    *character.ok_or_else(|| {
+                        invalid(self.file.path(), "the attachment was truncated during the read")
+                    })?
                 }
             };
         }
@@ -104,7 +109,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn any_range_of_an_attachment_is_what_the_message_had() {
+    fn any_range_of_an_attachment_matches_the_original() {
         let octets: Vec<u8> = (0..500u32).map(|number| (number * 7) as u8).collect();
         for (characters, has_crlf, size) in
             [(76, false, 500), (72, true, 499), (4, true, 10), (10, false, 31)]
@@ -117,7 +122,7 @@ mod tests {
             let fs = SimFs::new(1);
             let file = fs.create("/a".as_ref()).unwrap();
             file.write_at(&octets[..size], 0).unwrap();
-            let attached = Attached { file, length: expected.len() as u64, base64: Some(lines) };
+            let attached = AttachmentReader { file, length: expected.len() as u64, base64: Some(lines) };
             for from in 0..expected.len() {
                 for length in [1, 3, 80, 1000] {
                     let mut buffer = vec![0; length];

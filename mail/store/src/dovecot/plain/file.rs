@@ -6,18 +6,18 @@ use std::time::SystemTime;
 
 use nfs_compat::{EntryKind, Error, File, Metadata, Result};
 
-use super::Plain;
+use super::DecodedMessage;
 
-pub struct PlainFile {
-    plain: Mutex<Plain>,
+pub struct DecodedFile {
+    plain: Mutex<DecodedMessage>,
     size: u64,
     path: PathBuf,
     modified: SystemTime,
 }
 
-impl PlainFile {
+impl DecodedFile {
     /// `modified` is the modification time that the file will report.
-    pub fn new(plain: Plain, path: PathBuf, modified: SystemTime) -> Self {
+    pub fn new(plain: DecodedMessage, path: PathBuf, modified: SystemTime) -> Self {
         Self { size: plain.size(), plain: Mutex::new(plain), path, modified }
     }
 
@@ -26,7 +26,7 @@ impl PlainFile {
     }
 }
 
-impl File for PlainFile {
+impl File for DecodedFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> Result<usize> {
         self.plain.lock().unwrap_or_else(PoisonError::into_inner).read_at(buffer, offset)
     }

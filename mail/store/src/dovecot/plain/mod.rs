@@ -13,16 +13,16 @@ use nfs_compat::{Error, ErrorKind, File, Fs, Result};
 use super::dbox::metadata::MAGIC;
 use super::dbox::{HEADER_BYTES, read_at};
 use super::former::Location;
-use super::place::{Attachment, Place};
+use super::place::{Attachment, BodyExtent};
 
 mod attached;
 mod file;
 mod lz4;
 mod unpack;
 
-use attached::Attached;
-pub use file::PlainFile;
-use unpack::{MARK_BYTES, Packing};
+use attached::AttachmentReader;
+pub use file::DecodedFile;
+use unpack::{CompressionFormat, MAGIC_BYTES_MAX};
 
 const SKIP_BYTES: usize = 64 * 1024;
 /// A body that looks compressed and has no known decoded size is decompressed once to measure it. If it
@@ -30,14 +30,14 @@ const SKIP_BYTES: usize = 64 * 1024;
 const UNKNOWN_BYTES_MAX: u64 = 1 << 30;
 
 /// A message that is open for reading.
-pub struct Plain {
+pub struct DecodedMessage {
     body: Body,
     /// Contiguous ranges that cover the whole message, in order.
-    parts: Vec<Part>,
+    parts: Vec<DecodedRange>,
     size: u64,
 }
 
-struct Part {
+struct DecodedRange {
     start: u64,
     length: u64,
     source: Source,
@@ -46,13 +46,14 @@ struct Part {
 enum Source {
     /// The stored body, starting at this offset in it.
     Body(u64),
-    Attached(Attached),
+    Attached(AttachmentReader),
 }
 
-impl Plain {
+impl DecodedMessage {
     /// Opens a message of the store at `at`.
-    pub fn open(fs: &dyn Fs, at: &Location, place: &Place) -> Result<Self> {
-        let stored = Stored { file: open_file(fs, at, place)?, offset: place.offset, length: place.stored };
+    pub fn open(fs: &dyn Fs, at: &Location, place: &BodyExtent) -> Result<Self> {
+        let stored =
+            StoredRange { file: open_file(fs, at, place)?, offset: place.offset, length: place.stored };
         stored.check_not_purged()?;
         let attached = place.attachments.iter().fold(0, |sum: u64, part| sum.saturating_add(part.length));
         let (body, body_size) = Body::recognise(stored, place.plain.saturating_sub(attached))?;
@@ -62,10 +63,10 @@ impl Plain {
     }
 
     /// True if the file starts with the magic of a compression format.
-    pub(crate) fn is_packed(file: &dyn File) -> Result<bool> {
-        let mut first = [0; MARK_BYTES];
+    pub(crate) fn is_compressed(file: &dyn File) -> Result<bool> {
+        let mut first = [0; MAGIC_BYTES_MAX];
         let filled = file.read_at(&mut first, 0)?;
-        Ok(Packing::of(&first[..filled]).is_some())
+        Ok(CompressionFormat::of(&first[..filled]).is_some())
     }
 
     /// Decompresses a whole file to measure it. Returns `None` if it is not compressed or the stream is
@@ -77,15 +78,15 @@ impl Plain {
 
     /// Opens a range of a file that holds a message verbatim.
     pub(crate) fn of_range(file: Arc<dyn File>, offset: u64, length: u64) -> Self {
-        let body = Body::AsItIs(Stored { file, offset, length });
-        Self { body, parts: vec![Part { start: 0, length, source: Source::Body(0) }], size: length }
+        let body = Body::AsItIs(StoredRange { file, offset, length });
+        Self { body, parts: vec![DecodedRange { start: 0, length, source: Source::Body(0) }], size: length }
     }
 
     /// Opens a file that holds one message. `size` is the decompressed size.
     pub(crate) fn of_file(file: Arc<dyn File>, size: u64) -> Result<Self> {
         let length = file.metadata()?.length;
-        let (body, size) = Body::recognise(Stored { file, offset: 0, length }, size)?;
-        Ok(Self { body, parts: vec![Part { start: 0, length: size, source: Source::Body(0) }], size })
+        let (body, size) = Body::recognise(StoredRange { file, offset: 0, length }, size)?;
+        Ok(Self { body, parts: vec![DecodedRange { start: 0, length: size, source: Source::Body(0) }], size })
     }
 
     /// Returns the decoded size in bytes, with the stored line endings.
@@ -122,7 +123,7 @@ impl Plain {
 }
 
 /// Tries the storage in which the file was seen, then the other one, because whole files move between them.
-fn open_file(fs: &dyn Fs, at: &Location, place: &Place) -> Result<Arc<dyn File>> {
+fn open_file(fs: &dyn Fs, at: &Location, place: &BodyExtent) -> Result<Arc<dyn File>> {
     let primary = Some(at.root.as_path());
     let alternative = at.alternative.as_deref();
     let roots = if place.is_alternative { [alternative, primary] } else { [primary, alternative] };
@@ -135,8 +136,9 @@ fn open_file(fs: &dyn Fs, at: &Location, place: &Place) -> Result<Arc<dyn File>>
         }
     }
     // Do not report the file as missing if the alternative storage is unmounted.
-    super::dbox::is_mounted(fs, alternative)?;
-    Err(missing.unwrap_or_else(|| invalid(Path::new(&*place.file), "there is no storage directory to search")))
+    super::dbox::check_mounted(fs, alternative)?;
+    Err(missing
+        .unwrap_or_else(|| invalid(Path::new(&*place.file), "there is no storage directory to search")))
 }
 
 /// Interleaves ranges of the stored body with the external attachments.
@@ -146,36 +148,36 @@ fn lay_out(
     attachments: &[Attachment],
     body_size: u64,
     size: u64,
-) -> Result<Vec<Part>> {
+) -> Result<Vec<DecodedRange>> {
     let (mut parts, mut start, mut taken) = (Vec::new(), 0, 0);
     for attachment in attachments {
         let before = attachment.start.checked_sub(start).filter(|before| *before <= body_size - taken);
-        let before = before
-            .ok_or_else(|| invalid(Path::new(&*attachment.file), "invalid attachment offset"))?;
-        parts.push(Part { start, length: before, source: Source::Body(taken) });
+        let before =
+            before.ok_or_else(|| invalid(Path::new(&*attachment.file), "invalid attachment offset"))?;
+        parts.push(DecodedRange { start, length: before, source: Source::Body(taken) });
         taken += before;
-        let attached = Attached::open(fs, at, attachment)?;
-        parts.push(Part {
+        let attached = AttachmentReader::open(fs, at, attachment)?;
+        parts.push(DecodedRange {
             start: attachment.start,
             length: attachment.length,
             source: Source::Attached(attached),
         });
         start = attachment.start.saturating_add(attachment.length);
     }
-    parts.push(Part { start, length: size.saturating_sub(start), source: Source::Body(taken) });
+    parts.push(DecodedRange { start, length: size.saturating_sub(start), source: Source::Body(taken) });
     parts.retain(|part| part.length > 0);
     Ok(parts)
 }
 
 /// A range of a file.
 #[derive(Clone)]
-struct Stored {
+struct StoredRange {
     file: Arc<dyn File>,
     offset: u64,
     length: u64,
 }
 
-impl Stored {
+impl StoredRange {
     /// Fails if Roost has purged the message. A purge zeroes its header, body and metadata, and the zeros
     /// must not be served as the message.
     fn check_not_purged(&self) -> Result<()> {
@@ -212,7 +214,7 @@ impl Stored {
 
 /// Reads a file range sequentially.
 struct Stream {
-    stored: Stored,
+    stored: StoredRange,
     at: u64,
 }
 
@@ -226,12 +228,12 @@ impl std::io::Read for Stream {
 
 /// A stored body, read either verbatim or through a decompressor.
 enum Body {
-    AsItIs(Stored),
-    Packed { stored: Stored, packing: Packing, unpacked: Unpacked },
+    AsItIs(StoredRange),
+    Packed { stored: StoredRange, packing: CompressionFormat, unpacked: Decompressor },
 }
 
 /// A decompression stream and its output position.
-struct Unpacked {
+struct Decompressor {
     stream: Box<dyn std::io::Read + Send>,
     at: u64,
 }
@@ -245,11 +247,13 @@ impl Body {
 
     /// Detects compression. `size` is the decoded size according to the store. Returns the body and its
     /// actual size.
-    fn recognise(stored: Stored, size: u64) -> Result<(Self, u64)> {
-        let mut first = [0; MARK_BYTES];
+    fn recognise(stored: StoredRange, size: u64) -> Result<(Self, u64)> {
+        let mut first = [0; MAGIC_BYTES_MAX];
         let filled = stored.fill(&mut first, 0)?;
         let length = stored.length;
-        let Some(packing) = Packing::of(&first[..filled]) else { return Ok((Self::AsItIs(stored), length)) };
+        let Some(packing) = CompressionFormat::of(&first[..filled]) else {
+            return Ok((Self::AsItIs(stored), length));
+        };
         // A message may just happen to start with a compression magic. Compression usually changes the size,
         // so if the sizes are equal, test whether the body decompresses.
         let size = if size == length { unpacked_size(&stored, packing) } else { Some(size) };
@@ -279,8 +283,8 @@ impl Body {
     }
 }
 
-impl Unpacked {
-    fn read(&mut self, buffer: &mut [u8], stored: &Stored) -> Result<usize> {
+impl Decompressor {
+    fn read(&mut self, buffer: &mut [u8], stored: &StoredRange) -> Result<usize> {
         let read = self.stream.read(buffer);
         let count = read.map_err(|error| Error::new("unpack message in", stored.file.path(), error))?;
         self.at += count as u64;
@@ -288,14 +292,14 @@ impl Unpacked {
     }
 }
 
-fn unpack(stored: &Stored, packing: Packing) -> Result<Unpacked> {
-    let stream = packing.unpack(Stream { stored: stored.clone(), at: 0 });
+fn unpack(stored: &StoredRange, packing: CompressionFormat) -> Result<Decompressor> {
+    let stream = packing.decompress(Stream { stored: stored.clone(), at: 0 });
     let stream = stream.map_err(|error| Error::new("unpack message in", stored.file.path(), error))?;
-    Ok(Unpacked { stream, at: 0 })
+    Ok(Decompressor { stream, at: 0 })
 }
 
 /// Returns the decompressed size, or `None` if the body does not decompress.
-fn unpacked_size(stored: &Stored, packing: Packing) -> Option<u64> {
+fn unpacked_size(stored: &StoredRange, packing: CompressionFormat) -> Option<u64> {
     let mut unpacked = unpack(stored, packing).ok()?;
     let mut skipped = vec![0; SKIP_BYTES];
     while unpacked.read(&mut skipped, stored).ok()? > 0 {

@@ -3,7 +3,7 @@
 use nfs_compat::SimFs;
 
 use super::*;
-use crate::dovecot::{Kind, Layout};
+use crate::dovecot::{Layout, StoreKind};
 
 /// `Subject: packed`, an empty line, and 40 times `one line like another`.
 const XZ: &[u8] = b"\xfd\x37\x7a\x58\x5a\x00\x00\x04\xe6\xd6\xb4\x46\x02\x00\x21\x01\x16\x00\x00\x00\x74\x2f\xe5\xa3\
@@ -14,7 +14,7 @@ const XZ: &[u8] = b"\xfd\x37\x7a\x58\x5a\x00\x00\x04\xe6\xd6\xb4\x46\x02\x00\x21
 
 fn location() -> Location {
     Location {
-        kind: Kind::Mdbox,
+        kind: StoreKind::Mdbox,
         layout: Layout::Directories,
         root: "/mdbox".into(),
         alternative: Some("/alt".into()),
@@ -23,16 +23,16 @@ fn location() -> Location {
 }
 
 /// Writes `bytes` at offset 5 of a file in the alternative storage.
-fn stored(bytes: &[u8], plain: u64) -> (SimFs, Place) {
+fn stored(bytes: &[u8], plain: u64) -> (SimFs, BodyExtent) {
     let fs = SimFs::new(1);
     fs.create_dir_all("/alt/storage".as_ref()).unwrap();
     fs.create("/alt/storage/m.1".as_ref()).unwrap().write_at(&[b"12345", bytes, b"67"].concat(), 0).unwrap();
     let stored = bytes.len() as u64;
     let file = "storage/m.1".into();
-    (fs, Place { file, is_alternative: false, offset: 5, stored, plain, attachments: Vec::new() })
+    (fs, BodyExtent { file, is_alternative: false, offset: 5, stored, plain, attachments: Vec::new() })
 }
 
-fn read(plain: &mut Plain, offset: u64, length: usize) -> Vec<u8> {
+fn read(plain: &mut DecodedMessage, offset: u64, length: usize) -> Vec<u8> {
     let mut octets = vec![0; length];
     let mut filled = 0;
     while filled < length {
@@ -49,7 +49,7 @@ fn read(plain: &mut Plain, offset: u64, length: usize) -> Vec<u8> {
 fn a_compressed_message_is_read_in_any_order() {
     let text = format!("Subject: packed\n\n{}", "one line like another\n".repeat(40)).into_bytes();
     let (fs, place) = stored(XZ, text.len() as u64);
-    let mut plain = Plain::open(&fs, &location(), &place).unwrap();
+    let mut plain = DecodedMessage::open(&fs, &location(), &place).unwrap();
     assert_eq!(plain.size(), text.len() as u64);
     for (offset, length) in [(500, 100), (0, 10), (10, 2000), (897, 1)] {
         let end = text.len().min(offset + length);
@@ -58,18 +58,18 @@ fn a_compressed_message_is_read_in_any_order() {
 }
 
 #[test]
-fn a_message_that_only_begins_like_a_compressed_one_is_given_as_it_is() {
+fn a_message_that_only_looks_compressed_is_returned_verbatim() {
     let text = b"BZh9 is how some files begin\n";
     let (fs, place) = stored(text, text.len() as u64);
-    let mut plain = Plain::open(&fs, &location(), &place).unwrap();
+    let mut plain = DecodedMessage::open(&fs, &location(), &place).unwrap();
     assert_eq!(read(&mut plain, 0, 100), text);
 }
 
 #[test]
-fn a_message_that_is_shorter_than_it_was_is_an_error() {
+fn a_truncated_message_is_an_error() {
     let (fs, mut place) = stored(b"text", 40);
     place.stored = 40;
-    let mut plain = Plain::open(&fs, &location(), &place).unwrap();
+    let mut plain = DecodedMessage::open(&fs, &location(), &place).unwrap();
     let mut octets = [0; 40];
     assert_eq!(plain.read_at(&mut octets, 0).unwrap(), 6);
     assert!(plain.read_at(&mut octets, 6).is_err());

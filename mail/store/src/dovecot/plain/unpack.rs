@@ -8,11 +8,11 @@ use super::lz4::Lz4;
 /// Maximum window size for xz and zstd. Dovecot's compression levels need at most 64 MiB.
 const WINDOW_BYTES_MAX: u32 = 128 << 20;
 /// Length of the longest magic.
-pub(super) const MARK_BYTES: usize = 15;
+pub(super) const MAGIC_BYTES_MAX: usize = 15;
 pub(super) const LZ4_MAGIC: &[u8; 15] = b"Dovecot-LZ4\x0d\x2a\x9b\xc5";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Packing {
+pub(super) enum CompressionFormat {
     Gzip,
     Bzip2,
     Xz,
@@ -20,7 +20,7 @@ pub(super) enum Packing {
     Lz4,
 }
 
-impl Packing {
+impl CompressionFormat {
     /// Detects the format from the first bytes of a body. Returns `None` if it is not compressed.
     pub(super) fn of(first: &[u8]) -> Option<Self> {
         match first {
@@ -34,7 +34,7 @@ impl Packing {
     }
 
     /// Returns a reader that decompresses `packed` from its start.
-    pub(super) fn unpack(self, packed: impl Read + Send + 'static) -> io::Result<Box<dyn Read + Send>> {
+    pub(super) fn decompress(self, packed: impl Read + Send + 'static) -> io::Result<Box<dyn Read + Send>> {
         let packed = BufReader::new(packed);
         Ok(match self {
             Self::Gzip => Box::new(flate2::bufread::MultiGzDecoder::new(packed)),

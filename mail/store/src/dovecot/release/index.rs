@@ -32,7 +32,7 @@ pub(super) struct Extension {
 }
 
 /// The mailbox-wide values of an index.
-pub(super) struct Head {
+pub(super) struct IndexHeader {
     /// The index id, which ties the log to the snapshot. It is the creation time in UNIX seconds.
     pub(super) id: u32,
     pub(super) uid_validity: u32,
@@ -93,7 +93,7 @@ impl Encoder {
         self.deleted += u32::from(flags & DELETED != 0);
     }
 
-    pub(super) fn finish(self, head: &Head) -> Encoded {
+    pub(super) fn finish(self, head: &IndexHeader) -> Encoded {
         let mut snapshot = self.base_header(head);
         for (extension, offset) in self.extensions.iter().zip(&self.offsets) {
             snapshot.extend((extension.header.len() as u32).to_le_bytes());
@@ -114,7 +114,7 @@ impl Encoder {
         Encoded { snapshot, log: log(head) }
     }
 
-    fn base_header(&self, head: &Head) -> Vec<u8> {
+    fn base_header(&self, head: &IndexHeader) -> Vec<u8> {
         let mut header = vec![0; BASE_BYTES.into()];
         header[..2].copy_from_slice(&INDEX_VERSION);
         header[2..4].copy_from_slice(&BASE_BYTES.to_le_bytes());
@@ -140,7 +140,7 @@ impl Encoder {
     }
 }
 
-fn log(head: &Head) -> Vec<u8> {
+fn log(head: &IndexHeader) -> Vec<u8> {
     let mut log = vec![0; LOG_BYTES.into()];
     log[..2].copy_from_slice(&LOG_VERSION);
     log[2..4].copy_from_slice(&LOG_BYTES.to_le_bytes());

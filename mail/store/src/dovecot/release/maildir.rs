@@ -14,23 +14,23 @@ use model::{MailboxName, MessageId};
 use nfs_compat::{Fs, Result};
 
 use super::cache::SaveDates;
-use super::marks::Marks;
+use super::marks::MailboxIndexWriter;
 use super::mdbox::ENTRY_BYTES_MAX;
 use super::{Mailbox, Message, SCRIPTS, UNFINISHED, copy, put};
 use crate::body::Body;
 use crate::dovecot::Layout;
-use crate::format::maildir::filename::{self, Seen};
+use crate::format::maildir::filename::{self, ParsedFileName};
 use crate::format::maildir::keywords::Keywords;
 use crate::format::maildir::layout::directory_name;
-use crate::format::maildir::lists::{Line, UIDLIST, Uidlist, uidlist_text};
-use crate::format::maildir::{made_under, unix_seconds, unix_time};
+use crate::format::maildir::lists::{UIDLIST, Uidlist, UidlistLine, uidlist_text};
+use crate::format::maildir::{base_epoch, unix_seconds, unix_time};
 
 /// After this many seconds, the kernel has written back any change to a file without an explicit sync.
 const WRITTEN_BACK_S: i64 = 60 * 60;
 
 /// Reserved names in a mailbox directory or the root, in addition to those that start with `dovecot-` or
 /// `dovecot.`.
-const TAKEN: [&str; 7] = ["cur", "new", "tmp", "subscriptions", "maildirsize", SCRIPTS, UNFINISHED];
+const RESERVED_NAMES: [&str; 7] = ["cur", "new", "tmp", "subscriptions", "maildirsize", SCRIPTS, UNFINISHED];
 
 /// Chooses Maildir++ unless it cannot represent one of the names.
 pub(super) fn layout(names: &[&MailboxName]) -> Layout {
@@ -44,7 +44,7 @@ pub(super) fn layout(names: &[&MailboxName]) -> Layout {
 /// Checks that `layout` can represent `name`. The error gives the reason.
 pub(super) fn check(name: &MailboxName, layout: Layout) -> Result<(), String> {
     let is_taken = |level: &String| {
-        TAKEN.contains(&level.as_str())
+        RESERVED_NAMES.contains(&level.as_str())
             || [".", "dovecot-", "dovecot."].iter().any(|beginning| level.starts_with(beginning))
             || level.len() > ENTRY_BYTES_MAX
     };
@@ -63,7 +63,7 @@ pub(super) struct MaildirMailbox {
     first_recent: u32,
     now_unix_s: u32,
     uidlist: Uidlist,
-    marks: Marks,
+    marks: MailboxIndexWriter,
     save_dates: SaveDates,
 }
 
@@ -95,7 +95,7 @@ impl MaildirMailbox {
             guid: Some(*mailbox.guid.as_bytes()),
             ..Uidlist::default()
         };
-        let marks = Marks::new(mailbox, now_unix_s, vec![SaveDates::extension()]);
+        let marks = MailboxIndexWriter::new(mailbox, now_unix_s, vec![SaveDates::extension()]);
         let (first_recent, save_dates) = (mailbox.first_recent, SaveDates::default());
         Ok(Self { fs, path, letters, first_recent, now_unix_s, uidlist, marks, save_dates })
     }
@@ -113,7 +113,7 @@ impl MaildirMailbox {
         let guid = (message.guid != base).then(|| {
             if message.guid.contains(' ') { message.id.to_string().into() } else { message.guid.into() }
         });
-        self.uidlist.lines.push(Line {
+        self.uidlist.lines.push(UidlistLine {
             uid: message.uid.get(),
             base: base.into(),
             pop3_uidl: message.pop3_uidl.map(Arc::from),
@@ -163,21 +163,21 @@ fn old_suffix(body: &Body) -> &str {
     let path = body.file().path();
     let name = path.file_name().filter(|_| path.parent().is_some_and(|directory| directory.ends_with("cur")));
     match name.map(filename::read) {
-        Some(Seen::Message(name)) => name.suffix,
-        Some(Seen::Broken | Seen::Ignored) | None => "",
+        Some(ParsedFileName::Message(name)) => name.suffix,
+        Some(ParsedFileName::Broken | ParsedFileName::Ignored) | None => "",
     }
 }
 
 /// Chooses the base of the message's file name.
 fn base(message: &Message<'_>, size: u64) -> String {
     // A base with a space is a reference into a legacy store, so it cannot be a file name.
-    let is_foreign = made_under(message.base).is_none() && !message.base.contains(' ');
+    let is_foreign = base_epoch(message.base).is_none() && !message.base.contains(' ');
     let (named, named_wire) = filename::sizes(message.base);
     let is_true =
         named.is_none_or(|named| named == size) && named_wire.is_none_or(|named| named == message.wire_size);
     match filename::read(message.base.as_ref()) {
-        Seen::Message(name) if is_foreign && is_true => name.base.to_owned(),
-        Seen::Message(_) | Seen::Broken | Seen::Ignored => {
+        ParsedFileName::Message(name) if is_foreign && is_true => name.base.to_owned(),
+        ParsedFileName::Message(_) | ParsedFileName::Broken | ParsedFileName::Ignored => {
             let seconds = message.internal_date.max(0);
             // Split the id, because 32 consecutive hex digits would be read as an entry id, and copies are
             // different entries.

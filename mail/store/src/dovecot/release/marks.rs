@@ -6,19 +6,19 @@ use std::path::Path;
 use model::Keyword;
 use nfs_compat::{Fs, Result};
 
-use super::index::{Encoder, Extension, Head, modseq};
+use super::index::{Encoder, Extension, IndexHeader, modseq};
 use super::{Mailbox, Message, put};
 use crate::dovecot::access;
 
 /// Builds a mailbox index from the common extensions and the format-specific ones.
-pub(super) struct Marks {
+pub(super) struct MailboxIndexWriter {
     encoder: Encoder,
     keywords: Vec<Keyword>,
-    head: Head,
+    head: IndexHeader,
     access: Option<String>,
 }
 
-impl Marks {
+impl MailboxIndexWriter {
     /// `own` lists the format-specific extensions.
     pub(super) fn new(mailbox: &Mailbox, now_unix_s: u32, own: Vec<Extension>) -> Self {
         let mut extensions = vec![modseq(mailbox.highest_modseq)];
@@ -30,7 +30,7 @@ impl Marks {
             let record_size = mailbox.keywords.len().div_ceil(8) as u16;
             extensions.push(Extension { name: "keywords", header, record_size, alignment: 1 });
         }
-        let head = Head {
+        let head = IndexHeader {
             id: now_unix_s,
             uid_validity: mailbox.uid_validity.get(),
             uid_next: mailbox.uid_next.get(),

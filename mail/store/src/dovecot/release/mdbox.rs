@@ -13,11 +13,11 @@ use model::utf7::encode_utf7;
 use model::{MailboxName, MessageId};
 use nfs_compat::{Error, File, Fs, Result};
 
-use super::index::{Encoder, Extension, Head};
-use super::marks::Marks;
+use super::index::{Encoder, Extension, IndexHeader};
+use super::marks::MailboxIndexWriter;
 use super::{Mailbox, Message, copy, put};
 use crate::body::Body;
-use crate::dovecot::dbox::metadata::{Metadata, short_guid};
+use crate::dovecot::dbox::metadata::{DboxMetadata, short_guid};
 use crate::dovecot::dbox::{HEADER_BYTES, header};
 
 /// Dovecot's `mdbox_rotate_size`. A message that is larger has a file to itself.
@@ -51,14 +51,14 @@ pub(super) struct Storage {
     root: PathBuf,
     now_unix_s: u32,
     /// Indexed by map UID minus one.
-    map: Vec<Stored>,
-    numbers: HashMap<Shared, u32>,
+    map: Vec<MapRecord>,
+    numbers: HashMap<SharingKey, u32>,
     /// The current file and its length.
     file: Option<(Box<dyn File>, u64)>,
     files: u32,
 }
 
-struct Stored {
+struct MapRecord {
     file: u32,
     offset: u32,
     size: u32,
@@ -67,7 +67,7 @@ struct Stored {
 
 /// The values that must match for two copies to share a stored body.
 #[derive(PartialEq, Eq, Hash)]
-struct Shared {
+struct SharingKey {
     id: MessageId,
     size: u64,
     internal_date: i64,
@@ -84,7 +84,7 @@ impl Storage {
 
     /// Stores a message of the named mailbox and returns its map UID.
     fn store(&mut self, message: &Message<'_>, body: &Body, mailbox: &str) -> Result<u32> {
-        let shared = Shared {
+        let shared = SharingKey {
             id: message.id,
             size: body.size()?,
             internal_date: message.internal_date,
@@ -105,14 +105,15 @@ impl Storage {
         Ok(number)
     }
 
-    fn append(&mut self, body: &Body, size: u64, metadata: &[u8]) -> Result<Stored> {
+    fn append(&mut self, body: &Body, size: u64, metadata: &[u8]) -> Result<MapRecord> {
         let length = HEADER_BYTES + size + metadata.len() as u64;
         let wrong = |what: &str| {
             let source = std::io::Error::other(what.to_owned());
             Error::new("release", body.file().path(), source)
         };
-        let whole = u32::try_from(length).map_err(|_| wrong("mdbox cannot store a message of 4 GiB or more"))?;
-        let (file, start) = self.room(length)?;
+        let whole =
+            u32::try_from(length).map_err(|_| wrong("mdbox cannot store a message of 4 GiB or more"))?;
+        let (file, start) = self.file_with_space(length)?;
         if copy(body, &*file, start + HEADER_BYTES)? != size {
             return Err(wrong("the message's length changed during the copy"));
         }
@@ -120,11 +121,11 @@ impl Storage {
         file.write_at(metadata, start + HEADER_BYTES + size)?;
         self.file = Some((file, start + length));
         // The offset fits in a u32, because only a file's first message can exceed the file size limit.
-        Ok(Stored { file: self.files, offset: start as u32, size: whole, references: 1 })
+        Ok(MapRecord { file: self.files, offset: start as u32, size: whole, references: 1 })
     }
 
     /// Returns a file with space for `length` bytes, and the offset to write at. Starts a new file if needed.
-    fn room(&mut self, length: u64) -> Result<(Box<dyn File>, u64)> {
+    fn file_with_space(&mut self, length: u64) -> Result<(Box<dyn File>, u64)> {
         match self.file.take() {
             Some((file, end)) if end + length <= FILE_BYTES_MAX => return Ok((file, end)),
             Some((file, _)) => file.sync()?,
@@ -153,7 +154,7 @@ impl Storage {
             encoder.push(number, 0, &[&place, &stored.references.to_le_bytes()]);
         }
         let uid_next = self.map.len() as u32 + 1;
-        let index = encoder.finish(&Head {
+        let index = encoder.finish(&IndexHeader {
             id: self.now_unix_s,
             uid_validity: self.now_unix_s,
             uid_next,
@@ -181,14 +182,14 @@ pub(super) fn mailbox_header(mailbox: &Mailbox) -> Vec<u8> {
 
 /// Encodes the metadata block that follows a message body.
 pub(super) fn metadata(message: &Message<'_>, mailbox: Option<&str>) -> Vec<u8> {
-    let metadata = Metadata {
+    let metadata = DboxMetadata {
         received: Some(message.internal_date),
         wire_size: Some(message.wire_size),
         pop3_uidl: message.pop3_uidl.map(Arc::from),
         pop3_order: message.pop3_order,
         guid: Some(message.guid.into()),
         mailbox: mailbox.map(Arc::from),
-        ..Metadata::default()
+        ..DboxMetadata::default()
     };
     metadata.write()
 }
@@ -197,7 +198,7 @@ pub(super) struct MdboxMailbox<'a> {
     storage: &'a mut Storage,
     /// The mailbox's directory name.
     name: String,
-    marks: Marks,
+    marks: MailboxIndexWriter,
 }
 
 impl<'a> MdboxMailbox<'a> {
@@ -210,7 +211,7 @@ impl<'a> MdboxMailbox<'a> {
             Extension { name: "mdbox", header: Vec::new(), record_size: 8, alignment: 4 },
             Extension { name: "guid", header: Vec::new(), record_size: 16, alignment: 1 },
         ];
-        let marks = Marks::new(mailbox, storage.now_unix_s, own);
+        let marks = MailboxIndexWriter::new(mailbox, storage.now_unix_s, own);
         let name = mailbox.name.levels().map(encode_utf7).collect::<Vec<_>>().join("/");
         Self { storage, name, marks }
     }

@@ -45,7 +45,7 @@ const COPY_BYTES: usize = 1 << 20;
 
 /// The format of the exported store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum To {
+pub enum ReleaseFormat {
     Maildir,
     Mdbox,
     Sdbox,
@@ -53,7 +53,7 @@ pub enum To {
 
 /// The reason that a release could not start.
 #[derive(Debug, thiserror::Error)]
-pub enum NotReleased {
+pub enum ReleaseError {
     #[error("{} is not empty: choose an empty or new directory", .0.display())]
     NotEmpty(PathBuf),
     #[error("a release to {} has not finished: if none is running, remove that directory and try again", .0.display())]
@@ -120,9 +120,9 @@ enum Messages {
 }
 
 /// Writes one mailbox of a release.
-pub struct Open<'a>(Opened<'a>);
+pub struct MailboxWriter<'a>(FormatWriter<'a>);
 
-enum Opened<'a> {
+enum FormatWriter<'a> {
     Maildir(MaildirMailbox),
     Mdbox(MdboxMailbox<'a>),
     Sdbox(SdboxMailbox),
@@ -133,33 +133,33 @@ impl Release {
     pub fn begin<'a>(
         fs: Arc<dyn Fs>,
         root: &Path,
-        to: To,
+        to: ReleaseFormat,
         mailboxes: impl IntoIterator<Item = &'a MailboxName>,
         now_unix_s: u32,
-    ) -> Result<Self, NotReleased> {
+    ) -> Result<Self, ReleaseError> {
         let mailboxes: Vec<_> = mailboxes.into_iter().collect();
         let layout = maildir::layout(&mailboxes);
         for name in mailboxes {
             let checked = match to {
-                To::Maildir => maildir::check(name, layout),
-                To::Mdbox | To::Sdbox => mdbox::check(name),
+                ReleaseFormat::Maildir => maildir::check(name, layout),
+                ReleaseFormat::Mdbox | ReleaseFormat::Sdbox => mdbox::check(name),
             };
-            checked.map_err(|why| NotReleased::Name { name: name.clone(), why })?;
+            checked.map_err(|why| ReleaseError::Name { name: name.clone(), why })?;
         }
         let there = names(&*fs, root)?;
         if there.iter().any(|name| name == UNFINISHED) {
-            return Err(NotReleased::Unfinished(root.to_owned()));
+            return Err(ReleaseError::Unfinished(root.to_owned()));
         }
         if !there.is_empty() {
-            return Err(NotReleased::NotEmpty(root.to_owned()));
+            return Err(ReleaseError::NotEmpty(root.to_owned()));
         }
         fs.create_dir_all(root)?;
         put(&*fs, root, UNFINISHED, UNFINISHED_TEXT)?;
         fs.sync_dir(root)?;
         let messages = match to {
-            To::Maildir => Messages::Maildirs(layout),
-            To::Mdbox => Messages::Together(Storage::begin(Arc::clone(&fs), root, now_unix_s)?),
-            To::Sdbox => Messages::Sdboxes,
+            ReleaseFormat::Maildir => Messages::Maildirs(layout),
+            ReleaseFormat::Mdbox => Messages::Together(Storage::begin(Arc::clone(&fs), root, now_unix_s)?),
+            ReleaseFormat::Sdbox => Messages::Sdboxes,
         };
         Ok(Self { fs, root: root.to_owned(), now_unix_s, last_uid_validity: 0, messages })
     }
@@ -169,16 +169,16 @@ impl Release {
         matches!(self.messages, Messages::Maildirs(Layout::Directories))
     }
 
-    pub fn mailbox(&mut self, mailbox: &Mailbox) -> Result<Open<'_>> {
+    pub fn mailbox(&mut self, mailbox: &Mailbox) -> Result<MailboxWriter<'_>> {
         self.last_uid_validity = self.last_uid_validity.max(mailbox.uid_validity.get());
         let fs = Arc::clone(&self.fs);
         let (root, now_unix_s) = (&self.root, self.now_unix_s);
-        Ok(Open(match &mut self.messages {
+        Ok(MailboxWriter(match &mut self.messages {
             Messages::Maildirs(layout) => {
-                Opened::Maildir(MaildirMailbox::begin(fs, (root, *layout), mailbox, now_unix_s)?)
+                FormatWriter::Maildir(MaildirMailbox::begin(fs, (root, *layout), mailbox, now_unix_s)?)
             }
-            Messages::Together(storage) => Opened::Mdbox(MdboxMailbox::begin(storage, mailbox)),
-            Messages::Sdboxes => Opened::Sdbox(SdboxMailbox::begin(fs, root, mailbox, now_unix_s)?),
+            Messages::Together(storage) => FormatWriter::Mdbox(MdboxMailbox::begin(storage, mailbox)),
+            Messages::Sdboxes => FormatWriter::Sdbox(SdboxMailbox::begin(fs, root, mailbox, now_unix_s)?),
         }))
     }
 
@@ -229,21 +229,21 @@ impl Release {
     }
 }
 
-impl Open<'_> {
+impl MailboxWriter<'_> {
     /// Adds a message. UIDs must ascend.
     pub fn push(&mut self, message: &Message<'_>, body: &Body) -> Result<()> {
         match &mut self.0 {
-            Opened::Maildir(mailbox) => mailbox.push(message, body),
-            Opened::Mdbox(mailbox) => mailbox.push(message, body),
-            Opened::Sdbox(mailbox) => mailbox.push(message, body),
+            FormatWriter::Maildir(mailbox) => mailbox.push(message, body),
+            FormatWriter::Mdbox(mailbox) => mailbox.push(message, body),
+            FormatWriter::Sdbox(mailbox) => mailbox.push(message, body),
         }
     }
 
     pub fn finish(self) -> Result<()> {
         match self.0 {
-            Opened::Maildir(mailbox) => mailbox.finish(),
-            Opened::Mdbox(mailbox) => mailbox.finish(),
-            Opened::Sdbox(mailbox) => mailbox.finish(),
+            FormatWriter::Maildir(mailbox) => mailbox.finish(),
+            FormatWriter::Mdbox(mailbox) => mailbox.finish(),
+            FormatWriter::Sdbox(mailbox) => mailbox.finish(),
         }
     }
 }

@@ -9,7 +9,7 @@ use nfs_compat::{Error, Fs, Result};
 
 use super::cache::SaveDates;
 use super::index::Extension;
-use super::marks::Marks;
+use super::marks::MailboxIndexWriter;
 use super::mdbox::{MAILS, file_header, mailbox_header, metadata};
 use super::{Mailbox, Message, copy};
 use crate::body::Body;
@@ -19,7 +19,7 @@ pub(super) struct SdboxMailbox {
     fs: Arc<dyn Fs>,
     path: PathBuf,
     now_unix_s: u32,
-    marks: Marks,
+    marks: MailboxIndexWriter,
     save_dates: SaveDates,
 }
 
@@ -44,7 +44,7 @@ impl SdboxMailbox {
             fs,
             path,
             now_unix_s,
-            marks: Marks::new(mailbox, now_unix_s, own),
+            marks: MailboxIndexWriter::new(mailbox, now_unix_s, own),
             save_dates: SaveDates::default(),
         })
     }

@@ -4,7 +4,7 @@ use model::{Keyword, SystemFlag};
 use nfs_compat::DiskFs;
 
 use super::*;
-use crate::dovecot::{FormerMailbox, FormerMessage, Location, Plain, read};
+use crate::dovecot::{DecodedMessage, LegacyMailbox, LegacyMessage, Location, read};
 
 const BODY: &[u8] = b"Subject: x\n\nbody\n";
 const WIRE_SIZE: u64 = BODY.len() as u64 + 3;
@@ -33,7 +33,7 @@ impl Bench {
         self.directory.path().join("released")
     }
 
-    fn begin(&self, to: To, names: &[&MailboxName]) -> Result<Release, NotReleased> {
+    fn begin(&self, to: ReleaseFormat, names: &[&MailboxName]) -> Result<Release, ReleaseError> {
         Release::begin(Arc::clone(&self.fs), &self.root(), to, names.iter().copied(), 1_800_000_000)
     }
 }
@@ -87,7 +87,7 @@ fn messages(keywords: &[Keyword]) -> Vec<Message<'_>> {
     ]
 }
 
-fn compare(wanted: &Message<'_>, read: &FormerMessage) {
+fn compare(wanted: &Message<'_>, read: &LegacyMessage) {
     assert_eq!((read.uid, read.flags, read.modseq), (wanted.uid, wanted.flags, wanted.modseq));
     assert_eq!(read.keywords, wanted.keywords);
     assert_eq!((read.guid.as_deref(), read.pop3_order), (Some(wanted.guid), wanted.pop3_order));
@@ -95,19 +95,19 @@ fn compare(wanted: &Message<'_>, read: &FormerMessage) {
     assert_eq!(read.size, BODY.len() as u64);
 }
 
-fn head(mailbox: &FormerMailbox) -> (Option<u32>, u32, u64, Option<[u8; 16]>, u32) {
-    let FormerMailbox { uid_validity, uid_next, highest_modseq, guid, first_recent, .. } = mailbox;
+fn head(mailbox: &LegacyMailbox) -> (Option<u32>, u32, u64, Option<[u8; 16]>, u32) {
+    let LegacyMailbox { uid_validity, uid_next, highest_modseq, guid, first_recent, .. } = mailbox;
     (*uid_validity, *uid_next, *highest_modseq, *guid, *first_recent)
 }
 
 #[test]
 fn a_released_maildir_is_read_again() {
-    read_again(To::Maildir);
+    round_trip(ReleaseFormat::Maildir);
 }
 
 #[test]
 fn a_released_mdbox_is_read_again_and_copies_share_their_octets() {
-    let bench = read_again(To::Mdbox);
+    let bench = round_trip(ReleaseFormat::Mdbox);
     let file = bench.fs.read(&bench.root().join("storage/m.1"), 1 << 20).unwrap();
     assert_eq!(
         memchr::memmem::find_iter(&file, BODY).count(),
@@ -118,14 +118,14 @@ fn a_released_mdbox_is_read_again_and_copies_share_their_octets() {
 
 #[test]
 fn a_released_sdbox_is_read_again() {
-    read_again(To::Sdbox);
+    round_trip(ReleaseFormat::Sdbox);
 }
 
 /// The command's tests check that Dovecot itself reads these dates.
 #[test]
-fn a_released_maildir_or_sdbox_has_its_save_dates_in_the_cache_where_the_index_says() {
-    for (to, inbox) in [(To::Maildir, ""), (To::Sdbox, "mailboxes/INBOX/dbox-Mails")] {
-        let bench = read_again(to);
+fn the_index_points_to_the_cached_save_dates() {
+    for (to, inbox) in [(ReleaseFormat::Maildir, ""), (ReleaseFormat::Sdbox, "mailboxes/INBOX/dbox-Mails")] {
+        let bench = round_trip(to);
         let file = |name: &str| bench.fs.read(&bench.root().join(inbox).join(name), 1 << 20).unwrap();
         let (index, cache) = (file("dovecot.index"), file("dovecot.index.cache"));
         let number = |file: &[u8], at: usize| crate::dovecot::fields::u32_at(file, at).unwrap() as usize;
@@ -144,7 +144,7 @@ fn a_released_maildir_or_sdbox_has_its_save_dates_in_the_cache_where_the_index_s
 #[test]
 fn the_cache_of_another_index_or_with_another_sequence_number_gives_no_save_dates() {
     for field in [4, 8] {
-        let bench = read_again(To::Maildir);
+        let bench = round_trip(ReleaseFormat::Maildir);
         let cache = bench.fs.open_write(&bench.root().join("dovecot.index.cache")).unwrap();
         cache.write_at(&[9; 4], field).unwrap();
         let at = Location::recognise(&*bench.fs, &bench.root()).unwrap().unwrap();
@@ -155,7 +155,7 @@ fn the_cache_of_another_index_or_with_another_sequence_number_gives_no_save_date
     }
 }
 
-fn read_again(to: To) -> Bench {
+fn round_trip(to: ReleaseFormat) -> Bench {
     let keywords: Vec<Keyword> = (10..40).map(|number| keyword(&format!("$k{number}"))).collect();
     let bench = Bench::new();
     let boxes = [mailbox("INBOX", &keywords), mailbox("Entwürfe/R&D", &keywords), mailbox("Leer", &[])];
@@ -190,7 +190,8 @@ fn read_again(to: To) -> Bench {
         for (wanted, read) in messages.iter().zip(&read.messages) {
             compare(wanted, read);
             let mut octets = vec![0; 100];
-            let count = Plain::open(&*bench.fs, &at, &read.place).unwrap().read_at(&mut octets, 0).unwrap();
+            let count =
+                DecodedMessage::open(&*bench.fs, &at, &read.place).unwrap().read_at(&mut octets, 0).unwrap();
             assert_eq!(&octets[..count], BODY);
             assert_eq!(read.save_date, Some(wanted.save_date));
         }
@@ -199,11 +200,11 @@ fn read_again(to: To) -> Bench {
 }
 
 #[test]
-fn a_store_that_is_not_whole_says_so_and_nothing_is_written_over() {
+fn release_refuses_an_unfinished_or_non_empty_directory() {
     let bench = Bench::new();
     let inbox = MailboxName::inbox();
-    let unfinished = bench.begin(To::Mdbox, &[&inbox]).unwrap();
-    assert!(matches!(bench.begin(To::Mdbox, &[&inbox]), Err(NotReleased::Unfinished(_))));
+    let unfinished = bench.begin(ReleaseFormat::Mdbox, &[&inbox]).unwrap();
+    assert!(matches!(bench.begin(ReleaseFormat::Mdbox, &[&inbox]), Err(ReleaseError::Unfinished(_))));
     unfinished.finish(&[]).unwrap();
-    assert!(matches!(bench.begin(To::Mdbox, &[&inbox]), Err(NotReleased::NotEmpty(_))));
+    assert!(matches!(bench.begin(ReleaseFormat::Mdbox, &[&inbox]), Err(ReleaseError::NotEmpty(_))));
 }

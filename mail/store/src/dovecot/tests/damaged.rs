@@ -14,7 +14,7 @@ fn check(name: &str, lost: &[&str], told: &[&str]) {
 }
 
 #[test]
-fn a_damaged_uidlist_costs_no_uid() {
+fn a_damaged_uidlist_loses_no_uid() {
     check(
         "maildir-bad-uidlist-line",
         &[r#"INBOX 9 pop3_uidl_stored: null, not "000000096b027301""#],
@@ -38,7 +38,7 @@ fn a_maildir_without_indexes_keeps_all_but_modseqs_and_keywords_beyond_the_26th(
 }
 
 #[test]
-fn what_overwrote_an_index_costs_nothing_while_its_log_is_whole() {
+fn an_overwritten_index_is_rebuilt_from_its_log() {
     check(
         "maildir-garbage-index",
         &[],
@@ -55,7 +55,7 @@ fn an_mdbox_without_its_map_loses_nothing_and_brings_nothing_back() {
 }
 
 #[test]
-fn a_log_that_is_cut_off_costs_what_was_cut_off() {
+fn a_truncated_log_loses_only_its_tail() {
     let cut = "the last record is incomplete; skipped";
     check(
         "mdbox-torn-log",
@@ -68,7 +68,7 @@ fn a_log_that_is_cut_off_costs_what_was_cut_off() {
 }
 
 #[test]
-fn a_log_that_is_cut_between_two_changes_of_flags_does_not_pass_for_the_last_word() {
+fn a_log_truncated_between_flag_changes_is_detected_as_stale() {
     let Some(sample) = sample("mdbox") else { return };
     let (fs, at) = (DiskFs::new(), sample.location());
     let sent =
@@ -85,7 +85,7 @@ fn a_log_that_is_cut_between_two_changes_of_flags_does_not_pass_for_the_last_wor
 }
 
 #[test]
-fn a_message_that_was_never_saved_to_its_end_is_none() {
+fn a_half_written_message_is_skipped() {
     check(
         "mdbox-half-written-tail",
         &[],
@@ -94,7 +94,7 @@ fn a_message_that_was_never_saved_to_its_end_is_none() {
 }
 
 #[test]
-fn a_mailbox_without_index_and_log_is_made_of_its_backup_and_of_what_nobody_has() {
+fn a_mailbox_without_index_and_log_is_rebuilt_from_backup_and_orphans() {
     check(
         "mdbox-garbage-index",
         &[
@@ -114,7 +114,7 @@ fn a_mailbox_without_index_and_log_is_made_of_its_backup_and_of_what_nobody_has(
 }
 
 #[test]
-fn a_file_that_is_cut_off_costs_what_was_cut_off() {
+fn a_truncated_file_loses_only_its_tail() {
     check(
         "mdbox-truncated-m-file",
         &[
@@ -203,7 +203,7 @@ fn no_damaged_store_is_read_worse_than_by_dovecot() {
 }
 
 #[test]
-fn an_alternative_storage_that_is_not_mounted_is_not_taken_for_empty() {
+fn unmounted_alternative_storage_is_not_treated_as_empty() {
     for name in ["mdbox", "sdbox"] {
         let Some(sample) = sample(name) else { return };
         let (fs, at) = (DiskFs::new(), sample.location());
@@ -217,7 +217,7 @@ fn an_alternative_storage_that_is_not_mounted_is_not_taken_for_empty() {
         for _ in ["no directory", "one that nothing is mounted on"] {
             is_told(read(&fs, &at).unwrap_err());
             // A previously located message is not reported as missing either.
-            is_told(crate::dovecot::Plain::open(&fs, &at, moved).err().unwrap());
+            is_told(crate::dovecot::DecodedMessage::open(&fs, &at, moved).err().unwrap());
             drop(fs.create_dir(&sample.home.join("alt")));
         }
     }

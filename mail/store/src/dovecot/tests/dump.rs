@@ -7,11 +7,11 @@ use sha2::{Digest, Sha256};
 
 use super::*;
 
-pub(super) fn dump(fs: &dyn Fs, at: &Location, store: &FormerStore) -> Value {
+pub(super) fn dump(fs: &dyn Fs, at: &Location, store: &LegacyStore) -> Value {
     let mut subscriptions: Vec<&str> = store.subscriptions.iter().map(|name| name.as_str()).collect();
     subscriptions.sort_unstable();
-    let mailbox = |mailbox: &FormerMailbox| {
-        let is_recent = |message: &&FormerMessage| message.uid.get() >= mailbox.first_recent;
+    let mailbox = |mailbox: &LegacyMailbox| {
+        let is_recent = |message: &&LegacyMessage| message.uid.get() >= mailbox.first_recent;
         json!({
             "name": mailbox.name.as_str(),
             "uidvalidity": mailbox.uid_validity,
@@ -28,7 +28,7 @@ pub(super) fn dump(fs: &dyn Fs, at: &Location, store: &FormerStore) -> Value {
     })
 }
 
-fn message(fs: &dyn Fs, at: &Location, message: &FormerMessage) -> Value {
+fn message(fs: &dyn Fs, at: &Location, message: &LegacyMessage) -> Value {
     let mut keywords: Vec<&str> = message.keywords.iter().map(|keyword| keyword.as_str()).collect();
     keywords.sort_unstable();
     let octets = plain(fs, at, message).map(|octets| wire::convert(&octets));
@@ -71,8 +71,8 @@ impl std::fmt::Display for Difference {
     }
 }
 
-const OF_MAILBOX: [&str; 5] = ["uidvalidity", "uidnext", "highestmodseq", "guid", "recent"];
-const OF_MESSAGE: [&str; 10] = [
+const MAILBOX_FIELDS: [&str; 5] = ["uidvalidity", "uidnext", "highestmodseq", "guid", "recent"];
+const MESSAGE_FIELDS: [&str; 10] = [
     "flags",
     "keywords",
     "internaldate",
@@ -86,7 +86,7 @@ const OF_MESSAGE: [&str; 10] = [
 ];
 
 /// Compares the dump `is`, from either Roost or Dovecot, with the expected result.
-pub(super) fn differences(is: &Value, wanted: &Value, kind: Kind) -> Vec<Difference> {
+pub(super) fn differences(is: &Value, wanted: &Value, kind: StoreKind) -> Vec<Difference> {
     let mut found = Differences { found: Vec::new(), kind };
     found.compare("store", &["subscriptions"], is, wanted);
     // Names that are only parents have no UIDVALIDITY.
@@ -100,12 +100,12 @@ pub(super) fn differences(is: &Value, wanted: &Value, kind: Kind) -> Vec<Differe
             found.note(name, if is.is_some() { "should not be there" } else { "is missing" });
             continue;
         };
-        found.compare(name, &OF_MAILBOX, is, wanted);
+        found.compare(name, &MAILBOX_FIELDS, is, wanted);
         let messages = |mailbox: &Value| mailbox["msgs"].as_array().cloned().unwrap_or_default();
         for (uid, is, wanted) in pairs(&messages(is), &messages(wanted), "uid") {
             let at = format!("{name} {uid}");
             match (is, wanted) {
-                (Some(is), Some(wanted)) => found.compare(&at, &OF_MESSAGE, is, wanted),
+                (Some(is), Some(wanted)) => found.compare(&at, &MESSAGE_FIELDS, is, wanted),
                 (is, _) => found.note(&at, if is.is_some() { "should not be there" } else { "is missing" }),
             }
         }
@@ -130,7 +130,7 @@ fn pairs<'a>(
 
 struct Differences {
     found: Vec<Difference>,
-    kind: Kind,
+    kind: StoreKind,
 }
 
 impl Differences {
@@ -141,10 +141,10 @@ impl Differences {
     fn compare(&mut self, at: &str, fields: &[&str], is: &Value, wanted: &Value) {
         // Other software changed this mailbox after Dovecot's last scan, so its modseqs depend on how the
         // reader counts changes.
-        let is_counted_anew = self.kind == Kind::Maildir && at.starts_with("Touched");
+        let is_counted_anew = self.kind == StoreKind::Maildir && at.starts_with("Touched");
         // For formats other than mdbox, a sample's save date is just the time when it was copied.
         let saved = ["date_saved"];
-        let has_saved = self.kind == Kind::Mdbox && wanted.get("uid").is_some();
+        let has_saved = self.kind == StoreKind::Mdbox && wanted.get("uid").is_some();
         let saved = saved.iter().filter(|_| has_saved);
         for field in fields.iter().chain(saved) {
             let (is, wanted) = (&is[field], &wanted[field]);

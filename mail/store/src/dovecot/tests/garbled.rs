@@ -67,7 +67,7 @@ fn round(at: &Location, original: &[(PathBuf, Vec<u8>)], seed: u64) {
 }
 
 #[test]
-fn a_garbled_store_is_read_to_its_end() {
+fn reading_a_corrupt_store_terminates() {
     // Each round is a copy of the sample with some files garbled.
     let seeds = testkit::seeds(testkit::size("ROOST_GARBLED_ROUNDS", 8, 40));
     for name in

@@ -66,14 +66,14 @@ impl Sample {
         let root = location.split(':').nth(1).unwrap().trim_start_matches("~/");
         let at = Location::recognise(&DiskFs::new(), &self.home.join(root)).unwrap().unwrap();
         let kind = match location.split(':').next().unwrap() {
-            "mdbox" => Kind::Mdbox,
-            "sdbox" => Kind::Sdbox,
-            "maildir" => Kind::Maildir,
+            "mdbox" => StoreKind::Mdbox,
+            "sdbox" => StoreKind::Sdbox,
+            "maildir" => StoreKind::Maildir,
             other => panic!("{other}"),
         };
         let layout = if location.contains("LAYOUT=index") {
             Layout::Guids
-        } else if kind == Kind::Maildir && !location.contains("LAYOUT=fs") {
+        } else if kind == StoreKind::Maildir && !location.contains("LAYOUT=fs") {
             Layout::MaildirPlusPlus
         } else {
             Layout::Directories
@@ -83,7 +83,7 @@ impl Sample {
     }
 
     /// Reads the store and returns its differences from `expected`.
-    fn compare(&self, expected: &Value) -> (FormerStore, Vec<Difference>) {
+    fn compare(&self, expected: &Value) -> (LegacyStore, Vec<Difference>) {
         let (fs, at) = (DiskFs::new(), self.location());
         let store = read(&fs, &at).unwrap();
         let different = differences(&dump(&fs, &at, &store), expected, at.kind);
@@ -92,8 +92,8 @@ impl Sample {
 }
 
 /// Reads a message in odd-sized chunks, so that reads align with no internal boundary.
-fn plain(fs: &dyn Fs, at: &Location, message: &FormerMessage) -> Result<Vec<u8>, String> {
-    let mut plain = Plain::open(fs, at, &message.place).map_err(|error| error.to_string())?;
+fn plain(fs: &dyn Fs, at: &Location, message: &LegacyMessage) -> Result<Vec<u8>, String> {
+    let mut plain = DecodedMessage::open(fs, at, &message.place).map_err(|error| error.to_string())?;
     let mut octets = Vec::new();
     let mut piece = [0; 1013];
     loop {

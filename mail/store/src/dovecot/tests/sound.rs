@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn whole_stores_read_as_dovecot_reads_them() {
+fn intact_stores_match_dovecot() {
     for name in names() {
         let Some(sample) = sample(&name) else { continue };
         let is_of_dovecot = sample.expected["mail_location"].is_string();
@@ -17,7 +17,7 @@ fn whole_stores_read_as_dovecot_reads_them() {
 }
 
 #[test]
-fn save_dates_that_dovecot_has_cached_outlast_a_copy_of_the_store() {
+fn cached_save_dates_survive_copying_the_store() {
     for name in ["save-dates/maildir", "save-dates/sdbox"] {
         let Some(sample) = sample(name) else { return };
         let store = read(&DiskFs::new(), &sample.location()).unwrap();
@@ -35,7 +35,7 @@ const LOGS: [(&str, &str, &str); 3] = [
 
 /// The expunge was acknowledged to the client, although it has not reached the mail storage.
 #[test]
-fn an_expunge_that_was_asked_for_is_done() {
+fn a_pending_expunge_is_applied() {
     // A record of 16 bytes that expunges UID 2, not marked as done in the storage.
     let mut request = vec![0x80, 0x80, 0x80, 0x84, 0x91, 0xcd, 0, 0];
     request.extend([2, 0, 0, 0, 2, 0, 0, 0]);
@@ -57,7 +57,7 @@ fn an_expunge_that_was_asked_for_is_done() {
 }
 
 #[test]
-fn what_courier_left_reads_as_courier_showed_it() {
+fn a_courier_maildir_matches_courier_output() {
     let Some(sample) = sample("courier") else { return };
     let fs = DiskFs::new();
     let at = Location::recognise(&fs, &sample.home.join("Maildir")).unwrap().unwrap();

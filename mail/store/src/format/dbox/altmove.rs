@@ -18,9 +18,9 @@ use std::sync::Arc;
 use model::ContentId;
 use nfs_compat::{Error, File, Fs, Result, publish, publish_new};
 
-use super::shelves::{NOTE, NOTE_BYTES_MAX, Shelf};
+use super::shelves::{ALTERNATIVE_FILE, NOTE_BYTES_MAX, StorageTier};
 use super::writer::temporary_name;
-use super::{At, Dbox};
+use super::{BaseTarget, Dbox};
 use crate::dovecot::dbox::read_at;
 use crate::format::{Format as _, lock};
 use crate::paths;
@@ -33,7 +33,7 @@ const PIECE_BYTES: usize = 64 << 10;
 
 /// Which files move, and where.
 #[derive(Clone, Debug)]
-pub enum Way {
+pub enum AltMoveDirection {
     /// Move files whose messages were all saved before this time to the account's home on the alternative
     /// volume.
     Out { home: PathBuf, before_unix_s: i64 },
@@ -51,7 +51,7 @@ pub struct Message {
 
 /// The progress of a move.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Moved {
+pub struct AltMoveProgress {
     pub files: u64,
     pub bytes: u64,
     /// Files that were not moved because a message in them fails its content check.
@@ -59,54 +59,55 @@ pub struct Moved {
 }
 
 /// A move in progress.
-pub struct Move {
+pub struct AltMove {
     dbox: Arc<Dbox>,
     is_out: bool,
     /// The store's directory on the destination volume.
     to: PathBuf,
     /// The remaining files, by number.
-    files: BTreeMap<u32, Load>,
+    files: BTreeMap<u32, FileToMove>,
     /// Tiers whose directories are known to be durable.
     made: BTreeSet<u32>,
     /// Distinguishes this move's temporary files from those of other moves.
     began_unix_us: u64,
-    moved: Moved,
+    moved: AltMoveProgress,
 }
 
 /// A file to be moved.
 #[derive(Default)]
-struct Load {
+struct FileToMove {
     /// The tiers on which the file name was seen, in ascending order.
-    shelves: Vec<Shelf>,
+    shelves: Vec<StorageTier>,
     /// Offset, length and content id of each message to verify.
     messages: Vec<(u64, u64, ContentId)>,
     has_new_mail: bool,
 }
 
-impl Move {
+impl AltMove {
     /// Selects the files to move. `messages` must have been written by this owner or an earlier one, so that
     /// no other owner is appending to their files.
     pub fn plan(
         dbox: Arc<Dbox>,
-        way: &Way,
+        way: &AltMoveDirection,
         messages: impl Iterator<Item = Message>,
         now_unix_us: u64,
     ) -> Result<Self> {
         let (to, before_unix_s) = match way {
-            Way::Out { home, before_unix_s } => {
+            AltMoveDirection::Out { home, before_unix_s } => {
                 (home.join(dbox.root.file_name().unwrap_or_default()), Some(*before_unix_s))
             }
-            Way::Back => (dbox.root.clone(), None),
+            AltMoveDirection::Back => (dbox.root.clone(), None),
         };
         let is_out = before_unix_s.is_some();
-        let mut files: BTreeMap<u32, Load> = BTreeMap::new();
-        let at_home: BTreeSet<_> = dbox.shelves.names(&Shelf::below(&dbox.root, 0))?.into_iter().collect();
+        let mut files: BTreeMap<u32, FileToMove> = BTreeMap::new();
+        let at_home: BTreeSet<_> =
+            dbox.shelves.names(&StorageTier::below(&dbox.root, 0))?.into_iter().collect();
         for Message { base, content, save_date } in messages {
-            if let At::Written(number, reference) = dbox.at(&base) {
+            if let BaseTarget::Written(number, reference) = dbox.resolve(&base) {
                 let load = files.entry(number).or_default();
                 // Skip verification for a message that is now read from a standalone file. Also skip it when
                 // moving back, since leaving a damaged file behind would not help.
-                if is_out && !at_home.contains(&Dbox::alone(&base)) {
+                if is_out && !at_home.contains(&Dbox::standalone_name(&base)) {
                     load.messages.push((reference.place.offset, reference.place.stored, content));
                 }
                 load.has_new_mail |= before_unix_s.is_some_and(|before| save_date >= before);
@@ -114,7 +115,7 @@ impl Move {
         }
         files.retain(|_, load| !load.has_new_mail);
         if is_out && !files.is_empty() {
-            dbox.settle_on(&to, now_unix_us)?;
+            dbox.register_alternative(&to, now_unix_us)?;
         }
         for shelf in dbox.shelves.all()? {
             let names = dbox.shelves.names(&shelf)?;
@@ -126,17 +127,17 @@ impl Move {
                 }
             }
         }
-        files.retain(|_, load| load.shelves.iter().any(|shelf| shelf.is_away() != is_out));
+        files.retain(|_, load| load.shelves.iter().any(|shelf| shelf.is_alternative() != is_out));
         let (made, moved) = Default::default();
         Ok(Self { dbox, is_out, to, files, made, began_unix_us: now_unix_us, moved })
     }
 
     /// Returns the number of files left to process.
-    pub fn left(&self) -> u64 {
+    pub fn remaining(&self) -> u64 {
         self.files.len() as u64
     }
 
-    pub fn moved(&self) -> &Moved {
+    pub fn moved(&self) -> &AltMoveProgress {
         &self.moved
     }
 
@@ -150,17 +151,17 @@ impl Move {
         for shelf in &load.shelves {
             let path = shelf.directory.join(&name);
             dbox.fs.revalidate(&path)?;
-            let Some(file) = dbox.shelves.open_whole(&path)? else { continue };
+            let Some(file) = dbox.shelves.open_non_empty(&path)? else { continue };
             copies.push(shelf);
-            if shelf.is_away() != self.is_out {
+            if shelf.is_alternative() != self.is_out {
                 source = Some(file);
             }
         }
         let (Some(source), Some(last)) = (source, copies.last()) else { return Ok(()) };
         // Redo any copy that an interrupted move left at the destination.
-        let next = last.number.saturating_add(u32::from(last.is_away() != self.is_out));
-        let target = Shelf::below(&self.to, next);
-        let Some(length) = self.put(&*source, &target, &name, &load)? else {
+        let next = last.number.saturating_add(u32::from(last.is_alternative() != self.is_out));
+        let target = StorageTier::below(&self.to, next);
+        let Some(length) = self.copy_to_tier(&*source, &target, &name, &load)? else {
             self.moved.damaged.push(source.path().to_owned());
             return Ok(());
         };
@@ -169,14 +170,20 @@ impl Move {
             self.vacate(shelf, &name)?;
         }
         // The old file's space is freed only when it is closed.
-        dbox.let_go();
+        dbox.close_read_files();
         self.moved.files += 1;
         self.moved.bytes += length;
         Ok(())
     }
 
     /// Makes a durable copy and returns its length. Returns `None` and leaves no copy if the file is damaged.
-    fn put(&mut self, source: &dyn File, target: &Shelf, name: &str, load: &Load) -> Result<Option<u64>> {
+    fn copy_to_tier(
+        &mut self,
+        source: &dyn File,
+        target: &StorageTier,
+        name: &str,
+        load: &FileToMove,
+    ) -> Result<Option<u64>> {
         let fs = &*self.dbox.fs;
         if !self.made.contains(&target.number) {
             // Do not create parent directories, because the volume may have been unmounted since planning.
@@ -201,11 +208,11 @@ impl Move {
         put
     }
 
-    fn vacate(&self, shelf: &Shelf, name: &str) -> Result<()> {
+    fn vacate(&self, shelf: &StorageTier, name: &str) -> Result<()> {
         let (fs, path) = (&self.dbox.fs, shelf.directory.join(name));
         if shelf.number == 0 {
             let empty = self.temporary(shelf, name);
-            drop(fs.create_own(&empty)?);
+            drop(fs.create_unique(&empty)?);
             fs.rename(&empty, &path).inspect_err(|_| drop(fs.unlink(&empty)))?;
         } else if let Err(error) = fs.unlink(&path)
             && !error.is_not_found()
@@ -215,7 +222,7 @@ impl Move {
         fs.sync_dir(&shelf.directory)
     }
 
-    fn temporary(&self, shelf: &Shelf, name: &str) -> PathBuf {
+    fn temporary(&self, shelf: &StorageTier, name: &str) -> PathBuf {
         let epoch = lock(&self.dbox.writer).epoch();
         shelf.directory.join(temporary_name(epoch, format_args!("{}.{name}", self.began_unix_us)))
     }
@@ -223,8 +230,8 @@ impl Move {
 
 impl Dbox {
     /// Registers this directory as the store's alternative storage. Idempotent.
-    fn settle_on(&self, alternative: &Path, now_unix_us: u64) -> Result<()> {
-        let note = self.root.join(NOTE);
+    fn register_alternative(&self, alternative: &Path, now_unix_us: u64) -> Result<()> {
+        let note = self.root.join(ALTERNATIVE_FILE);
         let refused = |what: String| Err(Error::new("move mail to", alternative, io::Error::other(what)));
         match self.shelves.alternative()? {
             Some(known) if known == alternative => return Ok(()),
@@ -236,7 +243,7 @@ impl Dbox {
             }
             None => {}
         }
-        for shelf in self.shelves.below(alternative)? {
+        for shelf in self.shelves.tiers_in(alternative)? {
             if !self.shelves.names(&shelf)?.is_empty() {
                 let note = note.display();
                 return refused(format!(
@@ -246,19 +253,24 @@ impl Dbox {
             }
         }
         self.fs.create_dir_all(alternative)?;
-        let own = self.mark(&self.root, format!("{now_unix_us}\n").as_bytes())?;
+        let own = self.ensure_marker(&self.root, format!("{now_unix_us}\n").as_bytes())?;
         // Another account's tiers may be empty now, but its purge would treat our files there as its own.
-        if self.mark(alternative, &own)? != own {
+        if self.ensure_marker(alternative, &own)? != own {
             return refused(
                 "it belongs to another account, perhaps a former one of this name: move it away".to_owned(),
             );
         }
-        self.fs.create_dir_all(&Shelf::below(alternative, 1).directory)?;
-        publish_new(&*self.fs, &self.root, NOTE, &[alternative.as_os_str().as_bytes(), b"\n"].concat())
+        self.fs.create_dir_all(&StorageTier::below(alternative, 1).directory)?;
+        publish_new(
+            &*self.fs,
+            &self.root,
+            ALTERNATIVE_FILE,
+            &[alternative.as_os_str().as_bytes(), b"\n"].concat(),
+        )
     }
 
     /// Writes the marker file unless the directory has one. Returns the marker's actual contents.
-    fn mark(&self, directory: &Path, mark: &[u8]) -> Result<Vec<u8>> {
+    fn ensure_marker(&self, directory: &Path, mark: &[u8]) -> Result<Vec<u8>> {
         match publish_new(&*self.fs, directory, MARK, mark) {
             Err(error) if !error.is_exists() => Err(error),
             Ok(()) | Err(_) => {
@@ -301,7 +313,9 @@ pub fn recognise_volume(fs: &dyn Fs, root: &Path, alternative: &Path, site: &str
             ));
         }
         None if !fs.exists(alternative)? => {
-            return refused("there is no such directory: mount the volume, or create the directory".to_owned());
+            return refused(
+                "there is no such directory: mount the volume, or create the directory".to_owned(),
+            );
         }
         None => write(&mark, site.as_bytes())?,
     }
@@ -310,8 +324,8 @@ pub fn recognise_volume(fs: &dyn Fs, root: &Path, alternative: &Path, site: &str
 
 /// Copies a file, verifies the copy and returns its length. Returns `None` if the copy is exact but a message
 /// does not match its content id in the journal.
-fn copy_and_check(fs: &dyn Fs, source: &dyn File, to: &Path, load: &Load) -> Result<Option<u64>> {
-    let length = copy(source, &*fs.create_own(to)?)?;
+fn copy_and_check(fs: &dyn Fs, source: &dyn File, to: &Path, load: &FileToMove) -> Result<Option<u64>> {
+    let length = copy(source, &*fs.create_unique(to)?)?;
     // Read back from the volume, bypassing this host's cache.
     fs.revalidate(to)?;
     let copied = fs.open(to)?;

@@ -22,17 +22,17 @@ use super::Dbox;
 use crate::format::lock;
 
 /// The marker's file name in the store's root.
-const COUNTED: &str = "counted";
+const MARKER_FILE: &str = "counted";
 const BYTES_MAX: u64 = 16 << 20;
 
 /// The last committed operation of each incarnation of one site.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Counted {
+pub struct CommittedOps {
     site: SiteId,
     last: BTreeMap<u32, u64>,
 }
 
-impl Counted {
+impl CommittedOps {
     /// Creates an empty set for `site`.
     pub fn of(site: SiteId) -> Self {
         Self { site, last: BTreeMap::new() }
@@ -61,15 +61,15 @@ impl Counted {
 /// The marker's contents. Layout: a line with the hash of the rest, a line with the site and epoch ranges,
 /// then one line per incarnation.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Note {
+pub(super) struct CommitMarker {
     /// The covered epochs, ending at the writer's. A gap between two ranges marks a journal loss.
     epochs: Vec<Range<Epoch>>,
-    counted: Counted,
+    counted: CommittedOps,
 }
 
-impl Note {
+impl CommitMarker {
     /// True if `entry`, found in a file from epoch `written`, is known to be uncommitted.
-    pub(super) fn disowns(&self, written: Epoch, entry: EntryId) -> bool {
+    pub(super) fn is_uncommitted(&self, written: Epoch, entry: EntryId) -> bool {
         self.epochs.iter().any(|epochs| epochs.contains(&written)) && self.counted.lacks(entry.creation())
     }
 
@@ -78,7 +78,7 @@ impl Note {
     }
 
     /// Builds the marker for the owner of `epoch` from the previous marker.
-    fn next(before: Option<Self>, epoch: Epoch, mut counted: Counted, begins: bool) -> Self {
+    fn next(before: Option<Self>, epoch: Epoch, mut counted: CommittedOps, begins: bool) -> Self {
         let mut epochs = Vec::new();
         if let Some(before) = before.filter(|before| before.counted.site == counted.site) {
             // Committed operations stay committed, even if the journal has lost them.
@@ -112,36 +112,41 @@ impl Note {
             Some(Epoch::parse_hex(start)?..Epoch::parse_hex(end)?)
         };
         let last = lines.map(|line| Some((line?.0.parse().ok()?, line?.1.parse().ok()?)));
-        let counted = Counted { site: SiteId::new(site.parse().ok()?)?, last: last.collect::<Option<_>>()? };
+        let counted =
+            CommittedOps { site: SiteId::new(site.parse().ok()?)?, last: last.collect::<Option<_>>()? };
         Some(Self { epochs: epochs.split(',').map(range).collect::<Option<_>>()?, counted })
     }
 }
 
 impl Dbox {
     /// Returns `None` if the marker is missing, unreadable or corrupt.
-    pub(super) fn read_counted(&self) -> Option<Note> {
-        Note::parse(&self.fs.read(&self.root.join(COUNTED), BYTES_MAX).ok()?)
+    pub(super) fn read_marker(&self) -> Option<CommitMarker> {
+        CommitMarker::parse(&self.fs.read(&self.root.join(MARKER_FILE), BYTES_MAX).ok()?)
     }
 
     /// Updates the marker. Tolerates an unwritable volume, so that mail stays readable.
-    pub(super) fn write_counted(&self, counted: Option<&dyn Fn() -> Counted>, begins: bool) -> Result<()> {
+    pub(super) fn update_marker(
+        &self,
+        counted: Option<&dyn Fn() -> CommittedOps>,
+        begins: bool,
+    ) -> Result<()> {
         let epoch = lock(&self.writer).epoch();
-        let mut before = self.read_counted();
+        let mut before = self.read_marker();
         // Remove a marker from a later epoch. Also remove it if this owner keeps none, because the next owner
         // could not safely extend it.
         if before.take_if(|before| before.epoch() > Some(epoch) || counted.is_none()).is_some() {
-            match self.fs.unlink(&self.root.join(COUNTED)).and_then(|()| self.fs.sync_dir(&self.root)) {
+            match self.fs.unlink(&self.root.join(MARKER_FILE)).and_then(|()| self.fs.sync_dir(&self.root)) {
                 Err(error) if !error.is_not_found() && !error.is_unwritable() => return Err(error),
                 Ok(()) | Err(_) => {}
             }
         }
-        let is_noted = before.as_ref().and_then(Note::epoch) == Some(epoch);
+        let is_noted = before.as_ref().and_then(CommitMarker::epoch) == Some(epoch);
         let Some(counted) = counted.filter(|_| !is_noted && !lock(&self.found).is_searched) else {
             return Ok(());
         };
         let made = if before.is_none() { self.fs.create_dir_all(&self.root) } else { Ok(()) };
-        let text = Note::next(before, epoch, counted(), begins).text();
-        if let Err(error) = made.and_then(|()| publish(&*self.fs, &self.root, COUNTED, text.as_bytes())) {
+        let text = CommitMarker::next(before, epoch, counted(), begins).text();
+        if let Err(error) = made.and_then(|()| publish(&*self.fs, &self.root, MARKER_FILE, text.as_bytes())) {
             tracing::debug!(%error, "cannot write the commit marker; a journal loss could bring back uncommitted messages");
         }
         Ok(())
@@ -159,42 +164,49 @@ mod tests {
         EntryId::new(Dot::new(replica, seq).unwrap(), 7)
     }
 
-    fn note() -> Note {
-        let mut counted = Counted::of(SiteId::new(0).unwrap());
+    fn note() -> CommitMarker {
+        let mut counted = CommittedOps::of(SiteId::new(0).unwrap());
         [entry(0, 5, 10), entry(0, 5, 3), entry(1, 6, 99)]
             .iter()
             .for_each(|entry| counted.add(entry.creation()));
-        Note { epochs: vec![Epoch::new(1, 1)..Epoch::new(1, 2), Epoch::new(1, 3)..Epoch::new(1, 4)], counted }
+        CommitMarker {
+            epochs: vec![Epoch::new(1, 1)..Epoch::new(1, 2), Epoch::new(1, 3)..Epoch::new(1, 4)],
+            counted,
+        }
     }
 
     #[test]
-    fn only_what_an_earlier_owner_of_this_site_wrote_beyond_it_is_disowned() {
-        let earlier = |entry| note().disowns(Epoch::new(1, 3), entry);
+    fn only_later_local_entries_from_covered_epochs_are_uncommitted() {
+        let earlier = |entry| note().is_uncommitted(Epoch::new(1, 3), entry);
         assert!(earlier(entry(0, 5, 11)) && earlier(entry(0, 6, 1)));
         assert!(!earlier(entry(0, 5, 10)) && !earlier(entry(1, 6, 100)) && !earlier(entry(0, 0, 1)));
-        assert!(!note().disowns(Epoch::new(1, 4), entry(0, 5, 11)));
+        assert!(!note().is_uncommitted(Epoch::new(1, 4), entry(0, 5, 11)));
     }
 
     #[test]
-    fn nothing_is_said_of_owners_whose_journal_was_lost_and_what_was_known_before_stays() {
-        let nothing = || Counted::of(SiteId::new(0).unwrap());
-        let after_a_loss = Note::next(Some(note()), Epoch::new(1, 7), nothing(), true);
-        let later = Note::next(Some(after_a_loss), Epoch::new(1, 9), nothing(), false);
+    fn journal_loss_leaves_a_gap_and_keeps_earlier_ranges() {
+        let nothing = || CommittedOps::of(SiteId::new(0).unwrap());
+        let after_a_loss = CommitMarker::next(Some(note()), Epoch::new(1, 7), nothing(), true);
+        let later = CommitMarker::next(Some(after_a_loss), Epoch::new(1, 9), nothing(), false);
         let disowning =
-            |entry| (1..10).filter(|at| later.disowns(Epoch::new(1, *at), entry)).collect::<Vec<_>>();
+            |entry| (1..10).filter(|at| later.is_uncommitted(Epoch::new(1, *at), entry)).collect::<Vec<_>>();
         assert_eq!((disowning(entry(0, 5, 11)), disowning(entry(0, 5, 10))), (vec![1, 3, 7, 8], vec![]));
-        let first = Note::next(None, Epoch::new(1, 7), nothing(), false);
-        assert!(!first.disowns(Epoch::new(1, 6), entry(0, 5, 11)));
+        let first = CommitMarker::next(None, Epoch::new(1, 7), nothing(), false);
+        assert!(!first.is_uncommitted(Epoch::new(1, 6), entry(0, 5, 11)));
     }
 
     #[test]
-    fn a_note_that_is_cut_or_has_one_wrong_bit_says_nothing() {
+    fn a_truncated_or_corrupt_marker_is_ignored() {
         let text = note().text().into_bytes();
-        assert_eq!(Note::parse(&text), Some(note()));
+        assert_eq!(CommitMarker::parse(&text), Some(note()));
         for at in 0..text.len() {
             let mut garbled = text.clone();
             garbled[at] ^= 1;
-            assert_eq!((Note::parse(&garbled), Note::parse(&text[..at])), (None, None), "at {at}");
+            assert_eq!(
+                (CommitMarker::parse(&garbled), CommitMarker::parse(&text[..at])),
+                (None, None),
+                "at {at}"
+            );
         }
     }
 }

@@ -18,11 +18,13 @@ use std::sync::Arc;
 
 use nfs_compat::{File, Result, publish};
 
-use super::purge::{Purged, REMOVED_AT_ONCE, REWRITTEN_AT_ONCE, ROOM_MIN, Range, Removed, records};
-use super::{At, Dbox, Files, Origin, STORAGE};
+use super::purge::{
+    FilePurgeOutcome, PurgeTracker, RECLAIM_BYTES_MIN, REMOVED_AT_ONCE, REWRITTEN_AT_ONCE, Range, records,
+};
+use super::{BaseTarget, Dbox, DboxKind, Origin, STORAGE};
 use crate::dovecot::dbox::scan::message_header;
-use crate::dovecot::dbox::{HEADER_BYTES, is_mounted, read_at};
-use crate::dovecot::{Place, names};
+use crate::dovecot::dbox::{HEADER_BYTES, check_mounted, read_at};
+use crate::dovecot::{BodyExtent, names};
 use crate::format::{found, lock};
 
 /// The removal list, in the root of Roost's own store.
@@ -36,30 +38,30 @@ const PIECE_BYTES: u64 = 1 << 20;
 const BLOCK_BYTES: usize = 4096;
 
 /// The ranges of removed messages, by file.
-type List = BTreeMap<Arc<str>, BTreeSet<Range>>;
+type RemovalList = BTreeMap<Arc<str>, BTreeSet<Range>>;
 
 /// Legacy messages removed since the account was opened. `unlisted` holds those not yet written to the
 /// removal list.
-pub(super) struct Left {
-    removed: Removed<Arc<str>>,
-    unlisted: List,
+pub(super) struct LegacyRemovals {
+    removed: PurgeTracker<Arc<str>>,
+    unlisted: RemovalList,
 }
 
-impl Left {
+impl LegacyRemovals {
     pub(super) fn new() -> Self {
         // The list may have entries from before the operator enabled purging.
-        Self { removed: Removed::unfinished(), unlisted: List::new() }
+        Self { removed: PurgeTracker::unfinished(), unlisted: RemovalList::new() }
     }
 
     pub(super) fn begin(&mut self, now_unix_s: i64) {
         self.removed.begin(now_unix_s);
     }
 
-    pub(super) fn note(&mut self, now_unix_s: i64, place: &Place) {
-        if place.is_nowhere() {
+    pub(super) fn record(&mut self, now_unix_s: i64, place: &BodyExtent) {
+        if place.is_missing() {
             return;
         }
-        self.removed.note(now_unix_s, Arc::clone(&place.file), place);
+        self.removed.record(now_unix_s, Arc::clone(&place.file), place);
         if !place.is_alternative {
             self.unlisted.entry(Arc::clone(&place.file)).or_default().insert((place.offset, place.stored));
         }
@@ -69,7 +71,7 @@ impl Left {
 impl Dbox {
     /// Writes pending removals to the list. A failure only delays purging, so it is logged and retried on the
     /// next call.
-    pub(super) fn list_left(&self) {
+    pub(super) fn flush_removals(&self) {
         if !lock(&self.left).unlisted.is_empty()
             && let Err(error) = self.read_list().and_then(|list| self.write_list(&list))
         {
@@ -78,43 +80,39 @@ impl Dbox {
     }
 
     /// Like [`purge_now`](Self::purge_now), for the legacy store. Returns the bytes freed.
-    pub fn purge_former_now(
+    pub fn purge_legacy_now(
         &self,
         before_unix_s: i64,
         quiet_unix_s: i64,
         all: &dyn Fn() -> Vec<Arc<str>>,
     ) -> Result<u64> {
-        lock(&self.left).removed.hasten(quiet_unix_s);
-        self.give_back_former(before_unix_s, all)
+        lock(&self.left).removed.force_pass(quiet_unix_s);
+        self.reclaim_legacy(before_unix_s, all)
     }
 
     /// True if the legacy store may ever have been purged, regardless of the current setting.
-    pub fn was_former_purged(&self) -> Result<bool> {
+    pub fn was_legacy_purged(&self) -> Result<bool> {
         let note = self.root.join(PURGED);
         self.fs.revalidate(&note)?;
         self.fs.exists(&note)
     }
 
-    pub(super) fn give_back_former(
-        &self,
-        before_unix_s: i64,
-        all: &dyn Fn() -> Vec<Arc<str>>,
-    ) -> Result<u64> {
+    pub(super) fn reclaim_legacy(&self, before_unix_s: i64, all: &dyn Fn() -> Vec<Arc<str>>) -> Result<u64> {
         // During a search, a copy that has not been recovered yet may reference the body.
         if self.origin == Origin::Ours || lock(&self.found).is_searched {
             return Ok(0);
         }
-        let Some(lately) = lock(&self.left).removed.look(before_unix_s) else { return Ok(0) };
+        let Some(lately) = lock(&self.left).removed.begin_pass(before_unix_s) else { return Ok(0) };
         let mut list = self.read_list()?;
         let at = if list.is_empty() { None } else { self.beside.location()? };
         let Some(at) = at else {
-            lock(&self.left).removed.end_look(true);
+            lock(&self.left).removed.end_pass(true);
             return Ok(0);
         };
         // While the alternative storage looks unmounted, readers would keep waiting for a file removed here.
-        is_mounted(&*self.fs, at.alternative.as_deref())?;
-        let due = self.mostly_room(&list, lately, &all());
-        if !due.is_empty() && !self.was_former_purged()? {
+        check_mounted(&*self.fs, at.alternative.as_deref())?;
+        let due = self.purge_candidates(&list, lately, &all());
+        if !due.is_empty() && !self.was_legacy_purged()? {
             publish(&*self.fs, &self.root, PURGED, b"")?;
         }
         let (mut room, mut removed, mut rewritten, mut done) = (0, 0, 0, 0);
@@ -124,10 +122,10 @@ impl Dbox {
                 break;
             }
             let path = at.root.join(&**name);
-            match self.purge_former_file(&path, dead) {
-                Ok(Purged::AsItWas) => {}
-                Ok(Purged::Removed(octets)) => (removed, room) = (removed + 1, room + octets),
-                Ok(Purged::Rewritten(octets)) => (rewritten, room) = (rewritten + 1, room + octets),
+            match self.purge_legacy_file(&path, dead) {
+                Ok(FilePurgeOutcome::AsItWas) => {}
+                Ok(FilePurgeOutcome::Removed(octets)) => (removed, room) = (removed + 1, room + octets),
+                Ok(FilePurgeOutcome::Rewritten(octets)) => (rewritten, room) = (rewritten + 1, room + octets),
                 Err(error) if error.is_not_found() => {}
                 // Continue with the other files.
                 Err(error) => {
@@ -148,20 +146,20 @@ impl Dbox {
             self.remove_temporaries(&storage, &names(&*self.fs, &storage)?)?;
             self.write_list(&list)?;
         }
-        lock(&self.left).removed.end_look(done == due.len());
+        lock(&self.left).removed.end_pass(done == due.len());
         Ok(room)
     }
 
     /// Returns the files worth purging, each with its dead ranges in ascending order.
-    fn mostly_room(
+    fn purge_candidates(
         &self,
-        list: &List,
+        list: &RemovalList,
         lately: Vec<(Arc<str>, Range)>,
         all: &[Arc<str>],
     ) -> Vec<(Arc<str>, Vec<Range>)> {
-        let there = all.iter().filter_map(|base| match self.at(base) {
-            At::Former(reference) => Some(reference.place),
-            At::Written(..) | At::Alone | At::Elsewhere => None,
+        let there = all.iter().filter_map(|base| match self.resolve(base) {
+            BaseTarget::Former(reference) => Some(reference.place),
+            BaseTarget::Written(..) | BaseTarget::Alone | BaseTarget::Elsewhere => None,
         });
         let mut kept: HashMap<Arc<str>, BTreeMap<u64, u64>> = HashMap::new();
         let there = there.map(|place| (place.file, (place.offset, place.stored)));
@@ -173,13 +171,13 @@ impl Dbox {
             let dead: Vec<_> =
                 left.iter().filter(|(offset, _)| !kept.contains_key(offset)).copied().collect();
             let room = dead.iter().fold(0, |room: u64, (_, size)| room.saturating_add(*size));
-            let is_worth = kept.is_empty() || room >= ROOM_MIN.max(kept.values().sum());
+            let is_worth = kept.is_empty() || room >= RECLAIM_BYTES_MIN.max(kept.values().sum());
             is_worth.then(|| (Arc::clone(file), dead))
         };
         list.iter().filter_map(worth).collect()
     }
 
-    fn purge_former_file(&self, path: &Path, dead: &[Range]) -> Result<Purged> {
+    fn purge_legacy_file(&self, path: &Path, dead: &[Range]) -> Result<FilePurgeOutcome> {
         self.fs.revalidate(path)?;
         let file = self.fs.open(path)?;
         let length = file.metadata()?.length;
@@ -191,25 +189,25 @@ impl Dbox {
             }
         }
         if holes.is_empty() {
-            return Ok(Purged::AsItWas);
+            return Ok(FilePurgeOutcome::AsItWas);
         }
         let room = holes.iter().map(|(_, size)| size).sum();
-        if has_nothing_else(&*file, length, &holes)? {
+        if is_all_holes(&*file, length, &holes)? {
             // Close first, because NFS silly-renames a file that is unlinked while open.
             drop(file);
             self.fs.unlink(path)?;
-            return Ok(Purged::Removed(room));
+            return Ok(FilePurgeOutcome::Removed(room));
         }
         // An sdbox file holds one message, so any other content is damage.
-        if self.files == Files::OfOne {
-            return Ok(Purged::AsItWas);
+        if self.files == DboxKind::OfOne {
+            return Ok(FilePurgeOutcome::AsItWas);
         }
         self.replace(path, &|new| copy_around(&*file, new, length, &holes))?;
-        Ok(Purged::Rewritten(room))
+        Ok(FilePurgeOutcome::Rewritten(room))
     }
 
     /// Reads the removal list and merges in the entries not yet written.
-    fn read_list(&self) -> Result<List> {
+    fn read_list(&self) -> Result<RemovalList> {
         let path = self.root.join(LIST);
         self.fs.revalidate(&path)?;
         let text = match self.fs.read(&path, LIST_BYTES_MAX) {
@@ -217,14 +215,14 @@ impl Dbox {
             text => text?,
         };
         let mut list = lock(&self.left).unlisted.clone();
-        for (file, range) in String::from_utf8_lossy(&text).lines().filter_map(line) {
+        for (file, range) in String::from_utf8_lossy(&text).lines().filter_map(parse_line) {
             list.entry(file.into()).or_default().insert(range);
         }
-        list.retain(|file, _| is_of_messages(file));
+        list.retain(|file, _| is_message_file(file));
         Ok(list)
     }
 
-    fn write_list(&self, list: &List) -> Result<()> {
+    fn write_list(&self, list: &RemovalList) -> Result<()> {
         let mut text = String::new();
         for (file, ranges) in list {
             for (offset, size) in ranges {
@@ -238,7 +236,7 @@ impl Dbox {
     }
 }
 
-fn line(line: &str) -> Option<(&str, Range)> {
+fn parse_line(line: &str) -> Option<(&str, Range)> {
     let mut words = line.splitn(3, ' ');
     let range = (words.next()?.parse().ok()?, words.next()?.parse().ok()?);
     Some((words.next()?, range))
@@ -246,14 +244,14 @@ fn line(line: &str) -> Option<(&str, Range)> {
 
 /// True if `file` is a valid relative path for a Dovecot message file. Bases can come from other sites, so
 /// they are validated.
-fn is_of_messages(file: &str) -> bool {
+fn is_message_file(file: &str) -> bool {
     let is_below = file.split('/').all(|level| !matches!(level, "" | "." | ".."));
     is_below && (file.starts_with("storage/m.") || file.starts_with("mailboxes/"))
 }
 
 /// Reads a chunk with `holes` zeroed. Each hole keeps its final newline, because Dovecot's repair finds
 /// messages only at the start of a line.
-fn piece(file: &dyn File, from: u64, holes: &[Range]) -> Result<Vec<u8>> {
+fn read_masked(file: &dyn File, from: u64, holes: &[Range]) -> Result<Vec<u8>> {
     let mut octets = read_at(file, from, PIECE_BYTES as usize)?;
     let length = octets.len() as u64;
     let within = |offset: u64| offset.saturating_sub(from).min(length) as usize;
@@ -264,9 +262,9 @@ fn piece(file: &dyn File, from: u64, holes: &[Range]) -> Result<Vec<u8>> {
 }
 
 /// True if the file has only new and old holes after its first line.
-fn has_nothing_else(file: &dyn File, length: u64, holes: &[Range]) -> Result<bool> {
+fn is_all_holes(file: &dyn File, length: u64, holes: &[Range]) -> Result<bool> {
     for from in (0..length).step_by(PIECE_BYTES as usize) {
-        let octets = piece(file, from, holes)?;
+        let octets = read_masked(file, from, holes)?;
         let first_line = if from == 0 { memchr::memchr(b'\n', &octets).unwrap_or(0) } else { 0 };
         if octets[first_line..].iter().any(|octet| !matches!(octet, 0 | b'\n')) {
             return Ok(false);
@@ -278,7 +276,7 @@ fn has_nothing_else(file: &dyn File, length: u64, holes: &[Range]) -> Result<boo
 fn copy_around(old: &dyn File, new: &dyn File, length: u64, holes: &[Range]) -> Result<()> {
     static ZEROS: [u8; BLOCK_BYTES] = [0; BLOCK_BYTES];
     for from in (0..length).step_by(PIECE_BYTES as usize) {
-        let octets = piece(old, from, holes)?;
+        let octets = read_masked(old, from, holes)?;
         let is_hole: Vec<bool> = octets.chunks(BLOCK_BYTES).map(|block| block == ZEROS).collect();
         let mut start = 0;
         for run in is_hole.chunk_by(PartialEq::eq) {

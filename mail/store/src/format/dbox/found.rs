@@ -13,10 +13,10 @@ use std::sync::Arc;
 use model::{EntryId, Epoch, MailboxId, MailboxName, SystemFlags};
 use nfs_compat::{File, Result, publish};
 
-use super::counted::Note;
+use super::counted::CommitMarker;
 use super::writer::FileHeader;
-use super::{ALONE, Dbox, New, STORAGE, reference, unix_seconds};
-use crate::dovecot::dbox::{self, scan::Stored};
+use super::{Dbox, NewBody, STANDALONE_PREFIX, STORAGE, reference, unix_seconds};
+use crate::dovecot::dbox::{self, scan::DboxRecord};
 use crate::format::{FoundMailbox, Observed, ObservedFile, lock};
 
 /// The search marker's file name in the store's root.
@@ -24,7 +24,7 @@ const SEARCH: &str = "search";
 
 /// A message found in a file, with its original mailbox if known.
 #[derive(Clone, Debug)]
-struct Left {
+struct RescannedMessage {
     entry: EntryId,
     base: Arc<str>,
     mailbox: Option<MailboxId>,
@@ -32,9 +32,9 @@ struct Left {
 }
 
 #[derive(Default)]
-pub(super) struct Found {
+pub(super) struct RescanState {
     /// The messages found, or `None` if no scan result is loaded.
-    left: Option<Arc<[Left]>>,
+    left: Option<Arc<[RescannedMessage]>>,
     /// The bases that the next scan of each mailbox will report.
     shown: HashMap<MailboxId, BTreeSet<Arc<str>>>,
     /// True while a search is pending, so unjournaled messages may exist.
@@ -43,7 +43,7 @@ pub(super) struct Found {
     has_unread: bool,
 }
 
-impl Found {
+impl RescanState {
     pub(super) fn show(&mut self, mailbox: MailboxId, base: Arc<str>) {
         self.shown.entry(mailbox).or_default().insert(base);
     }
@@ -87,7 +87,7 @@ impl Found {
         let is_named_so = |mailbox: MailboxId| {
             !known.contains_key(&mailbox) && names.get(&mailbox).is_some_and(|named| **named == *name)
         };
-        let is_in = |left: &&Left| match left.mailbox {
+        let is_in = |left: &&RescannedMessage| match left.mailbox {
             Some(mailbox) => mailbox == id || is_named_so(mailbox),
             None => left.name == *name,
         };
@@ -110,14 +110,14 @@ impl Found {
 
 /// The search marker.
 impl Dbox {
-    pub(super) fn note_search(&self) -> Result<()> {
+    pub(super) fn write_search_marker(&self) -> Result<()> {
         lock(&self.found).is_searched = true;
         self.fs.create_dir_all(&self.root)?;
         // Replace any existing marker, so that its mtime is the time of this loss.
         publish(&*self.fs, &self.root, SEARCH, b"")
     }
 
-    pub(super) fn is_search_noted(&self) -> Result<bool> {
+    pub(super) fn has_search_marker(&self) -> Result<bool> {
         let note = self.root.join(SEARCH);
         self.fs.revalidate(&note)?;
         let is_there = self.fs.exists(&note)?;
@@ -125,13 +125,13 @@ impl Dbox {
         Ok(is_there)
     }
 
-    pub(super) fn forget_search(&self, is_whole: bool, now_unix_s: i64) -> Result<()> {
+    pub(super) fn clear_search_marker(&self, is_whole: bool, now_unix_s: i64) -> Result<()> {
         /// Files unreadable for this long are assumed lost, so that purging can resume.
-        const SEARCHED_FOR_S: i64 = 7 * 24 * 60 * 60;
+        const SEARCH_MAX_S: i64 = 7 * 24 * 60 * 60;
         let note = self.root.join(SEARCH);
         if !is_whole || lock(&self.found).has_unread {
             let begun = unix_seconds(self.fs.metadata(&note)?.modified);
-            if now_unix_s.saturating_sub(begun) < SEARCHED_FOR_S {
+            if now_unix_s.saturating_sub(begun) < SEARCH_MAX_S {
                 return Ok(());
             }
         }
@@ -148,8 +148,8 @@ impl Dbox {
 
 impl Dbox {
     /// Scans all files. Returns true if it found a message or could not read a file.
-    pub(super) fn look_for_all(&self) -> Result<bool> {
-        let left: Arc<[Left]> = once_each(self.all_left()?).into();
+    pub(super) fn rescan(&self) -> Result<bool> {
+        let left: Arc<[RescannedMessage]> = deduplicate(self.scan_all_files()?).into();
         let is_any = !left.is_empty();
         let mut found = lock(&self.found);
         found.left = Some(left);
@@ -157,16 +157,16 @@ impl Dbox {
     }
 
     /// Returns the bases of recovered messages that were saved to `mailbox`.
-    pub(super) fn left_in(&self, mailbox: MailboxId) -> Result<Vec<Arc<str>>> {
+    pub(super) fn recovered_in(&self, mailbox: MailboxId) -> Result<Vec<Arc<str>>> {
         if lock(&self.found).left.is_none() {
-            self.look_for_all()?;
+            self.rescan()?;
         }
         let left = lock(&self.found).left.clone();
         let here = left.iter().flat_map(|left| left.iter()).filter(|left| left.mailbox == Some(mailbox));
         Ok(here.map(|left| Arc::clone(&left.base)).collect())
     }
 
-    fn all_left(&self) -> Result<Vec<Left>> {
+    fn scan_all_files(&self) -> Result<Vec<RescannedMessage>> {
         let directory = self.root.join(STORAGE);
         let mut names = BTreeSet::new();
         // Recovery must fail if the alternative storage is unreachable. Otherwise its messages would later be
@@ -174,18 +174,18 @@ impl Dbox {
         for shelf in self.shelves.all()? {
             names.extend(self.shelves.names(&shelf)?);
         }
-        let (mut left, note) = (Vec::new(), self.read_counted());
+        let (mut left, note) = (Vec::new(), self.read_marker());
         for name in &names {
-            if let Some(entry) = name.strip_prefix(ALONE).and_then(EntryId::parse_hex) {
+            if let Some(entry) = name.strip_prefix(STANDALONE_PREFIX).and_then(EntryId::parse_hex) {
                 let size = self.fs.metadata(&directory.join(name))?.length;
-                let new = New { entry, epoch: Epoch::from_u64(0), unix_us: 0, size, wire_size: 0 };
+                let new = NewBody { entry, epoch: Epoch::from_u64(0), unix_us: 0, size, wire_size: 0 };
                 let base = reference(format!("{}{name}", self.storage), 0, &new).base(entry);
-                left.push(Left { entry, base, mailbox: None, name: MailboxName::inbox() });
+                left.push(RescannedMessage { entry, base, mailbox: None, name: MailboxName::inbox() });
             } else if self.number_of(name).is_some() {
                 match self
                     .shelves
                     .open(&directory.join(name))
-                    .and_then(|file| left_of(&*file, &format!("{}{name}", self.storage), note.as_ref()))
+                    .and_then(|file| scan_file(&*file, &format!("{}{name}", self.storage), note.as_ref()))
                 {
                     Ok(found) => left.extend(found),
                     // The file was never written, or is an empty placeholder.
@@ -204,10 +204,12 @@ impl Dbox {
 
 /// Keeps one result per entry, since a restored or re-received body is stored twice. Uses the standalone file
 /// if there is one, otherwise the latest body, and the last mailbox named. `all` must be in file order.
-fn once_each(all: Vec<Left>) -> Vec<Left> {
-    let mut each: BTreeMap<EntryId, Left> = BTreeMap::new();
+fn deduplicate(all: Vec<RescannedMessage>) -> Vec<RescannedMessage> {
+    let mut each: BTreeMap<EntryId, RescannedMessage> = BTreeMap::new();
     for mut left in all {
-        if let Some(before) = each.remove(&left.entry).filter(|before| before.base.contains(ALONE)) {
+        if let Some(before) =
+            each.remove(&left.entry).filter(|before| before.base.contains(STANDALONE_PREFIX))
+        {
             left.base = before.base;
         }
         each.insert(left.entry, left);
@@ -217,19 +219,25 @@ fn once_each(all: Vec<Left>) -> Vec<Left> {
 
 /// Returns the messages in a file, except those known to be uncommitted. `name` is the file's path as it
 /// appears in bases.
-fn left_of(file: &dyn File, name: &str, note: Option<&Note>) -> Result<Vec<Left>> {
+fn scan_file(file: &dyn File, name: &str, note: Option<&CommitMarker>) -> Result<Vec<RescannedMessage>> {
     let known = note.zip(FileHeader::read(file)?);
-    let may_count = |left: &Left| known.is_none_or(|(note, header)| !note.disowns(header.epoch, left.entry));
-    Ok(dbox::messages(file, name)?.iter().filter_map(|stored| left(name, stored)).filter(may_count).collect())
+    let may_count = |left: &RescannedMessage| {
+        known.is_none_or(|(note, header)| !note.is_uncommitted(header.epoch, left.entry))
+    };
+    Ok(dbox::messages(file, name)?
+        .iter()
+        .filter_map(|stored| recover_record(name, stored))
+        .filter(may_count)
+        .collect())
 }
 
 /// Returns `None` if Roost did not write this message.
-fn left(name: &str, stored: &Stored) -> Option<Left> {
+fn recover_record(name: &str, stored: &DboxRecord) -> Option<RescannedMessage> {
     let metadata = &stored.metadata;
     let entry = EntryId::parse_hex(metadata.guid.as_deref()?)?;
     let wire_size = metadata.wire_size.unwrap_or(0);
-    let new = New { entry, epoch: Epoch::from_u64(0), unix_us: 0, size: stored.size, wire_size };
+    let new = NewBody { entry, epoch: Epoch::from_u64(0), unix_us: 0, size: stored.size, wire_size };
     let base = reference(name.to_owned(), stored.body, &new).base(entry);
     let name = metadata.mailbox_name().unwrap_or_else(MailboxName::inbox);
-    Some(Left { entry, base, mailbox: metadata.mailbox_id, name })
+    Some(RescannedMessage { entry, base, mailbox: metadata.mailbox_id, name })
 }

@@ -14,8 +14,8 @@
 //! - A base names the file's original path. [`shelves`] finds its current tier.
 //! - Copies share a body. Its metadata describes the first message.
 //! - A restored message gets a standalone file, because a stale owner may still be purging the original
-//!   ([`Format::bring_back`]). Copies of it do not share its body.
-//! - Files in a Maildir or legacy store are only read, except by [`former`].
+//!   ([`Format::restore_body`]). Copies of it do not share its body.
+//! - Files in a Maildir or legacy store are only read, except by [`legacy_message`].
 
 use std::collections::{BTreeMap, HashSet};
 use std::path::{Path, PathBuf};
@@ -28,16 +28,16 @@ use model::{Epoch, Keyword, MailboxId, MailboxName, NameError};
 use nfs_compat::{ErrorKind, File, Fs, Result};
 
 use super::hold::Hold;
-use super::inherited::{BESIDE, Inherited, Reference};
+use super::inherited::{AdoptedStore, HOME_PREFIX, Reference};
 use super::maildir::{lists, unix_seconds, unix_time};
 use super::{
-    Examined, Flags, Format, FormerLists, FoundMailbox, IsOurs, Lists, New, Observed, Source, examine, lock,
-    missing,
+    Examined, Flags, Format, FoundMailbox, LegacyLists, MailboxLists, NewBody, Observed, OwnFlagsCheck,
+    Source, examine, lock, missing,
 };
 use crate::body::Body;
-use crate::dovecot::dbox::metadata::{self, Metadata};
+use crate::dovecot::dbox::metadata::{self, DboxMetadata};
 use crate::dovecot::dbox::{HEADER_BYTES, read_at};
-use crate::dovecot::{FormerStore, MaildirQuota, Place, Plain, PlainFile};
+use crate::dovecot::{BodyExtent, DecodedFile, DecodedMessage, LegacyStore, MaildirQuota};
 use crate::paths::Home;
 
 pub mod altmove;
@@ -49,19 +49,19 @@ mod salvage;
 mod shelves;
 mod writer;
 
-pub use counted::Counted;
-use former::Left;
-use found::Found;
+pub use counted::CommittedOps;
+use former::LegacyRemovals;
+use found::RescanState;
 pub use purge::Freed;
-use purge::Removed;
-use shelves::Shelves;
-pub use shelves::is_out_of_reach;
-use writer::{Octets, Writer};
+use purge::PurgeTracker;
+use shelves::StorageTiers;
+pub use shelves::is_unmounted;
+use writer::{AppendSource, Writer};
 
 /// The directory of message files in the store's root.
 const STORAGE: &str = "storage";
 /// Name prefix of a standalone file, which holds one raw message. The entry id follows.
-const ALONE: &str = "alone-";
+const STANDALONE_PREFIX: &str = "alone-";
 /// Dovecot's `mdbox_rotate_size`. A message that is larger has a file to itself.
 const FILE_BYTES_MAX: u64 = 10 << 20;
 /// Upper bound on the size of a message's metadata block.
@@ -69,14 +69,14 @@ const METADATA_BYTES: usize = 16 << 10;
 
 /// Whether a file holds many messages or one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Files {
+pub enum DboxKind {
     /// mdbox
     OfMany,
     /// sdbox
     OfOne,
 }
 
-impl Files {
+impl DboxKind {
     /// Returns the store's root, relative to the home.
     pub fn directory(self, origin: Origin) -> &'static str {
         match (self, origin) {
@@ -96,25 +96,25 @@ pub enum Origin {
 }
 
 pub struct Dbox {
-    beside: Inherited,
+    beside: AdoptedStore,
     fs: Arc<dyn Fs>,
     root: PathBuf,
     /// The path prefix of Roost's own files in bases.
     storage: String,
     prefix: &'static str,
-    files: Files,
+    files: DboxKind,
     origin: Origin,
     hold: Hold,
-    shelves: Shelves,
+    shelves: StorageTiers,
     writer: Mutex<Writer>,
     names: Mutex<BTreeMap<MailboxId, MailboxName>>,
     /// `names` as [`Format::mailboxes`] last returned them; `None` after a change.
     listing: Mutex<Option<Arc<[FoundMailbox]>>>,
     /// True once `names` has been given all mailboxes.
     is_arranged: AtomicBool,
-    removed: Mutex<Removed<u32>>,
-    left: Mutex<Left>,
-    found: Mutex<Found>,
+    removed: Mutex<PurgeTracker<u32>>,
+    left: Mutex<LegacyRemovals>,
+    found: Mutex<RescanState>,
     /// The most recently read file, kept open because messages that arrived together tend to be read
     /// together.
     last: Mutex<Option<(PathBuf, Arc<dyn File>)>>,
@@ -122,7 +122,7 @@ pub struct Dbox {
 }
 
 /// The location of a body, decoded from its base.
-enum At {
+enum BaseTarget {
     /// In Roost's dbox file with this number.
     Written(u32, Reference),
     /// In a standalone file.
@@ -133,22 +133,22 @@ enum At {
 }
 
 impl Dbox {
-    pub fn new(fs: Arc<dyn Fs>, home: &Home, (files, origin): (Files, Origin), epoch: Epoch) -> Self {
+    pub fn new(fs: Arc<dyn Fs>, home: &Home, (files, origin): (DboxKind, Origin), epoch: Epoch) -> Self {
         let (prefix, most) = match files {
-            Files::OfMany => ("m.", FILE_BYTES_MAX),
-            Files::OfOne => ("u.", 0),
+            DboxKind::OfMany => ("m.", FILE_BYTES_MAX),
+            DboxKind::OfOne => ("u.", 0),
         };
         let name = files.directory(origin);
         let storage = match origin {
             Origin::Ours => format!("{STORAGE}/"),
-            Origin::Adopted => format!("{BESIDE}{name}/{STORAGE}/"),
+            Origin::Adopted => format!("{HOME_PREFIX}{name}/{STORAGE}/"),
         };
         let root = home.home().join(name);
         let writer = Writer::new(Arc::clone(&fs), root.join(STORAGE), (prefix, most), epoch);
         Self {
-            beside: Inherited::new(Arc::clone(&fs), home),
+            beside: AdoptedStore::new(Arc::clone(&fs), home),
             hold: Hold::new(Arc::clone(&fs), home.hold()),
-            shelves: Shelves::new(Arc::clone(&fs), root.clone()),
+            shelves: StorageTiers::new(Arc::clone(&fs), root.clone()),
             writer: Mutex::new(writer),
             fs,
             root,
@@ -160,28 +160,28 @@ impl Dbox {
             listing: Mutex::default(),
             is_arranged: AtomicBool::new(false),
             removed: Mutex::default(),
-            left: Mutex::new(Left::new()),
+            left: Mutex::new(LegacyRemovals::new()),
             found: Mutex::default(),
             last: Mutex::default(),
             scanned: Mutex::default(),
         }
     }
 
-    fn at(&self, base: &str) -> At {
-        let Some(reference) = Reference::of(base) else { return At::Elsewhere };
+    fn resolve(&self, base: &str) -> BaseTarget {
+        let Some(reference) = Reference::of(base) else { return BaseTarget::Elsewhere };
         match reference.place.file.strip_prefix(&self.storage) {
-            Some(name) if name.starts_with(ALONE) => At::Alone,
+            Some(name) if name.starts_with(STANDALONE_PREFIX) => BaseTarget::Alone,
             Some(name) => match self.number_of(name) {
-                Some(number) => At::Written(number, reference),
-                None => At::Elsewhere,
+                Some(number) => BaseTarget::Written(number, reference),
+                None => BaseTarget::Elsewhere,
             },
-            None if self.origin == Origin::Adopted => At::Former(reference),
-            None => At::Elsewhere,
+            None if self.origin == Origin::Adopted => BaseTarget::Former(reference),
+            None => BaseTarget::Elsewhere,
         }
     }
 
     /// Returns the original path of one of Roost's files.
-    fn path_of(&self, place: &Place) -> PathBuf {
+    fn path_of(&self, place: &BodyExtent) -> PathBuf {
         self.root.join(STORAGE).join(place.file.strip_prefix(&self.storage).unwrap_or_default())
     }
 
@@ -191,13 +191,13 @@ impl Dbox {
     }
 
     /// Returns the name of the standalone file for `base`, whether or not it exists.
-    fn alone(base: &str) -> String {
+    fn standalone_name(base: &str) -> String {
         let entry = base.split(' ').nth(1).unwrap_or_default();
-        format!("{ALONE}{entry}")
+        format!("{STANDALONE_PREFIX}{entry}")
     }
 
-    fn path_alone(&self, base: &str) -> PathBuf {
-        self.root.join(STORAGE).join(Self::alone(base))
+    fn standalone_path(&self, base: &str) -> PathBuf {
+        self.root.join(STORAGE).join(Self::standalone_name(base))
     }
 
     fn file(&self, path: &Path) -> Result<Arc<dyn File>> {
@@ -213,62 +213,67 @@ impl Dbox {
 
     /// Opens a body at its original offset. Returns a not-found error if its header is missing or the file
     /// ends inside it.
-    fn written(&self, Reference { place, is_wire }: &Reference) -> Result<Body> {
+    fn open_record(&self, Reference { place, is_wire }: &Reference) -> Result<Body> {
         let path = self.path_of(place);
         let file = self.file(&path)?;
         let Some(at) = place.offset.checked_sub(HEADER_BYTES) else {
             return Err(missing("find message", &path));
         };
-        let (file, header) = match read_at(&*file, at, salvage::beginning(place)) {
+        let (file, header) = match read_at(&*file, at, salvage::first_read_len(place)) {
             // Another host has replaced the file with a purged version.
             Err(error) if error.kind == ErrorKind::Stale => {
-                self.let_go();
+                self.close_read_files();
                 let file = self.file(&path)?;
-                let header = read_at(&*file, at, salvage::beginning(place))?;
+                let header = read_at(&*file, at, salvage::first_read_len(place))?;
                 (file, header)
             }
             header => (file, header?),
         };
-        let stored = salvage::whole(&*file, place, header).inspect_err(|_| self.let_go())?;
-        let plain = Plain::of_range(file, place.offset, place.stored);
-        Ok(Body::new(Box::new(PlainFile::new(plain, path, SystemTime::UNIX_EPOCH)), *is_wire)
+        let stored =
+            salvage::check_complete(&*file, place, header).inspect_err(|_| self.close_read_files())?;
+        let plain = DecodedMessage::of_range(file, place.offset, place.stored);
+        Ok(Body::new(Box::new(DecodedFile::new(plain, path, SystemTime::UNIX_EPOCH)), *is_wire)
             .with_stored(stored))
     }
 
-    fn open_alone(&self, base: &str) -> Result<Body> {
+    fn open_standalone(&self, base: &str) -> Result<Body> {
         let is_wire = Reference::of(base).is_some_and(|reference| reference.is_wire);
-        let path = self.path_alone(base);
+        let path = self.standalone_path(base);
         let file = match self.fs.open(&path) {
-            Err(error) if error.is_not_found() => self.fs.open(&self.hold.find(&Self::alone(base))?)?,
+            Err(error) if error.is_not_found() => {
+                self.fs.open(&self.hold.find(&Self::standalone_name(base))?)?
+            }
             file => file?,
         };
         Ok(Body::new(file, is_wire))
     }
 
     /// Falls back to the standalone copy if the original body is missing or unreachable.
-    fn or_alone(&self, found: Result<Body>, base: &str) -> Result<Body> {
+    fn or_standalone(&self, found: Result<Body>, base: &str) -> Result<Body> {
         match found {
-            Err(error) if error.is_not_found() || is_out_of_reach(&error) => {
-                self.open_alone(base).map_err(|alone| if alone.is_not_found() { error } else { alone })
+            Err(error) if error.is_not_found() || is_unmounted(&error) => {
+                self.open_standalone(base).map_err(|alone| if alone.is_not_found() { error } else { alone })
             }
             body => body,
         }
     }
 
     /// Returns a reference that a copy of this message can share, if sharing is safe.
-    fn shared(&self, mailbox: MailboxId, base: &str) -> Result<Option<Reference>> {
-        Ok(match self.at(base) {
+    fn shareable_reference(&self, mailbox: MailboxId, base: &str) -> Result<Option<Reference>> {
+        Ok(match self.resolve(base) {
             // For a restored message, a stale owner may still be purging the original body, and may have
             // moved the standalone file into the hold.
-            At::Written(..) | At::Former(_) if super::found(self.open_alone(base))? => None,
-            At::Written(_, reference) => self.written(&reference).is_ok().then_some(reference),
-            At::Former(reference) => self.beside.open(mailbox, base).is_ok().then_some(reference),
-            At::Alone | At::Elsewhere => None,
+            BaseTarget::Written(..) | BaseTarget::Former(_) if super::found(self.open_standalone(base))? => {
+                None
+            }
+            BaseTarget::Written(_, reference) => self.open_record(&reference).is_ok().then_some(reference),
+            BaseTarget::Former(reference) => self.beside.open(mailbox, base).is_ok().then_some(reference),
+            BaseTarget::Alone | BaseTarget::Elsewhere => None,
         })
     }
 
     /// Reads the received date from the message's metadata.
-    fn received(&self, place: &Place) -> Result<i64> {
+    fn received(&self, place: &BodyExtent) -> Result<i64> {
         let file = self.file(&self.path_of(place))?;
         let behind = read_at(&*file, place.offset.saturating_add(place.stored), METADATA_BYTES)?;
         let read = behind.strip_prefix(metadata::MAGIC).map(|text| metadata::parse(text).0);
@@ -276,8 +281,8 @@ impl Dbox {
     }
 
     /// Links `from` as the standalone file for `base`. An existing file already has the same body.
-    fn link_alone(&self, from: &Path, base: &str) -> Result<()> {
-        let to = self.path_alone(base);
+    fn link_standalone(&self, from: &Path, base: &str) -> Result<()> {
+        let to = self.standalone_path(base);
         let linked = match self.fs.link(from, &to) {
             Err(error) if error.is_not_found() => {
                 self.fs.create_dir_all(&self.root.join(STORAGE))?;
@@ -292,37 +297,37 @@ impl Dbox {
         }
     }
 
-    fn copy_alone(&self, body: &Body, base: &str) -> Result<()> {
+    fn copy_standalone(&self, body: &Body, base: &str) -> Result<()> {
         let (temporary, file) = lock(&self.writer).create(&self.root.join(STORAGE))?;
         let copied = super::inherited::copy(body, &*file);
         drop(file);
-        let linked = copied.and_then(|()| self.link_alone(&temporary, base));
+        let linked = copied.and_then(|()| self.link_standalone(&temporary, base));
         // The temporary name is no longer needed, whether or not the link succeeded.
         let removed = self.fs.unlink(&temporary);
         linked.and(removed)
     }
 
-    fn metadata(&self, mailbox: MailboxId, new: &New, received: i64) -> Vec<u8> {
+    fn metadata(&self, mailbox: MailboxId, new: &NewBody, received: i64) -> Vec<u8> {
         let name = lock(&self.names).get(&mailbox).map(|name| {
             let levels: Vec<String> = name.levels().map(encode_utf7).collect();
             levels.join("/").into()
         });
-        let metadata = Metadata {
+        let metadata = DboxMetadata {
             guid: Some(new.entry.to_string().into()),
             received: Some(received),
             wire_size: Some(new.wire_size),
             mailbox: name,
             mailbox_id: Some(mailbox),
-            ..Metadata::default()
+            ..DboxMetadata::default()
         };
         metadata.write()
     }
 
     /// Moves a standalone file back from the hold, if necessary.
-    fn place_alone(&self, base: &str) -> Result<()> {
-        let path = self.path_alone(base);
+    fn place_standalone(&self, base: &str) -> Result<()> {
+        let path = self.standalone_path(base);
         if !self.fs.exists(&path)? {
-            self.fs.rename(&self.hold.find(&Self::alone(base))?, &path)?;
+            self.fs.rename(&self.hold.find(&Self::standalone_name(base))?, &path)?;
             lock(&self.writer).has_new_names = true;
         }
         Ok(())
@@ -330,8 +335,8 @@ impl Dbox {
 }
 
 /// Builds the reference for a new message.
-fn reference(file: String, offset: u64, new: &New) -> Reference {
-    let place = Place {
+fn reference(file: String, offset: u64, new: &NewBody) -> Reference {
+    let place = BodyExtent {
         file: file.into(),
         is_alternative: false,
         offset,
@@ -348,7 +353,7 @@ impl Format for Dbox {
     }
 
     /// New messages are copied into dbox files.
-    fn links(&self) -> bool {
+    fn links_files(&self) -> bool {
         false
     }
 
@@ -361,36 +366,37 @@ impl Format for Dbox {
         }
     }
 
-    fn base(&self, new: New) -> Arc<str> {
-        reference(format!("{}{ALONE}{}", self.storage, new.entry), 0, &new).base(new.entry)
+    fn base(&self, new: NewBody) -> Arc<str> {
+        reference(format!("{}{STANDALONE_PREFIX}{}", self.storage, new.entry), 0, &new).base(new.entry)
     }
 
     fn stage(&self, mailbox: MailboxId, base: &str, source: Source<'_>) -> Result<()> {
-        if let At::Elsewhere = self.at(base) {
+        if let BaseTarget::Elsewhere = self.resolve(base) {
             return self.beside.stage(mailbox, base, source);
         }
         match source {
             Source::Spooled { message, date } => {
-                self.link_alone(message.stable()?, base)?;
-                date.map_or(Ok(()), |date| self.fs.set_modified(&self.path_alone(base), unix_time(date)))
+                self.link_standalone(message.durable_path()?, base)?;
+                date.map_or(Ok(()), |date| self.fs.set_modified(&self.standalone_path(base), unix_time(date)))
             }
-            Source::File(path) => self.link_alone(path, base),
-            Source::Message { mailbox, base: from } => self.copy_alone(&self.open(mailbox, from)?, base),
+            Source::File(path) => self.link_standalone(path, base),
+            Source::Message { mailbox, base: from } => self.copy_standalone(&self.open(mailbox, from)?, base),
         }
     }
 
-    fn stage_new(&self, mailbox: MailboxId, new: New, source: Source<'_>) -> Result<Arc<str>> {
+    fn stage_new(&self, mailbox: MailboxId, new: NewBody, source: Source<'_>) -> Result<Arc<str>> {
         let now_unix_s = i64::try_from(new.unix_us / 1_000_000).unwrap_or(i64::MAX);
         let (octets, received) = match source {
-            Source::Spooled { message, date } => {
-                (message.octets().map_or(Octets::Spooled(message), Octets::Held), date.unwrap_or(now_unix_s))
-            }
-            Source::File(path) => (Octets::Stored(Body::new(self.fs.open(path)?, true)), now_unix_s),
+            Source::Spooled { message, date } => (
+                message.octets().map_or(AppendSource::Spooled(message), AppendSource::Held),
+                date.unwrap_or(now_unix_s),
+            ),
+            Source::File(path) => (AppendSource::Stored(Body::new(self.fs.open(path)?, true)), now_unix_s),
             Source::Message { mailbox, base } => {
-                if let Some(reference) = self.shared(mailbox, base)? {
+                if let Some(reference) = self.shareable_reference(mailbox, base)? {
                     return Ok(reference.base(new.entry));
                 }
-                (Octets::Stored(self.open(mailbox, base)?), self.examined_date(mailbox, base)?)
+                (AppendSource::Stored(self.open(mailbox, base)?), self.stored_date(mailbox, base)?)
             }
         };
         let metadata = self.metadata(mailbox, &new, received);
@@ -404,18 +410,18 @@ impl Format for Dbox {
     }
 
     fn staged(&self, mailbox: MailboxId) -> Result<Vec<Arc<str>>> {
-        self.left_in(mailbox)
+        self.recovered_in(mailbox)
     }
 
-    fn take_off_stage(&self, mailbox: MailboxId, base: &str, _now_unix_s: i64) -> Result<()> {
+    fn expose_staged(&self, mailbox: MailboxId, base: &str, _now_unix_s: i64) -> Result<()> {
         lock(&self.found).show(mailbox, base.into());
         Ok(())
     }
 
     /// Only a standalone file is removed. An appended body stays until it is purged.
     fn unstage(&self, _mailbox: MailboxId, base: &str) {
-        if let At::Alone = self.at(base)
-            && let Err(error) = self.fs.unlink(&self.path_alone(base))
+        if let BaseTarget::Alone = self.resolve(base)
+            && let Err(error) = self.fs.unlink(&self.standalone_path(base))
             && !error.is_not_found()
         {
             tracing::debug!(%error, "cannot remove a staged file; it stays until the next purge");
@@ -430,16 +436,16 @@ impl Format for Dbox {
         flags: Flags<'_>,
         now_unix_s: i64,
     ) -> Result<()> {
-        match self.at(base) {
-            At::Written(..) | At::Former(_) => Ok(()),
-            At::Alone => self.place_alone(base),
-            At::Elsewhere => self.beside.place(mailbox, base, from, flags, now_unix_s),
+        match self.resolve(base) {
+            BaseTarget::Written(..) | BaseTarget::Former(_) => Ok(()),
+            BaseTarget::Alone => self.place_standalone(base),
+            BaseTarget::Elsewhere => self.beside.place(mailbox, base, from, flags, now_unix_s),
         }
     }
 
     fn sync_placed(&self, _mailboxes: &[MailboxId]) -> Result<()> {
         // Persist the removals now, because replay will not repeat them after a checkpoint.
-        self.list_left();
+        self.flush_removals();
         lock(&self.writer).sync()
     }
 
@@ -448,28 +454,28 @@ impl Format for Dbox {
         _mailbox: MailboxId,
         _base: &str,
         _flags: Flags<'_>,
-        _ours: IsOurs<'_>,
+        _ours: OwnFlagsCheck<'_>,
         _now_unix_s: i64,
     ) -> Result<bool> {
         Ok(true)
     }
 
     fn retire(&self, mailbox: MailboxId, base: &str, now_unix_s: i64) -> Result<()> {
-        match self.at(base) {
-            At::Written(number, reference) => {
-                lock(&self.removed).note(now_unix_s, number, &reference.place);
+        match self.resolve(base) {
+            BaseTarget::Written(number, reference) => {
+                lock(&self.removed).record(now_unix_s, number, &reference.place);
                 Ok(())
             }
-            At::Alone => {
-                let name = Self::alone(base);
+            BaseTarget::Alone => {
+                let name = Self::standalone_name(base);
                 lock(&self.writer).has_new_names = true;
-                self.hold.take(&self.path_alone(base), &name, now_unix_s)
+                self.hold.move_in(&self.standalone_path(base), &name, now_unix_s)
             }
-            At::Former(reference) => {
-                lock(&self.left).note(now_unix_s, &reference.place);
+            BaseTarget::Former(reference) => {
+                lock(&self.left).record(now_unix_s, &reference.place);
                 Ok(())
             }
-            At::Elsewhere => self.beside.retire(mailbox, base, now_unix_s),
+            BaseTarget::Elsewhere => self.beside.retire(mailbox, base, now_unix_s),
         }
     }
 
@@ -484,28 +490,34 @@ impl Format for Dbox {
     }
 
     fn purge(&self, before_unix_s: i64, all: &dyn Fn() -> Vec<Arc<str>>) -> Result<u64> {
-        self.list_left();
-        self.give_back(before_unix_s, all)
+        self.flush_removals();
+        self.reclaim(before_unix_s, all)
     }
 
-    fn purge_former(&self, before_unix_s: i64, all: &dyn Fn() -> Vec<Arc<str>>) -> Result<u64> {
-        self.give_back_former(before_unix_s, all)
+    fn purge_legacy(&self, before_unix_s: i64, all: &dyn Fn() -> Vec<Arc<str>>) -> Result<u64> {
+        self.reclaim_legacy(before_unix_s, all)
     }
 
-    fn note_departed(&self, base: &str, now_unix_s: i64) {
-        if let At::Former(reference) = self.at(base) {
-            lock(&self.left).note(now_unix_s, &reference.place);
+    fn record_retired(&self, base: &str, now_unix_s: i64) {
+        if let BaseTarget::Former(reference) = self.resolve(base) {
+            lock(&self.left).record(now_unix_s, &reference.place);
         }
     }
 
-    fn bring_back(&self, mailbox: MailboxId, base: &str) -> Result<bool> {
-        let there = match self.at(base) {
-            At::Elsewhere => return self.beside.bring_back(mailbox, base),
-            At::Alone => self.place_alone(base),
-            At::Written(..) | At::Former(_) if self.fs.exists(&self.path_alone(base))? => Ok(()),
-            At::Former(_) => self.beside.open(mailbox, base).and_then(|body| self.copy_alone(&body, base)),
-            At::Written(_, reference) => {
-                self.written(&reference).and_then(|body| self.copy_alone(&body, base))
+    fn restore_body(&self, mailbox: MailboxId, base: &str) -> Result<bool> {
+        let there = match self.resolve(base) {
+            BaseTarget::Elsewhere => return self.beside.restore_body(mailbox, base),
+            BaseTarget::Alone => self.place_standalone(base),
+            BaseTarget::Written(..) | BaseTarget::Former(_)
+                if self.fs.exists(&self.standalone_path(base))? =>
+            {
+                Ok(())
+            }
+            BaseTarget::Former(_) => {
+                self.beside.open(mailbox, base).and_then(|body| self.copy_standalone(&body, base))
+            }
+            BaseTarget::Written(_, reference) => {
+                self.open_record(&reference).and_then(|body| self.copy_standalone(&body, base))
             }
         };
         match there {
@@ -519,21 +531,21 @@ impl Format for Dbox {
     }
 
     fn open(&self, mailbox: MailboxId, base: &str) -> Result<Body> {
-        match self.at(base) {
-            At::Written(_, reference) => self.or_alone(self.written(&reference), base),
-            At::Former(_) => self.or_alone(self.beside.open(mailbox, base), base),
-            At::Alone => self.open_alone(base),
-            At::Elsewhere => self.beside.open(mailbox, base),
+        match self.resolve(base) {
+            BaseTarget::Written(_, reference) => self.or_standalone(self.open_record(&reference), base),
+            BaseTarget::Former(_) => self.or_standalone(self.beside.open(mailbox, base), base),
+            BaseTarget::Alone => self.open_standalone(base),
+            BaseTarget::Elsewhere => self.beside.open(mailbox, base),
         }
     }
 
-    fn let_go(&self) {
+    fn close_read_files(&self) {
         let last = lock(&self.last).take();
         drop(last);
     }
 
     fn salvage(&self, base: &str, content: model::ContentId) -> Result<bool> {
-        self.look_in_file(base, content)
+        self.salvage_from_file(base, content)
     }
 
     fn has(&self, mailbox: MailboxId, base: &str) -> Result<bool> {
@@ -541,7 +553,7 @@ impl Format for Dbox {
     }
 
     fn examine(&self, mailbox: MailboxId, base: &str) -> Result<Examined> {
-        examine(&self.open(mailbox, base)?, self.examined_date(mailbox, base)?)
+        examine(&self.open(mailbox, base)?, self.stored_date(mailbox, base)?)
     }
 
     fn mailboxes(&self, _now_unix_us: u64) -> Result<Arc<[FoundMailbox]>> {
@@ -562,41 +574,41 @@ impl Format for Dbox {
         // Copies and moves may have assigned UIDs under the previous server's UIDVALIDITY without creating a
         // file.
         let was_served = self.origin == Origin::Adopted && self.fs.exists(&self.root)?;
-        Ok(self.look_for_all()? || was_served || self.beside.outlives_journal(now_unix_us)?)
+        Ok(self.rescan()? || was_served || self.beside.outlives_journal(now_unix_us)?)
     }
 
-    fn former_store(&self) -> Result<Option<FormerStore>> {
-        if self.origin == Origin::Adopted { self.beside.former_store() } else { Ok(None) }
+    fn legacy_store(&self) -> Result<Option<LegacyStore>> {
+        if self.origin == Origin::Adopted { self.beside.legacy_store() } else { Ok(None) }
     }
 
-    fn former_quota(&self) -> Result<Option<MaildirQuota>> {
-        if self.origin == Origin::Adopted { self.beside.former_quota() } else { Ok(None) }
+    fn legacy_quota(&self) -> Result<Option<MaildirQuota>> {
+        if self.origin == Origin::Adopted { self.beside.legacy_quota() } else { Ok(None) }
     }
 
-    fn note_inherited(&self) -> Result<()> {
+    fn mark_adopted(&self) -> Result<()> {
         self.fs.create_dir_all(&self.root)
     }
 
     fn begin_search(&self) -> Result<()> {
-        self.note_search()
+        self.write_search_marker()
     }
 
-    fn is_searched(&self) -> Result<bool> {
-        self.is_search_noted()
+    fn is_search_pending(&self) -> Result<bool> {
+        self.has_search_marker()
     }
 
     fn search(&self, is_lost: &dyn Fn(&str) -> bool) -> Result<()> {
-        self.look_for_all()?;
+        self.rescan()?;
         lock(&self.found).retain(is_lost);
         Ok(())
     }
 
     fn end_search(&self, is_whole: bool, now_unix_s: i64) -> Result<()> {
-        self.forget_search(is_whole, now_unix_s)
+        self.clear_search_marker(is_whole, now_unix_s)
     }
 
-    fn note_counted(&self, counted: Option<&dyn Fn() -> Counted>, begins: bool) -> Result<()> {
-        self.write_counted(counted, begins)
+    fn write_commit_marker(&self, counted: Option<&dyn Fn() -> CommittedOps>, begins: bool) -> Result<()> {
+        self.update_marker(counted, begins)
     }
 
     /// Accepts every name, because names are only in the journal. A site that uses Maildir substitutes a
@@ -606,7 +618,7 @@ impl Format for Dbox {
     }
 
     /// Mailboxes have no directories.
-    fn arrange(
+    fn reconcile_mailboxes(
         &self,
         wanted: &[(MailboxId, MailboxName)],
         _is_gone: &dyn Fn(MailboxId) -> bool,
@@ -620,7 +632,7 @@ impl Format for Dbox {
         Ok(Vec::new())
     }
 
-    fn rearrange(
+    fn reconcile_changed(
         &self,
         moved: &[(MailboxId, Option<MailboxName>)],
         _is_gone: &dyn Fn(MailboxId) -> bool,
@@ -658,11 +670,11 @@ impl Format for Dbox {
         Ok(Vec::new())
     }
 
-    fn list_anew(&self, _mailbox: MailboxId) -> Result<Vec<Arc<str>>> {
+    fn list_uncached(&self, _mailbox: MailboxId) -> Result<Vec<Arc<str>>> {
         Ok(Vec::new())
     }
 
-    fn held(&self, _bases: &HashSet<Arc<str>>) -> Result<HashSet<Arc<str>>> {
+    fn in_hold(&self, _bases: &HashSet<Arc<str>>) -> Result<HashSet<Arc<str>>> {
         Ok(HashSet::new())
     }
 
@@ -670,11 +682,11 @@ impl Format for Dbox {
         false
     }
 
-    fn know_keywords(&self, _keywords: Vec<Keyword>) {}
+    fn set_keyword_order(&self, _keywords: Vec<Keyword>) {}
 
     /// Does nothing. Other programs need Dovecot indexes, which are written on export
     /// ([`crate::dovecot::release`]).
-    fn write_lists(&self, _mailbox: MailboxId, _lists: &Lists) -> Result<()> {
+    fn write_lists(&self, _mailbox: MailboxId, _lists: &MailboxLists) -> Result<()> {
         Ok(())
     }
 
@@ -683,11 +695,11 @@ impl Format for Dbox {
         lists::write_subscriptions(&*self.fs, &self.root, "/", names)
     }
 
-    fn former_lists(&self, _mailbox: &MailboxName) -> Result<FormerLists> {
-        Ok(FormerLists::default())
+    fn legacy_lists(&self, _mailbox: &MailboxName) -> Result<LegacyLists> {
+        Ok(LegacyLists::default())
     }
 
-    fn former_subscriptions(&self) -> Result<Vec<MailboxName>> {
+    fn legacy_subscriptions(&self) -> Result<Vec<MailboxName>> {
         let exists = |name: &MailboxName| lock(&self.names).values().any(|known| known == name);
         lists::read_subscriptions(&*self.fs, &self.root, '/', &exists)
     }
@@ -695,12 +707,14 @@ impl Format for Dbox {
 
 impl Dbox {
     /// Determines a message's received date from the store.
-    fn examined_date(&self, mailbox: MailboxId, base: &str) -> Result<i64> {
-        match self.at(base) {
-            At::Written(_, reference) if self.written(&reference).is_ok() => self.received(&reference.place),
+    fn stored_date(&self, mailbox: MailboxId, base: &str) -> Result<i64> {
+        match self.resolve(base) {
+            BaseTarget::Written(_, reference) if self.open_record(&reference).is_ok() => {
+                self.received(&reference.place)
+            }
             // The caller gets the date from the legacy store's metadata.
-            At::Former(_) => Ok(0),
-            At::Written(..) | At::Alone | At::Elsewhere => {
+            BaseTarget::Former(_) => Ok(0),
+            BaseTarget::Written(..) | BaseTarget::Alone | BaseTarget::Elsewhere => {
                 Ok(unix_seconds(self.open(mailbox, base)?.file().metadata()?.modified))
             }
         }

@@ -16,16 +16,16 @@ use std::sync::Arc;
 
 use nfs_compat::{Error, File, Result};
 
-use super::shelves::Shelf;
-use super::writer::{FileHeader, temporary_of};
-use super::{ALONE, At, Dbox, FILE_BYTES_MAX, Files, METADATA_BYTES, STORAGE};
-use crate::dovecot::Place;
+use super::shelves::StorageTier;
+use super::writer::{FileHeader, temporary_epoch};
+use super::{BaseTarget, Dbox, DboxKind, FILE_BYTES_MAX, METADATA_BYTES, STANDALONE_PREFIX, STORAGE};
+use crate::dovecot::BodyExtent;
 use crate::dovecot::dbox::metadata::{self, MAGIC};
 use crate::dovecot::dbox::{HEADER_BYTES, read_at};
 use crate::format::lock;
 
 /// The minimum reclaimable space that justifies scanning the account or rewriting a file.
-pub(super) const ROOM_MIN: u64 = 1 << 20;
+pub(super) const RECLAIM_BYTES_MIN: u64 = 1 << 20;
 /// Maximum number of files rewritten per pass, because a pass blocks the account.
 pub(super) const REWRITTEN_AT_ONCE: usize = 4;
 /// Maximum number of files deleted per pass.
@@ -37,7 +37,7 @@ pub(super) type Range = (u64, u64);
 /// Tracks the messages removed since the account was opened, and decides when a purge pass is due. `Name`
 /// identifies a file.
 #[derive(Default)]
-pub(super) struct Removed<Name> {
+pub(super) struct PurgeTracker<Name> {
     since_unix_s: Option<i64>,
     /// True after this owner's first pass, which also reclaims removals by earlier owners.
     has_looked: bool,
@@ -48,7 +48,7 @@ pub(super) struct Removed<Name> {
     lately: Vec<(i64, Name, Range)>,
 }
 
-impl<Name: Clone + Default> Removed<Name> {
+impl<Name: Clone + Default> PurgeTracker<Name> {
     /// Creates a tracker whose first pass is due even if nothing is removed.
     pub(super) fn unfinished() -> Self {
         Self { has_more: true, ..Self::default() }
@@ -58,24 +58,24 @@ impl<Name: Clone + Default> Removed<Name> {
         self.since_unix_s.get_or_insert(now_unix_s);
     }
 
-    pub(super) fn note(&mut self, now_unix_s: i64, file: Name, place: &Place) {
+    pub(super) fn record(&mut self, now_unix_s: i64, file: Name, place: &BodyExtent) {
         self.octets += place.stored;
         self.lately.push((now_unix_s, file, (place.offset, place.stored)));
     }
 
     /// Makes a pass due. The caller guarantees that no earlier owner removed anything after `quiet_unix_s`.
-    pub(super) fn hasten(&mut self, quiet_unix_s: i64) {
+    pub(super) fn force_pass(&mut self, quiet_unix_s: i64) {
         self.since_unix_s = self.since_unix_s.map(|since| since.min(quiet_unix_s));
         self.has_more = true;
     }
 
     /// Starts a pass and returns the removed bodies that must still be kept. Returns `None` if no pass is
     /// due.
-    pub(super) fn look(&mut self, before_unix_s: i64) -> Option<Vec<(Name, Range)>> {
+    pub(super) fn begin_pass(&mut self, before_unix_s: i64) -> Option<Vec<(Name, Range)>> {
         let may_read = |(left, ..): &(i64, Name, Range)| *left >= before_unix_s;
         let gone: u64 = self.lately.iter().filter(|left| !may_read(left)).map(|(.., (_, size))| size).sum();
         let is_settled = self.since_unix_s.is_some_and(|since| since < before_unix_s);
-        let is_due = self.has_more || (gone > 0 && (!self.has_looked || self.octets >= ROOM_MIN));
+        let is_due = self.has_more || (gone > 0 && (!self.has_looked || self.octets >= RECLAIM_BYTES_MIN));
         if !is_settled || !is_due {
             return None;
         }
@@ -88,13 +88,13 @@ impl<Name: Clone + Default> Removed<Name> {
     }
 
     /// Ends a pass. `is_done` is true if no work remains.
-    pub(super) fn end_look(&mut self, is_done: bool) {
+    pub(super) fn end_pass(&mut self, is_done: bool) {
         self.has_more = !is_done;
     }
 }
 
 /// The state of one purge pass over all tiers.
-struct Look {
+struct PurgePass {
     /// The ranges to keep, by file number.
     kept: HashMap<u32, Vec<Range>>,
     before_unix_s: i64,
@@ -119,7 +119,7 @@ pub struct Freed {
 }
 
 /// The result of purging one file, with the bytes freed.
-pub(super) enum Purged {
+pub(super) enum FilePurgeOutcome {
     AsItWas,
     Removed(u64),
     Rewritten(u64),
@@ -135,54 +135,65 @@ impl Dbox {
         quiet_unix_s: i64,
         all: &dyn Fn() -> Vec<Arc<str>>,
     ) -> Result<Freed> {
-        lock(&self.removed).hasten(quiet_unix_s);
+        lock(&self.removed).force_pass(quiet_unix_s);
         let current = lock(&self.writer).current();
         current.into_iter().for_each(|number| lock(&self.writer).close(number));
-        let look = self.look_at_shelves(before_unix_s, all)?;
+        let look = self.run_purge_pass(before_unix_s, all)?;
         let waiting_octets = lock(&self.removed).octets;
         match look {
-            Some(Look { room: 0, failure: Some(error), .. }) => Err(error),
+            Some(PurgePass { room: 0, failure: Some(error), .. }) => Err(error),
             Some(look) => Ok(Freed { octets: look.room, waiting_octets, is_early: false }),
             None => Ok(Freed { octets: 0, waiting_octets, is_early: true }),
         }
     }
 
-    pub(super) fn give_back(&self, before_unix_s: i64, all: &dyn Fn() -> Vec<Arc<str>>) -> Result<u64> {
-        Ok(self.look_at_shelves(before_unix_s, all)?.map_or(0, |look| look.room))
+    pub(super) fn reclaim(&self, before_unix_s: i64, all: &dyn Fn() -> Vec<Arc<str>>) -> Result<u64> {
+        Ok(self.run_purge_pass(before_unix_s, all)?.map_or(0, |look| look.room))
     }
 
     /// Returns `None` if no pass is due or allowed.
-    fn look_at_shelves(&self, before_unix_s: i64, all: &dyn Fn() -> Vec<Arc<str>>) -> Result<Option<Look>> {
+    fn run_purge_pass(
+        &self,
+        before_unix_s: i64,
+        all: &dyn Fn() -> Vec<Arc<str>>,
+    ) -> Result<Option<PurgePass>> {
         // During a search, unreferenced bodies may be messages that have not been recovered yet.
         if lock(&self.found).is_searched {
             return Ok(None);
         }
-        let Some(lately) = lock(&self.removed).look(before_unix_s) else { return Ok(None) };
+        let Some(lately) = lock(&self.removed).begin_pass(before_unix_s) else { return Ok(None) };
         let all = all();
         let mut kept: HashMap<u32, Vec<Range>> = HashMap::new();
         lately.into_iter().for_each(|(number, range)| kept.entry(number).or_default().push(range));
         for base in &all {
-            if let At::Written(number, reference) = self.at(base) {
+            if let BaseTarget::Written(number, reference) = self.resolve(base) {
                 kept.entry(number).or_default().push((reference.place.offset, reference.place.stored));
             }
         }
-        let mut look =
-            Look { kept, before_unix_s, room: 0, removed: 0, rewritten: 0, is_done: true, failure: None };
-        for shelf in self.shelves.at_home()? {
-            let names = self.purge_shelf(&shelf, &mut look)?;
+        let mut look = PurgePass {
+            kept,
+            before_unix_s,
+            room: 0,
+            removed: 0,
+            rewritten: 0,
+            is_done: true,
+            failure: None,
+        };
+        for shelf in self.shelves.primary_tiers()? {
+            let names = self.purge_tier(&shelf, &mut look)?;
             self.hold_unknown(&shelf.directory, &names, &all)?;
         }
         *lock(&self.last) = None;
         // The alternative volume comes last, so primary space is reclaimed even if it is unmounted.
-        for shelf in self.shelves.away()? {
-            self.purge_shelf(&shelf, &mut look)?;
+        for shelf in self.shelves.alternative_tiers()? {
+            self.purge_tier(&shelf, &mut look)?;
         }
-        lock(&self.removed).end_look(look.is_done);
+        lock(&self.removed).end_pass(look.is_done);
         Ok(Some(look))
     }
 
     /// Purges one tier and returns the file names that it had before.
-    fn purge_shelf(&self, shelf: &Shelf, look: &mut Look) -> Result<Vec<String>> {
+    fn purge_tier(&self, shelf: &StorageTier, look: &mut PurgePass) -> Result<Vec<String>> {
         let names = self.shelves.names(shelf)?;
         for name in &names {
             let number = self.number_of(name);
@@ -198,12 +209,12 @@ impl Dbox {
                 break;
             }
             match self.purge_file(shelf, name, look.kept.get(&number).cloned().unwrap_or_default()) {
-                Ok(Purged::AsItWas) => {}
-                Ok(Purged::Removed(octets)) => {
+                Ok(FilePurgeOutcome::AsItWas) => {}
+                Ok(FilePurgeOutcome::Removed(octets)) => {
                     look.removed += 1;
                     look.room += octets;
                 }
-                Ok(Purged::Rewritten(octets)) => {
+                Ok(FilePurgeOutcome::Rewritten(octets)) => {
                     look.rewritten += 1;
                     look.room += octets;
                 }
@@ -219,23 +230,23 @@ impl Dbox {
         Ok(names)
     }
 
-    fn purge_file(&self, shelf: &Shelf, name: &str, mut kept: Vec<Range>) -> Result<Purged> {
+    fn purge_file(&self, shelf: &StorageTier, name: &str, mut kept: Vec<Range>) -> Result<FilePurgeOutcome> {
         let path = &shelf.directory.join(name);
         kept.sort_unstable();
         kept.dedup();
         let taken: u64 = kept.iter().map(|(_, size)| size + HEADER_BYTES).sum();
         // Most files are mostly live and can be skipped without I/O.
-        if taken > FILE_BYTES_MAX / 2 || (!kept.is_empty() && self.files == Files::OfOne) {
-            return Ok(Purged::AsItWas);
+        if taken > FILE_BYTES_MAX / 2 || (!kept.is_empty() && self.files == DboxKind::OfOne) {
+            return Ok(FilePurgeOutcome::AsItWas);
         }
         let length = self.fs.metadata(path)?.length;
-        if !kept.is_empty() && (length.saturating_sub(taken) < ROOM_MIN || taken > length / 2) {
-            return Ok(Purged::AsItWas);
+        if !kept.is_empty() && (length.saturating_sub(taken) < RECLAIM_BYTES_MIN || taken > length / 2) {
+            return Ok(FilePurgeOutcome::AsItWas);
         }
         let file = self.fs.open(path)?;
         let epoch = lock(&self.writer).epoch();
         let Some(header) = FileHeader::read(&*file)?.filter(|header| header.epoch <= epoch) else {
-            return Ok(Purged::AsItWas);
+            return Ok(FilePurgeOutcome::AsItWas);
         };
         if kept.is_empty() {
             self.fs.unlink(path)?;
@@ -244,22 +255,22 @@ impl Dbox {
             if shelf.number > 0 && self.fs.metadata(&written).is_ok_and(|left| left.length == 0) {
                 self.fs.unlink(&written)?;
             }
-            return Ok(Purged::Removed(length));
+            return Ok(FilePurgeOutcome::Removed(length));
         }
         let room = length.saturating_sub(taken).saturating_sub(u64::from(header.purged));
-        if room < ROOM_MIN {
-            return Ok(Purged::AsItWas);
+        if room < RECLAIM_BYTES_MIN {
+            return Ok(FilePurgeOutcome::AsItWas);
         }
-        let Some(records) = records(&*file, &kept)? else { return Ok(Purged::AsItWas) };
+        let Some(records) = records(&*file, &kept)? else { return Ok(FilePurgeOutcome::AsItWas) };
         let left: u64 = records.iter().map(|(_, size)| size).sum();
         // The new file ends with its last live message.
         let end = records.last().map_or(0, |(offset, size)| offset + size);
         let purged = u32::try_from(end.saturating_sub(left)).unwrap_or(u32::MAX);
-        self.write_anew(path, &*file, FileHeader { purged, ..header }, &records)?;
-        Ok(Purged::Rewritten(room))
+        self.rewrite(path, &*file, FileHeader { purged, ..header }, &records)?;
+        Ok(FilePurgeOutcome::Rewritten(room))
     }
 
-    fn write_anew(&self, path: &Path, old: &dyn File, header: FileHeader, records: &[Range]) -> Result<()> {
+    fn rewrite(&self, path: &Path, old: &dyn File, header: FileHeader, records: &[Range]) -> Result<()> {
         let line = header.line();
         self.replace(path, &|new| {
             new.write_at(line.as_bytes(), 0)?;
@@ -294,7 +305,7 @@ impl Dbox {
     /// Removes temporary files that crashes in earlier epochs left behind.
     pub(super) fn remove_temporaries(&self, directory: &Path, names: &[String]) -> Result<()> {
         let epoch = lock(&self.writer).epoch();
-        for name in names.iter().filter(|name| temporary_of(name).is_some_and(|made| made < epoch)) {
+        for name in names.iter().filter(|name| temporary_epoch(name).is_some_and(|made| made < epoch)) {
             match self.fs.unlink(&directory.join(name)) {
                 Err(error) if !error.is_not_found() => return Err(error),
                 Ok(()) | Err(_) => {}
@@ -305,14 +316,14 @@ impl Dbox {
 
     /// Moves standalone files that no message references into the hold.
     fn hold_unknown(&self, directory: &Path, names: &[String], all: &[Arc<str>]) -> Result<()> {
-        let alone: Vec<_> = names.iter().filter(|name| name.starts_with(ALONE)).collect();
+        let alone: Vec<_> = names.iter().filter(|name| name.starts_with(STANDALONE_PREFIX)).collect();
         if alone.is_empty() {
             return Ok(());
         }
-        let known: HashSet<String> = all.iter().map(|base| Self::alone(base)).collect();
+        let known: HashSet<String> = all.iter().map(|base| Self::standalone_name(base)).collect();
         for name in alone.into_iter().filter(|name| !known.contains(*name)) {
             // An owner can still restore the file from the hold.
-            self.hold.take(&directory.join(name), name, lock(&self.removed).since_unix_s.unwrap_or(0))?;
+            self.hold.move_in(&directory.join(name), name, lock(&self.removed).since_unix_s.unwrap_or(0))?;
         }
         Ok(())
     }

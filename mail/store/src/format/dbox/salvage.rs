@@ -4,7 +4,7 @@
 //! Invariants:
 //! - Bytes are accepted as a message's body only if they match its content id.
 //! - The damaged file is not modified. A salvaged body is copied to a standalone file, which readers try next
-//!   ([`Dbox::open_alone`]).
+//!   ([`Dbox::open_standalone`]).
 
 use std::io;
 use std::path::Path;
@@ -14,11 +14,11 @@ use std::time::SystemTime;
 use model::ContentId;
 use nfs_compat::{Error, ErrorKind, File, Result};
 
-use super::{At, Dbox};
+use super::{BaseTarget, Dbox};
 use crate::body::Body;
 use crate::dovecot::dbox::scan::message_header;
 use crate::dovecot::dbox::{HEADER_BYTES, messages, read_at};
-use crate::dovecot::{Place, Plain, PlainFile};
+use crate::dovecot::{BodyExtent, DecodedFile, DecodedMessage};
 use crate::format::{examine, found, lock};
 
 /// A body up to this size is read together with its header, which proves it complete and saves a call.
@@ -33,18 +33,28 @@ pub(super) struct Scanned {
     messages: Vec<(u64, u64)>,
 }
 
-/// Returns how many bytes to read, starting at the message's header, for [`whole`].
-pub(super) fn beginning(place: &Place) -> usize {
+/// Returns how many bytes to read, starting at the message's header, for [`check_complete`].
+pub(super) fn first_read_len(place: &BodyExtent) -> usize {
     (HEADER_BYTES + if place.stored <= AT_ONCE_BYTES { place.stored } else { 0 }) as usize
 }
 
 /// Checks that the message's header is valid and its body is complete. Returns the body if `read` contains
 /// all of it.
-pub(super) fn whole(file: &dyn File, place: &Place, mut read: Vec<u8>) -> Result<Option<Vec<u8>>> {
-    let cut = || gone(file.path(), io::ErrorKind::UnexpectedEof, "the file ends before the message does");
+pub(super) fn check_complete(
+    file: &dyn File,
+    place: &BodyExtent,
+    mut read: Vec<u8>,
+) -> Result<Option<Vec<u8>>> {
+    let cut = || {
+        message_not_found(file.path(), io::ErrorKind::UnexpectedEof, "the file ends before the message does")
+    };
     let header = read.get(..HEADER_BYTES as usize).ok_or_else(cut)?;
     if message_header(header) != Some(place.stored) {
-        return Err(gone(file.path(), io::ErrorKind::InvalidData, "no message begins where it was written"));
+        return Err(message_not_found(
+            file.path(),
+            io::ErrorKind::InvalidData,
+            "no message begins where it was written",
+        ));
     }
     if place.stored > AT_ONCE_BYTES {
         let last = read_at(file, place.offset.saturating_add(place.stored - 1), 1)?;
@@ -55,15 +65,15 @@ pub(super) fn whole(file: &dyn File, place: &Place, mut read: Vec<u8>) -> Result
 }
 
 /// Builds a not-found error for a message that is missing from an existing file.
-fn gone(path: &Path, kind: io::ErrorKind, why: &'static str) -> Error {
+fn message_not_found(path: &Path, kind: io::ErrorKind, why: &'static str) -> Error {
     Error { kind: ErrorKind::NotFound, ..Error::new("find message in", path, io::Error::new(kind, why)) }
 }
 
 impl Dbox {
-    pub(super) fn look_in_file(&self, base: &str, content: ContentId) -> Result<bool> {
-        let At::Written(_, reference) = self.at(base) else { return Ok(false) };
+    pub(super) fn salvage_from_file(&self, base: &str, content: ContentId) -> Result<bool> {
+        let BaseTarget::Written(_, reference) = self.resolve(base) else { return Ok(false) };
         // A new copy is useless if the original opens or a standalone file already exists.
-        if found(self.written(&reference))? || self.fs.exists(&self.path_alone(base))? {
+        if found(self.open_record(&reference))? || self.fs.exists(&self.standalone_path(base))? {
             return Ok(false);
         }
         let place = &reference.place;
@@ -85,11 +95,11 @@ impl Dbox {
         let as_long = scanned.insert(scan).messages.iter().filter(|(_, size)| *size == place.stored);
         let offsets = [place.offset].into_iter().chain(as_long.map(|(offset, _)| *offset));
         for offset in offsets.filter(|offset| offset.saturating_add(place.stored) <= length) {
-            let plain = Plain::of_range(Arc::clone(&file), offset, place.stored);
-            let octets = PlainFile::new(plain, path.clone(), SystemTime::UNIX_EPOCH);
+            let plain = DecodedMessage::of_range(Arc::clone(&file), offset, place.stored);
+            let octets = DecodedFile::new(plain, path.clone(), SystemTime::UNIX_EPOCH);
             let body = Body::new(Box::new(octets), reference.is_wire);
             if examine(&body, 0)?.content == content {
-                self.copy_alone(&body, base)?;
+                self.copy_standalone(&body, base)?;
                 lock(&self.writer).sync()?;
                 return Ok(true);
             }

@@ -12,7 +12,7 @@
 //! - If a file is on several tiers, every copy has all live messages at the same offsets.
 //! - Files on the primary volume are readable even if the alternative storage does not respond.
 //! - A file is reported missing only after revalidating with the file servers and checking the alternative
-//!   storage. If that is unmounted, the error is different ([`is_out_of_reach`]), so mail is not mistaken for
+//!   storage. If that is unmounted, the error is different ([`is_unmounted`]), so mail is not mistaken for
 //!   lost.
 
 use std::collections::BTreeSet;
@@ -29,60 +29,61 @@ use crate::format::{lock, missing};
 
 /// The file in the store's root that names the alternative directory. It is created before the first move and
 /// never removed, because a stale owner may still be moving a file.
-pub(super) const NOTE: &str = "alternative";
+pub(super) const ALTERNATIVE_FILE: &str = "alternative";
 pub(super) const NOTE_BYTES_MAX: u64 = 8192;
 
 /// A numbered directory of message files.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Shelf {
+pub(super) struct StorageTier {
     pub(super) number: u32,
     pub(super) directory: PathBuf,
 }
 
-impl Shelf {
+impl StorageTier {
     pub(super) fn below(root: &Path, number: u32) -> Self {
         let name = if number == 0 { STORAGE.to_owned() } else { format!("{STORAGE}.{number}") };
         Self { number, directory: root.join(name) }
     }
 
     /// Whether it is on the alternative volume.
-    pub(super) fn is_away(&self) -> bool {
+    pub(super) fn is_alternative(&self) -> bool {
         self.number % 2 == 1
     }
 }
 
-pub(super) struct Shelves {
+pub(super) struct StorageTiers {
     fs: Arc<dyn Fs>,
     root: PathBuf,
     /// Tiers on which files have been found. The flag sorts alternative tiers last.
-    used: Mutex<BTreeSet<(bool, Shelf)>>,
+    used: Mutex<BTreeSet<(bool, StorageTier)>>,
 }
 
-impl Shelves {
+impl StorageTiers {
     pub(super) fn new(fs: Arc<dyn Fs>, root: PathBuf) -> Self {
         Self { fs, root, used: Mutex::default() }
     }
 
     /// Opens the file that was written as `path`, wherever it is now.
     pub(super) fn open(&self, path: &Path) -> Result<Box<dyn File>> {
-        if let Some(file) = self.open_whole(path)? {
+        if let Some(file) = self.open_non_empty(path)? {
             return Ok(file);
         }
         let name = path.file_name().unwrap_or_default();
         let used = lock(&self.used).clone();
         // Errors can be ignored here. They recur below unless the file is on another tier.
-        let found = used.iter().find_map(|(_, shelf)| self.open_whole(&shelf.directory.join(name)).ok()?);
+        let found =
+            used.iter().find_map(|(_, shelf)| self.open_non_empty(&shelf.directory.join(name)).ok()?);
         if let Some(file) = found {
             return Ok(file);
         }
-        let mut tried = self.at_home()?;
+        let mut tried = self.primary_tiers()?;
         loop {
             // Files move only to higher tiers, so an ascending search can miss one only if its tier is new.
             for shelf in &tried {
                 let path = shelf.directory.join(name);
                 self.fs.revalidate(&path)?;
-                if let Some(file) = self.open_whole(&path)? {
-                    lock(&self.used).insert((shelf.is_away(), shelf.clone()));
+                if let Some(file) = self.open_non_empty(&path)? {
+                    lock(&self.used).insert((shelf.is_alternative(), shelf.clone()));
                     return Ok(file);
                 }
             }
@@ -95,7 +96,7 @@ impl Shelves {
     }
 
     /// Returns `None` if the file is missing or is an empty placeholder.
-    pub(super) fn open_whole(&self, path: &Path) -> Result<Option<Box<dyn File>>> {
+    pub(super) fn open_non_empty(&self, path: &Path) -> Result<Option<Box<dyn File>>> {
         match self.fs.open(path).and_then(|file| Ok((file.metadata()?.length, file))) {
             Ok((length, file)) => Ok((length > 0).then_some(file)),
             Err(error) if error.is_not_found() => Ok(None),
@@ -104,42 +105,43 @@ impl Shelves {
     }
 
     /// Returns all tiers in ascending order.
-    pub(super) fn all(&self) -> Result<Vec<Shelf>> {
-        let mut all = [self.at_home()?, self.away()?].concat();
+    pub(super) fn all(&self) -> Result<Vec<StorageTier>> {
+        let mut all = [self.primary_tiers()?, self.alternative_tiers()?].concat();
         all.sort_unstable();
         Ok(all)
     }
 
-    pub(super) fn at_home(&self) -> Result<Vec<Shelf>> {
-        let later = self.below(&self.root)?.into_iter().filter(|shelf| !shelf.is_away());
-        Ok(std::iter::once(Shelf::below(&self.root, 0)).chain(later).collect())
+    pub(super) fn primary_tiers(&self) -> Result<Vec<StorageTier>> {
+        let later = self.tiers_in(&self.root)?.into_iter().filter(|shelf| !shelf.is_alternative());
+        Ok(std::iter::once(StorageTier::below(&self.root, 0)).chain(later).collect())
     }
 
-    pub(super) fn away(&self) -> Result<Vec<Shelf>> {
+    pub(super) fn alternative_tiers(&self) -> Result<Vec<StorageTier>> {
         let Some(alternative) = self.alternative()? else { return Ok(Vec::new()) };
-        let away: Vec<_> = self.below(&alternative)?.into_iter().filter(Shelf::is_away).collect();
+        let away: Vec<_> =
+            self.tiers_in(&alternative)?.into_iter().filter(StorageTier::is_alternative).collect();
         // Tier 1 is created before the `alternative` file and never removed, so its absence means that the
         // volume is unreachable.
         if away.is_empty() {
-            return Err(self.out_of_reach(&alternative));
+            return Err(self.unreachable_error(&alternative));
         }
         Ok(away)
     }
 
     /// Returns the store's directory on the alternative volume, if one is registered.
     pub(super) fn alternative(&self) -> Result<Option<PathBuf>> {
-        let note = self.root.join(NOTE);
+        let note = self.root.join(ALTERNATIVE_FILE);
         self.fs.revalidate(&note)?;
         let line = match self.fs.read(&note, NOTE_BYTES_MAX) {
             Err(error) if error.is_not_found() => return Ok(None),
             line => line?,
         };
         let named = Path::new(OsStr::from_bytes(line.trim_ascii_end()));
-        if named.is_absolute() { Ok(Some(named.to_owned())) } else { Err(self.out_of_reach(named)) }
+        if named.is_absolute() { Ok(Some(named.to_owned())) } else { Err(self.unreachable_error(named)) }
     }
 
     /// Lists the file names on a tier.
-    pub(super) fn names(&self, shelf: &Shelf) -> Result<Vec<String>> {
+    pub(super) fn names(&self, shelf: &StorageTier) -> Result<Vec<String>> {
         match self.listed(&shelf.directory) {
             // Tier 0 is created together with its first file.
             Err(error) if error.is_not_found() && shelf.number == 0 => Ok(Vec::new()),
@@ -148,7 +150,7 @@ impl Shelves {
     }
 
     /// Lists the tiers under `root`, except tier 0.
-    pub(super) fn below(&self, root: &Path) -> Result<Vec<Shelf>> {
+    pub(super) fn tiers_in(&self, root: &Path) -> Result<Vec<StorageTier>> {
         self.fs.revalidate(&root.join(STORAGE))?;
         let names = match self.listed(root) {
             Err(error) if error.is_not_found() => Vec::new(),
@@ -156,7 +158,7 @@ impl Shelves {
         };
         let number = |name: &String| name.strip_prefix(STORAGE)?.strip_prefix('.')?.parse().ok();
         let numbers: BTreeSet<u32> = names.iter().filter_map(number).filter(|number| *number > 0).collect();
-        Ok(numbers.into_iter().map(|number| Shelf::below(root, number)).collect())
+        Ok(numbers.into_iter().map(|number| StorageTier::below(root, number)).collect())
     }
 
     fn listed(&self, directory: &Path) -> Result<Vec<String>> {
@@ -164,11 +166,11 @@ impl Shelves {
         Ok(entries.into_iter().filter_map(|entry| entry.name.into_string().ok()).collect())
     }
 
-    fn out_of_reach(&self, alternative: &Path) -> Error {
+    fn unreachable_error(&self, alternative: &Path) -> Error {
         let what = format!(
             "old mail was moved there, and is out of reach: mount the volume. If its files are elsewhere now, write that \
              directory into {}; if they are gone for good, remove this file",
-            self.root.join(NOTE).display()
+            self.root.join(ALTERNATIVE_FILE).display()
         );
         Error::new(
             "read the alternative storage",
@@ -179,6 +181,6 @@ impl Shelves {
 }
 
 /// True if the error means that the alternative storage is unmounted, so the message may still exist.
-pub fn is_out_of_reach(error: &Error) -> bool {
+pub fn is_unmounted(error: &Error) -> bool {
     error.source.kind() == io::ErrorKind::NotConnected
 }

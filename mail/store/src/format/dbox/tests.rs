@@ -4,7 +4,7 @@ use model::{ContentId, Dot, EntryId, ReplicaId, SiteId, SystemFlags};
 use nfs_compat::SimFs;
 
 use super::*;
-use crate::dovecot::{self, Kind};
+use crate::dovecot::{self, StoreKind};
 use crate::spool::{Spool, Spooled};
 
 mod rotation;
@@ -24,11 +24,11 @@ struct Account {
 }
 
 impl Account {
-    fn new(files: Files) -> Self {
+    fn new(files: DboxKind) -> Self {
         Self::on(Arc::new(SimFs::new(3)), files)
     }
 
-    fn on(fs: Arc<dyn Fs>, files: Files) -> Self {
+    fn on(fs: Arc<dyn Fs>, files: DboxKind) -> Self {
         let at = Path::new("/mail/ada");
         fs.create_dir_all(at).unwrap();
         let home = Home::recognise(&*fs, at).unwrap();
@@ -43,11 +43,11 @@ impl Account {
         incoming.finish().unwrap()
     }
 
-    fn next(&mut self, size: u64, wire_size: u64) -> New {
+    fn next(&mut self, size: u64, wire_size: u64) -> NewBody {
         self.entries += 1;
         let dot = Dot::new(ReplicaId::new(SiteId::new(0).unwrap(), 1), self.entries).unwrap();
         let unix_us = NOW_S.unsigned_abs() * 1_000_000;
-        New { entry: EntryId::new(dot, 9), epoch: Epoch::new(1, 1), unix_us, size, wire_size }
+        NewBody { entry: EntryId::new(dot, 9), epoch: Epoch::new(1, 1), unix_us, size, wire_size }
     }
 
     fn add(&mut self, mailbox: MailboxId, text: &[u8]) -> Arc<str> {
@@ -80,10 +80,10 @@ impl Account {
     }
 }
 
-fn opened(fs: &Arc<dyn Fs>, home: &Home, files: Files, epoch: u32, now_unix_s: i64) -> Dbox {
+fn opened(fs: &Arc<dyn Fs>, home: &Home, files: DboxKind, epoch: u32, now_unix_s: i64) -> Dbox {
     let dbox = Dbox::new(Arc::clone(fs), home, (files, Origin::Ours), Epoch::new(1, epoch));
     let mailboxes = [(INBOX, MailboxName::inbox()), (ARCHIVE, MailboxName::new("Archive/2026").unwrap())];
-    dbox.arrange(&mailboxes, &|_| false, now_unix_s).unwrap();
+    dbox.reconcile_mailboxes(&mailboxes, &|_| false, now_unix_s).unwrap();
     dbox
 }
 
@@ -92,8 +92,8 @@ fn large(letter: u8, octets: usize) -> Vec<u8> {
 }
 
 #[test]
-fn messages_that_come_together_share_a_file_that_dovecots_reader_reads() {
-    let mut account = Account::new(Files::OfMany);
+fn messages_share_a_file_in_dovecot_format() {
+    let mut account = Account::new(DboxKind::OfMany);
     let texts: [&[u8]; 3] = [b"Subject: one\r\n\r\n1\r\n", b"Subject: two\n\nwith bare ends\n", b""];
     let bases: Vec<_> = texts.iter().map(|text| account.add(ARCHIVE, text)).collect();
     assert_eq!(account.files(), [format!("m.{NOW_S}")]);
@@ -101,7 +101,7 @@ fn messages_that_come_together_share_a_file_that_dovecots_reader_reads() {
     assert_eq!(read, [texts[0], b"Subject: two\r\n\r\nwith bare ends\r\n", b""]);
 
     let at = dovecot::Location::recognise(&*account.fs, &account.dbox.root).unwrap().unwrap();
-    assert_eq!(at.kind, Kind::Mdbox);
+    assert_eq!(at.kind, StoreKind::Mdbox);
     let mut store = dovecot::read(&*account.fs, &at).unwrap();
     let archive = store.mailboxes.pop().unwrap();
     assert_eq!(archive.name.as_str(), "Archive/2026");
@@ -112,7 +112,7 @@ fn messages_that_come_together_share_a_file_that_dovecots_reader_reads() {
 
 #[test]
 fn in_an_sdbox_each_message_has_its_file() {
-    let mut account = Account::new(Files::OfOne);
+    let mut account = Account::new(DboxKind::OfOne);
     let bases = [1, 2].map(|number| account.add(INBOX, format!("Subject: {number}\r\n\r\n").as_bytes()));
     assert_eq!(account.files(), [format!("u.{NOW_S}"), format!("u.{}", NOW_S + 1)]);
     assert_eq!(account.text(&bases[1]), b"Subject: 2\r\n\r\n");
@@ -121,8 +121,8 @@ fn in_an_sdbox_each_message_has_its_file() {
 }
 
 #[test]
-fn a_copy_shares_octets_and_outlives_what_it_was_copied_from() {
-    let mut account = Account::new(Files::OfMany);
+fn a_copy_shares_the_body_and_outlives_the_original() {
+    let mut account = Account::new(DboxKind::OfMany);
     let first = account.add(INBOX, &large(b'a', 2 << 20));
     let before = account.fs.metadata(&account.dbox.root.join(STORAGE).join(&account.files()[0])).unwrap();
     let body = account.dbox.open(INBOX, &first).unwrap().size().unwrap();
@@ -134,17 +134,17 @@ fn a_copy_shares_octets_and_outlives_what_it_was_copied_from() {
     let after = account.fs.metadata(&account.dbox.root.join(STORAGE).join(&account.files()[0])).unwrap();
     assert_eq!(before.length, after.length);
     // Switch to a new file, because the current file is never purged.
-    account.dbox = opened(&account.fs, &account.home, Files::OfMany, 2, NOW_S);
+    account.dbox = opened(&account.fs, &account.home, DboxKind::OfMany, 2, NOW_S);
     account.add(INBOX, b"Subject: x\r\n\r\n");
     assert_eq!(account.remove(&first), 0);
     assert_eq!(account.text(&copy), large(b'a', 2 << 20));
 }
 
 #[test]
-fn room_of_removed_messages_is_given_back_and_the_others_stay_where_they_are() {
-    let mut account = Account::new(Files::OfMany);
+fn purge_frees_space_without_moving_live_messages() {
+    let mut account = Account::new(DboxKind::OfMany);
     let bases: Vec<_> = (b'a'..=b'e').map(|letter| account.add(INBOX, &large(letter, 1 << 20))).collect();
-    account.dbox = opened(&account.fs, &account.home, Files::OfMany, 2, NOW_S);
+    account.dbox = opened(&account.fs, &account.home, DboxKind::OfMany, 2, NOW_S);
     let last = account.add(INBOX, b"Subject: last\r\n\r\n");
     let mut reading = account.dbox.open(INBOX, &bases[4]).unwrap();
     let mut given = 0;
@@ -158,19 +158,19 @@ fn room_of_removed_messages_is_given_back_and_the_others_stay_where_they_are() {
         assert!(!account.dbox.has(INBOX, gone).unwrap());
     }
     // Existing holes are not counted as freed again.
-    account.dbox = opened(&account.fs, &account.home, Files::OfMany, 3, NOW_S);
+    account.dbox = opened(&account.fs, &account.home, DboxKind::OfMany, 3, NOW_S);
     assert!(account.remove(&last) < 1000, "the file of that one");
     assert_eq!(account.text(&bases[4]), large(b'e', 1 << 20));
     assert!(account.remove(&bases[4]) > 0);
 }
 
 #[test]
-fn all_files_of_removed_messages_go_however_many_they_are_and_whatever_one_of_them_says() {
+fn purge_deletes_all_dead_files_despite_a_failed_unlink() {
     let sim = SimFs::new(3);
-    let mut account = Account::on(Arc::new(sim.clone()), Files::OfOne);
+    let mut account = Account::on(Arc::new(sim.clone()), DboxKind::OfOne);
     let bases: Vec<_> = (0..50).map(|number| account.add(INBOX, &[b'x'; 40][..number % 40])).collect();
     let last = account.add(INBOX, b"Subject: stays\r\n\r\n");
-    account.dbox = opened(&account.fs, &account.home, Files::OfOne, 2, NOW_S);
+    account.dbox = opened(&account.fs, &account.home, DboxKind::OfOne, 2, NOW_S);
     for base in &bases {
         account.all.retain(|other| other != base);
         account.dbox.retire(INBOX, base, NOW_S + 10).unwrap();
@@ -186,10 +186,10 @@ fn all_files_of_removed_messages_go_however_many_they_are_and_whatever_one_of_th
 }
 
 #[test]
-fn a_file_that_was_written_anew_is_again_when_more_of_it_is_removed_and_dovecots_repair_reads_it() {
-    let mut account = Account::new(Files::OfMany);
+fn a_rewritten_file_can_be_purged_again_and_suits_dovecot_repair() {
+    let mut account = Account::new(DboxKind::OfMany);
     let bases: Vec<_> = (b'a'..=b'h').map(|letter| account.add(INBOX, &large(letter, 1 << 20))).collect();
-    account.dbox = opened(&account.fs, &account.home, Files::OfMany, 2, NOW_S);
+    account.dbox = opened(&account.fs, &account.home, DboxKind::OfMany, 2, NOW_S);
     // Remove the last messages first, then earlier ones.
     let given: u64 = [4, 5, 6, 7].iter().map(|gone| account.remove(&bases[*gone])).sum();
     assert!(given > 3 << 20, "{given}");
@@ -199,58 +199,60 @@ fn a_file_that_was_written_anew_is_again_when_more_of_it_is_removed_and_dovecots
     assert!(given > 2 << 20, "{given} of {length}");
     assert_eq!(account.text(&bases[3]), large(b'd', 1 << 20));
     let file = account.fs.open(&path).unwrap();
-    let At::Written(_, reference) = account.dbox.at(&bases[3]) else { panic!("it is in a file") };
+    let BaseTarget::Written(_, reference) = account.dbox.resolve(&bases[3]) else {
+        panic!("it is in a file")
+    };
     let before = read_at(&*file, reference.place.offset - HEADER_BYTES - 1, 3).unwrap();
     assert_eq!(before, b"\n\x01\x02");
 }
 
 #[test]
-fn a_message_that_comes_back_outlasts_a_purge_by_an_owner_that_was_deposed() {
-    let mut account = Account::new(Files::OfMany);
+fn a_restored_message_survives_a_stale_owners_purge() {
+    let mut account = Account::new(DboxKind::OfMany);
     let back = account.add(INBOX, b"Subject: back\r\n\r\n");
     let other = account.add(INBOX, &large(b'x', 2 << 20));
-    let deposed = opened(&account.fs, &account.home, Files::OfMany, 2, NOW_S);
+    let deposed = opened(&account.fs, &account.home, DboxKind::OfMany, 2, NOW_S);
     for removed in [&back, &other] {
         deposed.retire(INBOX, removed, NOW_S + 10).unwrap();
     }
-    let owner = opened(&account.fs, &account.home, Files::OfMany, 3, NOW_S);
-    assert!(owner.bring_back(INBOX, &back).unwrap());
+    let owner = opened(&account.fs, &account.home, DboxKind::OfMany, 3, NOW_S);
+    assert!(owner.restore_body(INBOX, &back).unwrap());
     assert!(deposed.purge(NOW_S + 11, &Vec::new).unwrap() > 0);
     assert!(account.files().iter().all(|name| !name.starts_with("m.")), "{:?}", account.files());
     let mut read = owner.open(INBOX, &back).unwrap();
     assert_eq!(read.read_all(1000).unwrap(), b"Subject: back\r\n\r\n");
     // An owner that does not already have the old file open cannot restore from it.
-    let later = opened(&account.fs, &account.home, Files::OfMany, 4, NOW_S);
-    assert!(!later.bring_back(INBOX, &other).unwrap());
+    let later = opened(&account.fs, &account.home, DboxKind::OfMany, 4, NOW_S);
+    assert!(!later.restore_body(INBOX, &other).unwrap());
 }
 
 #[test]
-fn a_copy_of_a_message_that_came_back_outlasts_a_purge_by_an_owner_that_was_deposed() {
+fn a_copy_of_a_restored_message_survives_a_stale_owners_purge() {
     const TEXT: &[u8] = b"Subject: back\r\n\r\n";
     // After the purge, the owner still has the old file open and the standalone file is in the hold.
     let outlasts = |is_purged_first: bool| {
-        let mut account = Account::new(Files::OfMany);
+        let mut account = Account::new(DboxKind::OfMany);
         let back = account.add(INBOX, TEXT);
-        let deposed = opened(&account.fs, &account.home, Files::OfMany, 2, NOW_S);
+        let deposed = opened(&account.fs, &account.home, DboxKind::OfMany, 2, NOW_S);
         deposed.retire(INBOX, &back, NOW_S + 10).unwrap();
         let purge = || assert!(deposed.purge(NOW_S + 11, &Vec::new).unwrap() > 0);
-        let owner = opened(&account.fs, &account.home, Files::OfMany, 3, NOW_S);
-        assert!(owner.bring_back(INBOX, &back).unwrap());
+        let owner = opened(&account.fs, &account.home, DboxKind::OfMany, 3, NOW_S);
+        assert!(owner.restore_body(INBOX, &back).unwrap());
         is_purged_first.then(purge);
         let new = account.next(TEXT.len() as u64, TEXT.len() as u64);
-        let new = New { unix_us: new.unix_us + 5_000_000, ..new };
+        let new = NewBody { unix_us: new.unix_us + 5_000_000, ..new };
         let copy = owner.stage_new(ARCHIVE, new, Source::Message { mailbox: INBOX, base: &back }).unwrap();
         owner.sync_staged(&[ARCHIVE]).unwrap();
         (!is_purged_first).then(purge);
-        let later = opened(&account.fs, &account.home, Files::OfMany, 4, NOW_S);
+        let later = opened(&account.fs, &account.home, DboxKind::OfMany, 4, NOW_S);
         later.open(ARCHIVE, &copy).is_ok_and(|mut body| body.read_all(1000).unwrap() == TEXT)
     };
     assert_eq!([false, true].map(outlasts), [true; 2]);
 }
 
 #[test]
-fn octets_that_come_later_are_found_by_the_entry() {
-    let mut account = Account::new(Files::OfMany);
+fn a_late_body_is_found_by_its_entry_id() {
+    let mut account = Account::new(DboxKind::OfMany);
     let body = account.spooled(b"Subject: later\r\n\r\n");
     let new = account.next(body.size, body.wire_size);
     let base = account.dbox.base(new);
@@ -274,11 +276,11 @@ fn octets_that_come_later_are_found_by_the_entry() {
 }
 
 #[test]
-fn without_a_journal_the_files_say_what_came_into_which_mailbox() {
-    let mut account = Account::new(Files::OfMany);
+fn mailboxes_are_recovered_from_files_after_journal_loss() {
+    let mut account = Account::new(DboxKind::OfMany);
     let bases = [account.add(INBOX, b"Subject: in\r\n\r\n"), account.add(ARCHIVE, b"Subject: old\r\n\r\n")];
     let dbox =
-        Dbox::new(Arc::clone(&account.fs), &account.home, (Files::OfMany, Origin::Ours), Epoch::new(1, 2));
+        Dbox::new(Arc::clone(&account.fs), &account.home, (DboxKind::OfMany, Origin::Ours), Epoch::new(1, 2));
     assert_eq!(*dbox.mailboxes(0).unwrap(), []);
     assert!(dbox.outlives_journal(0).unwrap());
     let found = dbox.mailboxes(0).unwrap();
@@ -298,8 +300,8 @@ fn without_a_journal_the_files_say_what_came_into_which_mailbox() {
 }
 
 #[test]
-fn whatever_stands_in_a_file_no_octets_but_a_messages_are_read() {
-    let mut account = Account::new(Files::OfMany);
+fn a_corrupt_header_never_yields_wrong_bytes() {
+    let mut account = Account::new(DboxKind::OfMany);
     let base = account.add(INBOX, b"Subject: whole\r\n\r\n");
     let path = account.dbox.root.join(STORAGE).join(&account.files()[0]);
     let file = account.fs.open_write(&path).unwrap();

@@ -59,13 +59,13 @@ impl FileHeader {
 }
 
 /// The source of a body to append.
-pub(super) enum Octets<'a> {
+pub(super) enum AppendSource<'a> {
     Held(Arc<Vec<u8>>),
     Spooled(&'a Spooled),
     Stored(Body),
 }
 
-impl Octets<'_> {
+impl AppendSource<'_> {
     /// Reads [`COPY_BYTES`] bytes, or fewer at the end.
     fn read(&self, offset: u64) -> Result<Cow<'_, [u8]>> {
         match self {
@@ -90,7 +90,7 @@ pub(super) struct Writer {
     epoch: Epoch,
     temporary: u32,
     number: u32,
-    open: Option<Open>,
+    open: Option<CurrentDboxFile>,
     unsynced: Vec<Arc<dyn File>>,
     /// True if the storage directory itself is known to be durable.
     has_directory: bool,
@@ -98,7 +98,7 @@ pub(super) struct Writer {
     pub(super) has_new_names: bool,
 }
 
-struct Open {
+struct CurrentDboxFile {
     file: Arc<dyn File>,
     end: u64,
 }
@@ -144,14 +144,14 @@ impl Writer {
     /// Appends a message. Returns the file number and the offset of the body.
     pub(super) fn append(
         &mut self,
-        message: &Octets<'_>,
+        message: &AppendSource<'_>,
         size: u64,
         metadata: &[u8],
         now_unix_s: u32,
     ) -> Result<(u32, u64)> {
         let length = HEADER_BYTES + size + metadata.len() as u64;
-        let Open { file, end } = match self.open.take() {
-            Some(open) if open.end + length <= self.most && self.is_as_left(&open) => open,
+        let CurrentDboxFile { file, end } = match self.open.take() {
+            Some(open) if open.end + length <= self.most && self.is_unchanged(&open) => open,
             Some(_) | None => self.begin(now_unix_s)?,
         };
         write(&*file, end, message, size, metadata)?;
@@ -161,18 +161,18 @@ impl Writer {
             }
             self.unsynced.push(Arc::clone(&file));
         }
-        self.open = Some(Open { file, end: end + length });
+        self.open = Some(CurrentDboxFile { file, end: end + length });
         Ok((self.number, end + HEADER_BYTES))
     }
 
     /// True if the file is still linked and has the expected length. Checked once between syncs, because a
     /// message appended to an unlinked file would be acknowledged and then lost.
-    fn is_as_left(&self, open: &Open) -> bool {
+    fn is_unchanged(&self, open: &CurrentDboxFile) -> bool {
         self.unsynced.iter().any(|unsynced| Arc::ptr_eq(unsynced, &open.file))
             || open.file.metadata().is_ok_and(|found| found.links > 0 && found.length == open.end)
     }
 
-    fn begin(&mut self, now_unix_s: u32) -> Result<Open> {
+    fn begin(&mut self, now_unix_s: u32) -> Result<CurrentDboxFile> {
         let (temporary, file) = self.create(&self.directory.clone())?;
         let line = FileHeader { created_unix_s: now_unix_s, epoch: self.epoch, purged: 0 }.line();
         file.write_at(line.as_bytes(), 0)?;
@@ -188,7 +188,7 @@ impl Writer {
         self.has_new_names = true;
         self.fs.unlink(&temporary)?;
         let file = self.fs.open_write(&self.path(self.number))?.into();
-        Ok(Open { file, end: line.len() as u64 })
+        Ok(CurrentDboxFile { file, end: line.len() as u64 })
     }
 
     pub(super) fn path(&self, number: u32) -> PathBuf {
@@ -200,12 +200,12 @@ impl Writer {
         loop {
             self.temporary += 1;
             let path = directory.join(temporary_name(self.epoch, self.temporary));
-            match self.fs.create_own(&path) {
+            match self.fs.create_unique(&path) {
                 // Left by an earlier owner with the same epoch.
                 Err(error) if error.is_exists() => {}
                 Err(error) if error.is_not_found() && directory == self.directory => {
                     self.fs.create_dir_all(directory)?;
-                    return self.fs.create_own(&path).map(|file| (path, file));
+                    return self.fs.create_unique(&path).map(|file| (path, file));
                 }
                 file => return file.map(|file| (path, file)),
             }
@@ -245,11 +245,11 @@ pub(super) fn temporary_name(epoch: Epoch, unique: impl std::fmt::Display) -> St
 }
 
 /// Returns the epoch in a temporary file's name, or `None` for other names.
-pub(super) fn temporary_of(name: &str) -> Option<Epoch> {
+pub(super) fn temporary_epoch(name: &str) -> Option<Epoch> {
     Epoch::parse_hex(name.strip_prefix(TEMPORARY)?.split('.').next()?)
 }
 
-fn write(file: &dyn File, at: u64, message: &Octets<'_>, size: u64, metadata: &[u8]) -> Result<()> {
+fn write(file: &dyn File, at: u64, message: &AppendSource<'_>, size: u64, metadata: &[u8]) -> Result<()> {
     let first = message.read(0)?;
     let mut octets = header(size).into_bytes();
     octets.reserve(first.len() + metadata.len());
@@ -273,7 +273,11 @@ fn write(file: &dyn File, at: u64, message: &Octets<'_>, size: u64, metadata: &[
 }
 
 fn changed(path: &Path) -> Error {
-    Error::new("copy message into", path, std::io::Error::other("the message's length changed during the copy"))
+    Error::new(
+        "copy message into",
+        path,
+        std::io::Error::other("the message's length changed during the copy"),
+    )
 }
 
 #[cfg(test)]
@@ -281,7 +285,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_line_is_as_long_in_every_file_and_reads_the_same() {
+    fn the_file_header_has_a_fixed_length_and_round_trips() {
         let header = |created_unix_s, epoch, purged| FileHeader { created_unix_s, epoch, purged };
         let headers = [
             header(0, Epoch::new(0, 1), 0),
@@ -295,10 +299,10 @@ mod tests {
     }
 
     #[test]
-    fn so_many_files_of_one_message_wait_to_be_synced_and_no_more() {
+    fn the_number_of_unsynced_files_is_bounded() {
         let fs: Arc<dyn Fs> = Arc::new(nfs_compat::SimFs::new(1));
         fs.create_dir_all(Path::new("/store")).unwrap();
-        let message = Octets::Held(Arc::new(b"hi".to_vec()));
+        let message = AppendSource::Held(Arc::new(b"hi".to_vec()));
         let mut writer = Writer::new(fs, "/store".into(), ("u.", 0), Epoch::new(1, 1));
         for _ in 0..3 * UNSYNCED_MAX {
             writer.append(&message, 2, b"\n", 7).unwrap();
@@ -309,11 +313,11 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_could_not_be_synced_is_not_taken_for_one_that_was() {
+    fn a_file_stays_unsynced_after_a_failed_sync() {
         let sim = nfs_compat::SimFs::new(1);
         let fs: Arc<dyn Fs> = Arc::new(sim.clone());
         fs.create_dir_all(Path::new("/store")).unwrap();
-        let message = Octets::Held(Arc::new(b"hi".to_vec()));
+        let message = AppendSource::Held(Arc::new(b"hi".to_vec()));
         let mut writer = Writer::new(fs, "/store".into(), ("u.", 0), Epoch::new(1, 1));
         for _ in 0..UNSYNCED_MAX {
             writer.append(&message, 2, b"\n", 7).unwrap();

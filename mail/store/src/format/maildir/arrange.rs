@@ -1,5 +1,5 @@
 //! Reconciles a Maildir's directories with the mailboxes in the journal
-//! ([`Format::arrange`](crate::format::Format::arrange)).
+//! ([`Format::reconcile_mailboxes`](crate::format::Format::reconcile_mailboxes)).
 //!
 //! Invariants:
 //! - A directory belongs to the mailbox whose id it contains, regardless of its name.
@@ -18,11 +18,11 @@ use super::{Maildir, layout, lock};
 const ASIDE: &str = "..roost-moving-";
 
 /// Mailbox name and directory by stored id. The name is `None` if the directory was moved aside.
-type Carried = HashMap<MailboxId, (Option<MailboxName>, PathBuf)>;
+type DirectoriesById = HashMap<MailboxId, (Option<MailboxName>, PathBuf)>;
 
 impl Maildir {
     /// Returns false if all directories must be checked.
-    pub(super) fn arrange_moved(
+    pub(super) fn reconcile_moved(
         &self,
         moved: &[(MailboxId, Option<MailboxName>)],
         is_gone: &dyn Fn(MailboxId) -> bool,
@@ -30,7 +30,7 @@ impl Maildir {
         made: &mut Vec<MailboxId>,
     ) -> Result<bool> {
         let Some(mut arranged) = lock(&self.arranged).take() else { return Ok(false) };
-        let (mut changed, mut carried) = (Vec::new(), Carried::new());
+        let (mut changed, mut carried) = (Vec::new(), DirectoriesById::new());
         for (id, name) in moved {
             let before = match name {
                 Some(name) => arranged.insert(*id, name.clone()),
@@ -41,13 +41,13 @@ impl Maildir {
             }
             *lock(&self.found) = None;
             changed.extend(name.clone().map(|name| (*id, name)));
-            match self.at_its_place(*id)? {
+            match self.verified_directory(*id)? {
                 Some(known) => drop(carried.insert(*id, known)),
                 None if before.is_some() => return Ok(false),
                 None => {}
             }
         }
-        made.extend(self.arrange_these(&changed, &mut carried, now_unix_s)?);
+        made.extend(self.reconcile_each(&changed, &mut carried, now_unix_s)?);
         // A directory that is still set aside should belong to a deleted mailbox.
         let is_strange = |(id, (name, _)): (&MailboxId, &(Option<MailboxName>, PathBuf))| {
             name.is_none() && (arranged.contains_key(id) || !is_gone(*id))
@@ -55,13 +55,13 @@ impl Maildir {
         if carried.iter().any(is_strange) {
             return Ok(false);
         }
-        self.take_gone(carried, &changed, is_gone, now_unix_s)?;
+        self.retire_deleted(carried, &changed, is_gone, now_unix_s)?;
         *lock(&self.arranged) = Some(arranged);
         Ok(true)
     }
 
     /// Returns a mailbox's cached directory, if it still contains the mailbox's id.
-    fn at_its_place(&self, id: MailboxId) -> Result<Option<(Option<MailboxName>, PathBuf)>> {
+    fn verified_directory(&self, id: MailboxId) -> Result<Option<(Option<MailboxName>, PathBuf)>> {
         let known = lock(&self.mailboxes).get(&id).cloned();
         let Some((name, directory)) = known.map(|known| {
             let known = lock(&known);
@@ -73,29 +73,29 @@ impl Maildir {
         Ok(is_there.then_some((Some(name), directory)))
     }
 
-    pub(super) fn arrange_all(
+    pub(super) fn reconcile_all(
         &self,
         wanted: &[(MailboxId, MailboxName)],
         is_gone: &dyn Fn(MailboxId) -> bool,
         now_unix_s: i64,
     ) -> Result<Vec<MailboxId>> {
         self.fs.create_dir_all(&self.root)?;
-        let mut all = self.all_carried()?;
-        if self.merge_twins(&all, wanted, now_unix_s)? {
-            all = self.all_carried()?;
+        let mut all = self.directories_with_ids()?;
+        if self.merge_duplicates(&all, wanted, now_unix_s)? {
+            all = self.directories_with_ids()?;
         }
         let mut carried = all.into_iter().map(|(id, name, directory)| (id, (name, directory))).collect();
-        let made = self.arrange_these(wanted, &mut carried, now_unix_s)?;
-        self.take_gone(carried, wanted, is_gone, now_unix_s)?;
+        let made = self.reconcile_each(wanted, &mut carried, now_unix_s)?;
+        self.retire_deleted(carried, wanted, is_gone, now_unix_s)?;
         Ok(made)
     }
 
     /// Renames or creates the directories of `these`. Removes them from `carried` and adds any directory that
     /// it moves aside. Returns the mailboxes that had no directory.
-    fn arrange_these(
+    fn reconcile_each(
         &self,
         these: &[(MailboxId, MailboxName)],
-        carried: &mut Carried,
+        carried: &mut DirectoriesById,
         now_unix_s: i64,
     ) -> Result<Vec<MailboxId>> {
         let mut made = Vec::new();
@@ -122,9 +122,9 @@ impl Maildir {
     }
 
     /// Moves the directories of deleted mailboxes into the hold.
-    fn take_gone(
+    fn retire_deleted(
         &self,
-        carried: Carried,
+        carried: DirectoriesById,
         wanted: &[(MailboxId, MailboxName)],
         is_gone: &dyn Fn(MailboxId) -> bool,
         now_unix_s: i64,
@@ -136,7 +136,7 @@ impl Maildir {
                 && name.as_ref().is_none_or(|name| !name.is_inbox())
                 && layout::read_id(&*self.fs, &directory)? == Some(id)
             {
-                self.hold.take_directory(&directory, id, now_unix_s)?;
+                self.hold.move_in_directory(&directory, id, now_unix_s)?;
                 lock(&self.mailboxes).remove(&id);
             }
         }
@@ -169,7 +169,7 @@ impl Maildir {
             } else {
                 // Another program created the target directory. Merge its mail into this mailbox.
                 self.move_parts(&to, from)?;
-                self.hold.take_directory(&to, id, now_unix_s)?;
+                self.hold.move_in_directory(&to, id, now_unix_s)?;
             }
         }
         self.fs.rename(from, &to)?;
@@ -207,7 +207,7 @@ impl Maildir {
     }
 
     /// Lists all directories that contain an id, including those moved aside.
-    fn all_carried(&self) -> Result<Vec<(MailboxId, Option<MailboxName>, PathBuf)>> {
+    fn directories_with_ids(&self) -> Result<Vec<(MailboxId, Option<MailboxName>, PathBuf)>> {
         let mut carried = Vec::new();
         let aside = match self.fs.read_dir(&self.root) {
             Ok(entries) => entries,
@@ -232,7 +232,7 @@ impl Maildir {
 
     /// Merges directories with the same id into the one that has the mailbox's name. Only a stale owner can
     /// create such duplicates. Returns true if any were merged.
-    fn merge_twins(
+    fn merge_duplicates(
         &self,
         all: &[(MailboxId, Option<MailboxName>, PathBuf)],
         wanted: &[(MailboxId, MailboxName)],
@@ -248,7 +248,7 @@ impl Maildir {
             };
             for (_, other) in twins.iter().filter(|(_, directory)| directory != &kept.1) {
                 self.move_parts(other, kept.1)?;
-                self.hold.take_directory(other, *id, now_unix_s)?;
+                self.hold.move_in_directory(other, *id, now_unix_s)?;
                 has_merged = true;
             }
         }

@@ -9,7 +9,7 @@ use std::ffi::OsStr;
 use model::{EntryId, Epoch, Keyword, SystemFlag, SystemFlags};
 
 use super::keywords::Keywords;
-use crate::format::New;
+use crate::format::NewBody;
 
 /// A parsed file name.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -21,7 +21,7 @@ pub(crate) struct FileName<'a> {
 
 /// The classification of a directory entry by its name.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Seen<'a> {
+pub(crate) enum ParsedFileName<'a> {
     Message(FileName<'a>),
     /// A message with an invalid name, which must be renamed.
     Broken,
@@ -29,16 +29,16 @@ pub(crate) enum Seen<'a> {
     Ignored,
 }
 
-pub(crate) fn read(name: &OsStr) -> Seen<'_> {
-    let Some(name) = name.to_str() else { return Seen::Broken };
+pub(crate) fn read(name: &OsStr) -> ParsedFileName<'_> {
+    let Some(name) = name.to_str() else { return ParsedFileName::Broken };
     if name.starts_with('.') || name.contains(['\n', '\r']) {
-        return Seen::Ignored;
+        return ParsedFileName::Ignored;
     }
     match name.find(':') {
-        Some(0) => Seen::Broken,
-        Some(colon) => Seen::Message(FileName { base: &name[..colon], suffix: &name[colon..] }),
-        None if name.is_empty() => Seen::Ignored,
-        None => Seen::Message(FileName { base: name, suffix: "" }),
+        Some(0) => ParsedFileName::Broken,
+        Some(colon) => ParsedFileName::Message(FileName { base: &name[..colon], suffix: &name[colon..] }),
+        None if name.is_empty() => ParsedFileName::Ignored,
+        None => ParsedFileName::Message(FileName { base: name, suffix: "" }),
     }
 }
 
@@ -100,8 +100,8 @@ pub fn named_size(base: &str) -> Option<u64> {
 }
 
 /// Generates a base: a readable timestamp, then the entry id and epoch, which make it unique (L-FN1).
-pub(super) fn own(new: New) -> String {
-    let New { entry, epoch, unix_us, size, wire_size } = new;
+pub(super) fn own_base(new: NewBody) -> String {
+    let NewBody { entry, epoch, unix_us, size, wire_size } = new;
     let (seconds, micros) = (unix_us / 1_000_000, unix_us % 1_000_000);
     format!("{seconds}.M{micros:06}R{entry}E{epoch}.roost,S={size},W={wire_size}")
 }
@@ -115,7 +115,7 @@ pub(super) fn read_own(base: &str) -> Option<(EntryId, Epoch)> {
 }
 
 /// Returns the epoch if Roost generated this base.
-pub fn made_under(base: &str) -> Option<Epoch> {
+pub fn base_epoch(base: &str) -> Option<Epoch> {
     read_own(base).map(|(_, epoch)| epoch)
 }
 
@@ -140,7 +140,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn suffixes_keep_what_they_do_not_understand() {
+    fn suffixes_preserve_unknown_parts() {
         assert_eq!(suffix("", SystemFlags::NONE, &[]), ":2,");
         assert_eq!(suffix(":2,PS", SystemFlags::NONE.with(SystemFlag::Flagged), &['b']), ":2,FPb");
         assert_eq!(suffix(":2,Sa,x=1", SystemFlags::NONE.with(SystemFlag::Seen), &[]), ":2,S,x=1");
@@ -150,7 +150,7 @@ mod tests {
     #[test]
     fn own_bases_are_recognised_and_others_are_not() {
         let entry = EntryId::from_bytes([0x5a; 16]);
-        let base = own(New {
+        let base = own_base(NewBody {
             entry,
             epoch: Epoch::new(1, 7),
             unix_us: 1_795_319_790_210_291,
@@ -165,10 +165,13 @@ mod tests {
 
     #[test]
     fn broken_and_hidden_names_are_told_apart() {
-        assert_eq!(read(OsStr::new(":2,S")), Seen::Broken);
-        assert_eq!(read(OsStr::new(".nfs0001")), Seen::Ignored);
-        assert_eq!(read(OsStr::new("a\nb")), Seen::Ignored);
-        assert_eq!(read(OsStr::new("a:2,S")), Seen::Message(FileName { base: "a", suffix: ":2,S" }));
+        assert_eq!(read(OsStr::new(":2,S")), ParsedFileName::Broken);
+        assert_eq!(read(OsStr::new(".nfs0001")), ParsedFileName::Ignored);
+        assert_eq!(read(OsStr::new("a\nb")), ParsedFileName::Ignored);
+        assert_eq!(
+            read(OsStr::new("a:2,S")),
+            ParsedFileName::Message(FileName { base: "a", suffix: ":2,S" })
+        );
     }
 
     #[test]

@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - A number is never reassigned to another keyword.
-//! - If an account can have successive owners, numbers are assigned in journal order ([`Keywords::follow`]).
+//! - If an account can have successive owners, numbers are assigned in journal order ([`Keywords::assign_in_order`]).
 //!   A stale owner can therefore write only a prefix of its successor's table.
 //! - A letter is written to the table before any file name uses it.
 
@@ -44,7 +44,7 @@ impl Keywords {
     }
 
     /// Assigns numbers to the journal's new keywords, in journal order.
-    pub(super) fn follow(&mut self, journal: &[Keyword]) {
+    pub(super) fn assign_in_order(&mut self, journal: &[Keyword]) {
         for keyword in journal {
             if self.names.len() >= LETTERS {
                 return;

@@ -17,7 +17,7 @@ use nfs_compat::{DirEntry, EntryKind, ErrorKind, Fs, Result, publish};
 pub(super) const ID_FILE: &str = "roost-mailbox";
 /// Roost's state directory. It looks like a mailbox if the home is itself a Maildir, but is never treated as
 /// one.
-const OURS: &str = ".roost";
+const STATE_DIRECTORY: &str = ".roost";
 /// Longest directory entry.
 const ENTRY_BYTES_MAX: usize = 255;
 
@@ -35,7 +35,7 @@ pub(crate) fn directory_name(name: &MailboxName) -> Result<Option<String>, NameE
         directory.push('.');
         directory.push_str(&encode_utf7(level));
     }
-    if directory == OURS {
+    if directory == STATE_DIRECTORY {
         return Err(NameError::Store("this name is kept for the server's own files"));
     }
     if directory.len() > ENTRY_BYTES_MAX {
@@ -46,7 +46,7 @@ pub(crate) fn directory_name(name: &MailboxName) -> Result<Option<String>, NameE
 
 /// Returns the mailbox name for a directory entry, or `None` if no valid name maps to it.
 pub(super) fn mailbox_name(entry: &str) -> Option<MailboxName> {
-    let levels = entry.strip_prefix('.').filter(|_| entry != OURS)?;
+    let levels = entry.strip_prefix('.').filter(|_| entry != STATE_DIRECTORY)?;
     let decoded = decode_utf7(levels.as_bytes()).ok()?;
     if decoded.contains('/') {
         return None;
@@ -65,7 +65,7 @@ fn utf8_name(entry: &str, is_there: impl Fn(&str) -> bool) -> Option<MailboxName
         .filter(|levels| decode_utf7(levels.as_bytes()).is_err() && !levels.contains('/'))?;
     let name = MailboxName::new(&levels.replace('.', "/")).ok()?;
     let leads_back = utf8_directory(&name) == entry;
-    let directory = directory_name(&name).unwrap_or_else(|_| Some(stand_in(&name)))?;
+    let directory = directory_name(&name).unwrap_or_else(|_| Some(substitute_directory(&name)))?;
     (leads_back && !is_there(&directory)).then_some(name)
 }
 
@@ -79,12 +79,12 @@ pub fn path(root: &Path, name: &MailboxName) -> PathBuf {
         Ok(Some(directory)) => root.join(directory),
         Ok(None) => root.to_owned(),
         // Maildir++ cannot represent this name from another format, so use a substitute directory.
-        Err(_) => root.join(stand_in(name)),
+        Err(_) => root.join(substitute_directory(name)),
     }
 }
 
 /// Returns the directory path of a mailbox created by another program, which may have used a UTF-8 name.
-pub(super) fn former_path(fs: &dyn Fs, root: &Path, name: &MailboxName) -> Result<PathBuf> {
+pub(super) fn legacy_path(fs: &dyn Fs, root: &Path, name: &MailboxName) -> Result<PathBuf> {
     let directory = path(root, name);
     let former = utf8_directory(name);
     // An entry that is valid modified UTF-7 belongs to a different mailbox.
@@ -97,11 +97,11 @@ pub(super) fn former_path(fs: &dyn Fs, root: &Path, name: &MailboxName) -> Resul
 }
 
 /// True if `name` was derived from a substitute directory ([`path`]).
-pub(super) fn stands_in(name: &MailboxName) -> bool {
+pub(super) fn is_substitute(name: &MailboxName) -> bool {
     name.as_str().strip_prefix("roost-").and_then(MailboxId::parse_hex).is_some()
 }
 
-fn stand_in(name: &MailboxName) -> String {
+fn substitute_directory(name: &MailboxName) -> String {
     format!(".roost-{}", &model::ContentId::of(name.as_str().as_bytes()).to_string()[..32])
 }
 
@@ -130,7 +130,7 @@ pub(crate) fn scan(fs: &dyn Fs, root: &Path) -> Result<Vec<(MailboxName, PathBuf
 }
 
 /// Lists directories that look like mailboxes but have no valid name. Their mail is not served.
-pub(crate) fn unnamed(fs: &dyn Fs, root: &Path) -> Result<Vec<PathBuf>> {
+pub(crate) fn unmapped_directories(fs: &dyn Fs, root: &Path) -> Result<Vec<PathBuf>> {
     let entries = match fs.read_dir(root) {
         Err(error) if error.is_not_found() => return Ok(Vec::new()),
         entries => entries?,
@@ -142,7 +142,7 @@ pub(crate) fn unnamed(fs: &dyn Fs, root: &Path) -> Result<Vec<PathBuf>> {
         let text = entry.name.to_string_lossy();
         let is_named = || mailbox_name(&text).is_some() || utf8_name(&text, is_there).is_some();
         // Two leading dots mark a mailbox that is being moved or deleted.
-        if text.starts_with('.') && !text.starts_with("..") && text != OURS && !is_named() {
+        if text.starts_with('.') && !text.starts_with("..") && text != STATE_DIRECTORY && !is_named() {
             let directory = root.join(&entry.name);
             match fs.exists(&directory.join("cur")) {
                 Err(error) if is_broken_path(&error) => {}
@@ -208,7 +208,7 @@ pub(super) fn write_id(fs: &dyn Fs, directory: &Path, id: MailboxId) -> Result<(
 /// Durably creates the missing parts of a mailbox directory, keeping existing contents.
 pub(super) fn create(fs: &dyn Fs, root: &Path, name: &MailboxName, id: MailboxId) -> Result<PathBuf> {
     let directory = path(root, name);
-    let former = former_path(fs, root, name)?;
+    let former = legacy_path(fs, root, name)?;
     if former != directory {
         fs.rename(&former, &directory)?;
         fs.sync_dir(root)?;
@@ -238,7 +238,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn directories_and_names_lead_to_each_other() {
+    fn directory_names_round_trip() {
         for (name, directory) in
             [("Sent", ".Sent"), ("A/B/C", ".A.B.C"), ("Entw\u{fc}rfe", ".Entw&APw-rfe"), ("R&D", ".R&-D")]
         {

@@ -12,14 +12,14 @@ use model::utf7::{decode_utf7, encode_utf7};
 use model::{MailboxId, MailboxName};
 use nfs_compat::{Fs, Result, publish};
 
-use super::super::{FormerLists, Lists};
+use super::super::{LegacyLists, MailboxLists};
 use crate::{courier, text};
 
 pub(crate) const UIDLIST: &str = "dovecot-uidlist";
 const SUBSCRIPTIONS: &str = "subscriptions";
 /// Enough for ten million messages. A larger list is corrupt.
 const LIST_BYTES_MAX: u64 = 1 << 30;
-const DAMAGE_TOLD_MAX: usize = 20;
+const DAMAGE_REPORTS_MAX: usize = 20;
 
 /// The contents of a `dovecot-uidlist`.
 #[derive(Clone, Debug, Default)]
@@ -28,7 +28,7 @@ pub(crate) struct Uidlist {
     pub(crate) uid_next: Option<u32>,
     pub(crate) guid: Option<[u8; 16]>,
     /// Ascending by UID.
-    pub(crate) lines: Vec<Line>,
+    pub(crate) lines: Vec<UidlistLine>,
     /// Lines that could not be read: `file:line: what`.
     pub(crate) damage: Vec<String>,
     /// A report (`file:line: what`) if the lines were out of order, which loses nothing.
@@ -37,7 +37,7 @@ pub(crate) struct Uidlist {
 
 /// One message's line in `dovecot-uidlist`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Line {
+pub struct UidlistLine {
     pub uid: u32,
     pub base: Arc<str>,
     pub pop3_uidl: Option<Arc<str>>,
@@ -49,7 +49,7 @@ pub struct Line {
     pub wire_size: Option<u64>,
 }
 
-impl From<Uidlist> for FormerLists {
+impl From<Uidlist> for LegacyLists {
     fn from(list: Uidlist) -> Self {
         let uids = list.lines.into_iter().map(|line| (line.uid, line.base, line.pop3_uidl)).collect();
         let Uidlist { uid_validity, uid_next, guid, mut damage, disorder, .. } = list;
@@ -71,7 +71,7 @@ pub(crate) fn read_uidlist(fs: &dyn Fs, mailbox: &Path, name: &str) -> Result<Ui
 pub(crate) fn parse_uidlist(bytes: &[u8], name: &str) -> Uidlist {
     let mut lists = Uidlist::default();
     let damage = |line: usize, what: &str, lists: &mut Uidlist| {
-        if lists.damage.len() < DAMAGE_TOLD_MAX {
+        if lists.damage.len() < DAMAGE_REPORTS_MAX {
             lists.damage.push(format!("{name}:{line}: {what}"));
         }
     };
@@ -146,7 +146,7 @@ fn parse_header(line: &str, lists: &mut Uidlist) -> Option<u32> {
     lists.uid_validity.map(|_| version)
 }
 
-fn parse_line(line: &str, version: u32) -> Option<Line> {
+fn parse_line(line: &str, version: u32) -> Option<UidlistLine> {
     let (uid, rest) = line.split_once([' ', '\t'])?;
     let rest = rest.trim_ascii_start();
     let uid = uid.parse::<u32>().ok().filter(|uid| *uid != 0)?;
@@ -160,7 +160,7 @@ fn parse_line(line: &str, version: u32) -> Option<Line> {
     if base.is_empty() || base.contains('/') {
         return None;
     }
-    let mut line = Line { uid, base, ..Line::default() };
+    let mut line = UidlistLine { uid, base, ..UidlistLine::default() };
     for field in fields.split(' ') {
         let value = field.get(1..).unwrap_or_default();
         match field.as_bytes().first() {
@@ -177,7 +177,7 @@ fn parse_line(line: &str, version: u32) -> Option<Line> {
     Some(line)
 }
 
-pub(super) fn write_uidlist(fs: &dyn Fs, mailbox: &Path, lists: &Lists) -> Result<()> {
+pub(super) fn write_uidlist(fs: &dyn Fs, mailbox: &Path, lists: &MailboxLists) -> Result<()> {
     let list = Uidlist {
         uid_validity: Some(lists.uid_validity),
         uid_next: Some(lists.uid_next),
@@ -306,11 +306,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_bad_line_costs_that_line_only() {
+    fn a_bad_line_does_not_affect_other_lines() {
         let text = b"3 V1795319790 N14 G4048c60bee67026b3a03000083ecc375\n1 :a\nrubbish\n\xff\n11 P00b6 O7 :b,S=1,W=2\n12 :c/d\n13 P :e:2,S\n14 :tor";
         let lists = parse_uidlist(text, "f");
         assert_eq!((lists.lines[1].pop3_order, lists.lines[1].guid.as_deref()), (Some(7), None));
-        let lists = FormerLists::from(lists);
+        let lists = LegacyLists::from(lists);
         assert_eq!(lists.uid_validity, Some(1_795_319_790));
         assert_eq!(lists.uid_next, Some(14));
         let uids: Vec<_> =
@@ -321,11 +321,17 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_read_again() {
-        let line = Line { uid: 1, base: "a b,S=1".into(), ..Line::default() };
+    fn a_uidlist_round_trips() {
+        let line = UidlistLine { uid: 1, base: "a b,S=1".into(), ..UidlistLine::default() };
         let guid = Some("4048c60bee67026b3a03000083ecc375".into());
-        let full = Line { uid: 7, base: "c".into(), pop3_uidl: Some("u:1".into()), guid, ..Line::default() };
-        let full = Line { pop3_order: Some(3), size: Some(5), wire_size: Some(6), ..full };
+        let full = UidlistLine {
+            uid: 7,
+            base: "c".into(),
+            pop3_uidl: Some("u:1".into()),
+            guid,
+            ..UidlistLine::default()
+        };
+        let full = UidlistLine { pop3_order: Some(3), size: Some(5), wire_size: Some(6), ..full };
         let (uid_validity, uid_next) = (Some(5), Some(9));
         let list = Uidlist {
             uid_validity,
@@ -376,7 +382,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_out_of_order_count_and_a_uid_that_is_given_twice_does_not() {
+    fn unordered_lines_are_kept_and_duplicate_uids_are_dropped() {
         let lists = parse_uidlist(b"1 77 9\n3 c\n1 a\n1 b\n", "f");
         assert_eq!(
             lists.lines.iter().map(|line| (line.uid, &*line.base)).collect::<Vec<_>>(),

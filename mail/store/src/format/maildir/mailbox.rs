@@ -7,11 +7,11 @@
 //! - A directory is listed when its mtime differs from the one left by the last listing or by Roost's last
 //!   change.
 //! - It is listed again two seconds after a change is seen, because two changes in one clock tick share an
-//!   mtime. It is also listed some time after Roost's own changes ([`confirmed_after`]), which can mask an
+//!   mtime. It is also listed some time after Roost's own changes ([`relist_delay`]), which can mask an
 //!   external one.
 //! - The file server's clock is compared with the local clock only to recognize very old mtimes.
 //! - An NFSv3 client validates its directory cache by mtime too, so it never notices a masked change. A scan
-//!   for masked changes, or one that will remove messages, first invalidates that cache ([`Mailbox::stir`]).
+//!   for masked changes, or one that will remove messages, first invalidates that cache ([`Mailbox::bump_mtimes`]).
 //! - Distinguishing Roost's changes from external ones costs two mtime reads per directory, however many
 //!   changes there are. It is skipped for a small mailbox that has not been scanned recently.
 
@@ -25,10 +25,10 @@ use model::MailboxName;
 use nfs_compat::{Fs, Result};
 use serde::{Deserialize, Serialize};
 
-use super::filename::{self, Seen};
+use super::filename::{self, ParsedFileName};
 use super::keywords::Keywords;
 use super::layout;
-use super::unlisted::{KEPT, KEPT_FOR_NEIGHBOURS, Unlisted};
+use super::unlisted::{EXTERNAL_NAMES_TTL, NAMES_TTL, NameSummary};
 
 /// Two changes this close together may leave the same directory mtime.
 const SAME_TICK: Duration = Duration::from_secs(2);
@@ -46,14 +46,14 @@ const LARGE_FILES: usize = 2000;
 
 /// Returns the delay before a directory is relisted after Roost's own changes. Until then, an external change
 /// between the two mtime reads goes unnoticed. Larger mailboxes cost more to list, so they wait longer.
-fn confirmed_after(files: usize) -> Duration {
+fn relist_delay(files: usize) -> Duration {
     let more = Duration::from_millis(10).saturating_mul(u32::try_from(files).unwrap_or(u32::MAX));
     Duration::from_secs(10).saturating_add(more)
 }
 
 /// A file's subdirectory and name suffix.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Place {
+pub(super) struct MaildirEntry {
     /// True if the file is in `new`, false if it is in `cur`.
     pub(super) fresh: bool,
     pub(super) suffix: Arc<str>,
@@ -65,25 +65,25 @@ pub(super) struct Place {
 pub(super) struct Mailbox {
     pub(super) name: MailboxName,
     pub(super) directory: PathBuf,
-    pub(super) files: HashMap<Arc<str>, Place>,
+    pub(super) files: HashMap<Arc<str>, MaildirEntry>,
     /// Set if `files` is partial. Otherwise `files` is complete once the mailbox has been listed.
-    pub(super) unlisted: Option<Unlisted>,
+    pub(super) unlisted: Option<NameSummary>,
     pub(super) keeps_names_until: Option<SystemTime>,
     pub(super) keywords: Keywords,
     /// The mtime state of `new` and `cur`. `None` forces a listing.
-    pub(super) scanned: Option<[Watch; 2]>,
+    pub(super) scanned: Option<[MtimeWatch; 2]>,
     /// The time of the last scan, whether or not it found changes.
     looked: Option<SystemTime>,
 }
 
 /// A Maildir subdirectory that holds messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Part {
+pub(super) enum MaildirSubdir {
     New,
     Cur,
 }
 
-impl Part {
+impl MaildirSubdir {
     /// `new` comes first, so a base seen in both was moved between the two listings.
     const BOTH: [Self; 2] = [Self::New, Self::Cur];
 
@@ -97,7 +97,7 @@ impl Part {
 
 /// Whether a directory needs to be listed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Due {
+enum ListingDue {
     Not,
     /// The directory has changed.
     Changed,
@@ -107,7 +107,7 @@ enum Due {
 
 /// Tracks a directory's mtime to detect external changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Watch {
+pub(super) struct MtimeWatch {
     /// The mtime expected from the last listing and Roost's changes since. `None` if another program may also
     /// have changed the directory.
     explained: Option<SystemTime>,
@@ -121,7 +121,7 @@ pub(super) struct Watch {
     is_settled: bool,
 }
 
-impl Watch {
+impl MtimeWatch {
     /// Creates the state for a new listing. `modified` must be read before the listing.
     pub(super) fn listed(modified: SystemTime, at: SystemTime) -> Self {
         let is_settled = modified + LONG_AGO < at;
@@ -140,19 +140,19 @@ impl Watch {
 
     /// True if the directory is unchanged since it was listed.
     pub(super) fn is_as_listed(&self, modified: SystemTime, now: SystemTime) -> bool {
-        self.listed == modified && self.due(modified, now, 0, false) == Due::Not
+        self.listed == modified && self.due(modified, now, 0, false) == ListingDue::Not
     }
 
-    fn due(&self, modified: SystemTime, now: SystemTime, files: usize, thorough: bool) -> Due {
+    fn due(&self, modified: SystemTime, now: SystemTime, files: usize, thorough: bool) -> ListingDue {
         let is_ours = modified != self.listed;
         if self.changing || self.explained != Some(modified) || (is_ours && thorough) {
-            return Due::Changed;
+            return ListingDue::Changed;
         }
         let is_hidden = match is_ours {
-            true => has_passed(self.at, now, confirmed_after(files)),
+            true => has_passed(self.at, now, relist_delay(files)),
             false => !self.is_settled && has_passed(self.at, now, SAME_TICK),
         };
-        if is_hidden { Due::Hidden } else { Due::Not }
+        if is_hidden { ListingDue::Hidden } else { ListingDue::Not }
     }
 }
 
@@ -179,21 +179,21 @@ impl Mailbox {
         self.directory.join("tmp").join(base)
     }
 
-    pub(super) fn path_at(&self, base: &str, place: &Place) -> PathBuf {
+    pub(super) fn path_at(&self, base: &str, place: &MaildirEntry) -> PathBuf {
         let part = if place.fresh { "new" } else { "cur" };
         self.directory.join(part).join(format!("{base}{}", place.suffix))
     }
 
     /// Reads a directory's mtime from the file server. A cached value could hide an external change for a
     /// minute, or permanently if a change by Roost followed it.
-    fn modified(&self, fs: &dyn Fs, part: Part) -> Result<SystemTime> {
-        Ok(fs.directory(&self.directory.join(part.name()))?.modified)
+    fn modified(&self, fs: &dyn Fs, part: MaildirSubdir) -> Result<SystemTime> {
+        Ok(fs.fresh_dir_metadata(&self.directory.join(part.name()))?.modified)
     }
 
     /// Advances the directory mtimes slightly, which invalidates every host's cached listing. Returns the new
     /// mtimes. They are far enough in the past that no future change can get them.
-    pub(super) fn stir(&self, fs: &dyn Fs) -> Result<[SystemTime; 2]> {
-        let stir = |part: Part| {
+    pub(super) fn bump_mtimes(&self, fs: &dyn Fs) -> Result<[SystemTime; 2]> {
+        let stir = |part: MaildirSubdir| {
             let stirred = self.modified(fs, part)? + BEYOND_A_TICK;
             fs.set_modified(&self.directory.join(part.name()), stirred)?;
             // Some servers round timestamps. A larger difference means an external change.
@@ -201,21 +201,21 @@ impl Mailbox {
             let is_ours = kept.duration_since(stirred).unwrap_or_else(|before| before.duration()) < ROUNDED;
             Ok(if is_ours { kept } else { stirred })
         };
-        Ok([stir(Part::New)?, stir(Part::Cur)?])
+        Ok([stir(MaildirSubdir::New)?, stir(MaildirSubdir::Cur)?])
     }
 
     /// Returns the subdirectory of this mailbox that contains `file`, if any.
-    fn part_of(&self, file: &Path) -> Option<Part> {
+    fn subdir_of(&self, file: &Path) -> Option<MaildirSubdir> {
         let directory = file.parent()?;
-        Part::BOTH.into_iter().find(|part| directory == self.directory.join(part.name()))
+        MaildirSubdir::BOTH.into_iter().find(|part| directory == self.directory.join(part.name()))
     }
 
     /// Call before changing these paths. If the directory is unchanged since the last scan,
-    /// [`explain`](Self::explain) can then attribute the new mtime to Roost.
-    pub(super) fn change(&mut self, fs: &dyn Fs, names: &[&Path], now: SystemTime) {
+    /// [`end_change`](Self::end_change) can then attribute the new mtime to Roost.
+    pub(super) fn begin_change(&mut self, fs: &dyn Fs, names: &[&Path], now: SystemTime) {
         let Some(mut watches) = self.scanned else { return };
         let is_large = self.unlisted.is_some() || self.files.len() >= LARGE_FILES;
-        for part in names.iter().filter_map(|name| self.part_of(name)) {
+        for part in names.iter().filter_map(|name| self.subdir_of(name)) {
             let watch = &mut watches[part as usize];
             if watch.changing || watch.explained.is_none() {
                 continue;
@@ -232,9 +232,9 @@ impl Mailbox {
     }
 
     /// Records the mtimes that Roost's own changes produced.
-    pub(super) fn explain(&mut self, fs: &dyn Fs) {
+    pub(super) fn end_change(&mut self, fs: &dyn Fs) {
         let Some(mut watches) = self.scanned else { return };
-        for part in Part::BOTH {
+        for part in MaildirSubdir::BOTH {
             let watch = &mut watches[part as usize];
             if std::mem::take(&mut watch.changing) {
                 watch.explained = self.modified(fs, part).ok();
@@ -245,39 +245,41 @@ impl Mailbox {
 
     /// Lists the directories that other programs may have changed, and returns any names that need repair.
     /// Returns `None` if no listing was due.
-    pub(super) fn look(
+    pub(super) fn scan(
         &mut self,
         fs: &dyn Fs,
         now: SystemTime,
         thorough: bool,
-    ) -> Result<Option<Vec<Trouble>>> {
+    ) -> Result<Option<Vec<FileNameProblem>>> {
         self.looked = Some(now);
-        let mut times = [self.modified(fs, Part::New)?, self.modified(fs, Part::Cur)?];
-        let dues = Part::BOTH.map(|part| {
+        let mut times = [self.modified(fs, MaildirSubdir::New)?, self.modified(fs, MaildirSubdir::Cur)?];
+        let dues = MaildirSubdir::BOTH.map(|part| {
             let (watch, modified) =
                 (self.scanned.map(|watches| watches[part as usize]), times[part as usize]);
-            watch.map_or(Due::Changed, |watch| watch.due(modified, now, self.count(), thorough))
+            watch.map_or(ListingDue::Changed, |watch| watch.due(modified, now, self.count(), thorough))
         });
-        let mut due: Vec<Part> =
-            Part::BOTH.into_iter().filter(|part| dues[*part as usize] != Due::Not).collect();
+        let mut due: Vec<MaildirSubdir> =
+            MaildirSubdir::BOTH.into_iter().filter(|part| dues[*part as usize] != ListingDue::Not).collect();
         let mut stirred = None;
-        if dues.contains(&Due::Hidden) {
+        if dues.contains(&ListingDue::Hidden) {
             // A failure is harmless, because an unwritable directory has not changed.
-            match self.stir(fs) {
+            match self.bump_mtimes(fs) {
                 Ok(times) => stirred = Some(times),
-                Err(error) => tracing::debug!(%error, "cannot update directory mtimes; using this host's cached listing"),
+                Err(error) => {
+                    tracing::debug!(%error, "cannot update directory mtimes; using this host's cached listing")
+                }
             }
-            times = [self.modified(fs, Part::New)?, self.modified(fs, Part::Cur)?];
-            due = Part::BOTH.to_vec();
+            times = [self.modified(fs, MaildirSubdir::New)?, self.modified(fs, MaildirSubdir::Cur)?];
+            due = MaildirSubdir::BOTH.to_vec();
         }
         if due.is_empty() {
             return Ok(None);
         }
         if self.unlisted.is_some() {
-            due = Part::BOTH.to_vec();
+            due = MaildirSubdir::BOTH.to_vec();
         }
-        let is_anothers = self.scanned.is_some() && dues.contains(&Due::Changed) && !thorough;
-        let kept = if is_anothers { KEPT_FOR_NEIGHBOURS } else { KEPT };
+        let is_anothers = self.scanned.is_some() && dues.contains(&ListingDue::Changed) && !thorough;
+        let kept = if is_anothers { EXTERNAL_NAMES_TTL } else { NAMES_TTL };
         self.keeps_names_until = self.keeps_names_until.max(now.checked_add(kept));
         self.keywords.load(fs, &self.directory)?;
         let mut listing = self.list(fs, &due)?;
@@ -285,41 +287,41 @@ impl Mailbox {
             && !self.only_adds(part, &listing)
         {
             // A file that left one directory may have moved to the other.
-            due = Part::BOTH.to_vec();
+            due = MaildirSubdir::BOTH.to_vec();
             listing = self.list(fs, &due)?;
         }
-        self.take(fs, &due, &mut listing)?;
+        self.merge_listing(fs, &due, &mut listing)?;
         let before = self.scanned;
-        let watch = |part: Part| match before {
+        let watch = |part: MaildirSubdir| match before {
             Some(watches) if !due.contains(&part) => watches[part as usize],
             Some(_) | None => {
                 let (at, before) = (part as usize, before.map(|watches| watches[part as usize]));
-                let watch = Watch::listed(times[at], now).after(before);
+                let watch = MtimeWatch::listed(times[at], now).after(before);
                 let is_stirred = stirred.is_some_and(|stirred| stirred[at] == times[at]);
-                Watch { is_settled: watch.is_settled || is_stirred, ..watch }
+                MtimeWatch { is_settled: watch.is_settled || is_stirred, ..watch }
             }
         };
-        self.scanned = Some(Part::BOTH.map(watch));
+        self.scanned = Some(MaildirSubdir::BOTH.map(watch));
         Ok(Some(listing.trouble))
     }
 
-    /// Refreshes `files` without reporting changes. The next [`look`](Self::look) lists the directories
+    /// Refreshes `files` without reporting changes. The next [`scan`](Self::scan) lists the directories
     /// again.
     pub(super) fn relist(&mut self, fs: &dyn Fs) -> Result<()> {
         self.scanned = None;
-        let mut listing = self.list(fs, &Part::BOTH)?;
-        self.take(fs, &Part::BOTH, &mut listing)
+        let mut listing = self.list(fs, &MaildirSubdir::BOTH)?;
+        self.merge_listing(fs, &MaildirSubdir::BOTH, &mut listing)
     }
 
     /// Returns a file's suffix if Roost has neither written it nor reported it to the owner.
-    pub(super) fn untold(&self, base: &str) -> Option<Arc<str>> {
+    pub(super) fn unreported_suffix(&self, base: &str) -> Option<Arc<str>> {
         let place = self.files.get(base)?;
         (place.known.as_ref() != Some(&place.suffix)).then(|| Arc::clone(&place.suffix))
     }
 
     /// True if `listing` has every file cached for this subdirectory, and none cached for the other.
-    fn only_adds(&self, part: Part, listing: &Listing) -> bool {
-        let is_here = |place: &Place| place.fresh == (part == Part::New);
+    fn only_adds(&self, part: MaildirSubdir, listing: &Listing) -> bool {
+        let is_here = |place: &MaildirEntry| place.fresh == (part == MaildirSubdir::New);
         let mut known = self.files.iter().filter(|(_, place)| is_here(place));
         known.all(|(base, _)| listing.files.contains_key(base))
             && listing.files.keys().all(|base| self.files.get(base).is_none_or(is_here))
@@ -327,8 +329,8 @@ impl Mailbox {
 
     /// Merges a listing into `files`, preserving each file's `known` suffix. A file is dropped only if two
     /// listings miss it.
-    fn take(&mut self, fs: &dyn Fs, parts: &[Part], listing: &mut Listing) -> Result<()> {
-        let is_whole = parts.len() == Part::BOTH.len();
+    fn merge_listing(&mut self, fs: &dyn Fs, parts: &[MaildirSubdir], listing: &mut Listing) -> Result<()> {
+        let is_whole = parts.len() == MaildirSubdir::BOTH.len();
         let lacks_some = is_whole && self.files.keys().any(|base| !listing.files.contains_key(base));
         #[cfg(feature = "seeded-bugs")]
         let lacks_some = lacks_some && !crate::seeded::trusts_listings();
@@ -351,21 +353,21 @@ impl Mailbox {
 
     /// Bases on disk now.
     pub(super) fn bases(&self, fs: &dyn Fs) -> Result<Vec<Arc<str>>> {
-        Ok(self.list(fs, &Part::BOTH)?.files.into_keys().collect())
+        Ok(self.list(fs, &MaildirSubdir::BOTH)?.files.into_keys().collect())
     }
 
-    fn list(&self, fs: &dyn Fs, parts: &[Part]) -> Result<Listing> {
+    fn list(&self, fs: &dyn Fs, parts: &[MaildirSubdir]) -> Result<Listing> {
         let mut listing = Listing::default();
         for part in parts {
-            let (part, fresh) = (part.name(), *part == Part::New);
+            let (part, fresh) = (part.name(), *part == MaildirSubdir::New);
             for entry in layout::files(fs, &self.directory.join(part))? {
                 match filename::read(&entry.name) {
-                    Seen::Ignored => {}
-                    Seen::Broken => {
-                        listing.trouble.push(Trouble::BrokenName(Path::new(part).join(&entry.name)))
+                    ParsedFileName::Ignored => {}
+                    ParsedFileName::Broken => {
+                        listing.trouble.push(FileNameProblem::BrokenName(Path::new(part).join(&entry.name)))
                     }
-                    Seen::Message(name) => {
-                        let place = Place { fresh, suffix: listing.suffix(name.suffix), known: None };
+                    ParsedFileName::Message(name) => {
+                        let place = MaildirEntry { fresh, suffix: listing.suffix(name.suffix), known: None };
                         listing.add(name.base, place);
                     }
                 }
@@ -382,17 +384,17 @@ fn has_passed(since: SystemTime, now: SystemTime, time: Duration) -> bool {
 
 /// A problem found by a scan that needs repair.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Trouble {
+pub(super) enum FileNameProblem {
     /// A file with an invalid name. The path is relative to the mailbox.
     BrokenName(PathBuf),
     /// A second name in `cur` for a base.
-    Twice { base: Arc<str>, first: Place, second: Place },
+    Twice { base: Arc<str>, first: MaildirEntry, second: MaildirEntry },
 }
 
 #[derive(Default)]
 struct Listing {
-    files: HashMap<Arc<str>, Place>,
-    trouble: Vec<Trouble>,
+    files: HashMap<Arc<str>, MaildirEntry>,
+    trouble: Vec<FileNameProblem>,
     suffixes: BTreeSet<Arc<str>>,
 }
 
@@ -406,7 +408,7 @@ impl Listing {
         })
     }
 
-    fn add(&mut self, base: &str, place: Place) {
+    fn add(&mut self, base: &str, place: MaildirEntry) {
         match self.files.entry(base.into()) {
             Entry::Vacant(vacant) => {
                 vacant.insert(place);
@@ -416,7 +418,7 @@ impl Listing {
             }
             Entry::Occupied(occupied) => {
                 let (base, first) = (occupied.key().clone(), occupied.get().clone());
-                self.trouble.push(Trouble::Twice { base, first, second: place });
+                self.trouble.push(FileNameProblem::Twice { base, first, second: place });
             }
         }
     }

@@ -6,41 +6,48 @@ use std::sync::Arc;
 use nfs_compat::{Fs, Result};
 
 use super::filename;
-use super::mailbox::{Mailbox, Place, Trouble};
+use super::mailbox::{FileNameProblem, Mailbox, MaildirEntry};
 use crate::format::hold::Hold;
-use crate::healed::{Harm, Healed};
+use crate::healed::{DamageKind, Healed};
 
 /// Repairs each problem and returns reports for the operator.
-pub(super) fn mend(
+pub(super) fn repair_names(
     fs: &dyn Fs,
     hold: &Hold,
     mailbox: &mut Mailbox,
-    trouble: Vec<Trouble>,
+    trouble: Vec<FileNameProblem>,
     now_unix_us: u64,
 ) -> Result<Vec<Healed>> {
     let mut done = Vec::new();
     for (number, trouble) in trouble.into_iter().enumerate() {
         match trouble {
-            Trouble::BrokenName(path) => {
+            FileNameProblem::BrokenName(path) => {
                 let from = mailbox.directory.join(&path);
                 let base = fresh_base(now_unix_us, number);
-                let place = Place { fresh: true, suffix: "".into(), known: None };
+                let place = MaildirEntry { fresh: true, suffix: "".into(), known: None };
                 fs.rename(&from, &mailbox.path_at(&base, &place))?;
                 let renamed = format!("it is new/{base} now");
-                done.push(Healed::new(Harm::BrokenName, from.display(), "a file has a broken name", renamed));
+                done.push(Healed::new(
+                    DamageKind::BrokenName,
+                    from.display(),
+                    "a file has a broken name",
+                    renamed,
+                ));
                 mailbox.files.insert(base, place);
             }
-            Trouble::Twice { base, first, second } => {
-                done.extend(match separate(fs, mailbox, &base, &first, second, now_unix_us, number)? {
-                    Separated::No => None,
-                    Separated::Apart(what) => Some(what),
-                    Separated::SameFile(other) => {
-                        // Do not unlink it. Another owner may have removed the other name in the meantime.
-                        hold.take(&other, &base, i64::try_from(now_unix_us / 1_000_000).unwrap_or(0))?;
-                        let (wrong, done) = ("one message has two names", "this one is taken away");
-                        Some(Healed::new(Harm::TwoFiles, other.display(), wrong, done))
-                    }
-                });
+            FileNameProblem::Twice { base, first, second } => {
+                done.extend(
+                    match resolve_duplicate(fs, mailbox, &base, &first, second, now_unix_us, number)? {
+                        DuplicateNameOutcome::No => None,
+                        DuplicateNameOutcome::Apart(what) => Some(what),
+                        DuplicateNameOutcome::SameFile(other) => {
+                            // Do not unlink it. Another owner may have removed the other name in the meantime.
+                            hold.move_in(&other, &base, i64::try_from(now_unix_us / 1_000_000).unwrap_or(0))?;
+                            let (wrong, done) = ("one message has two names", "this one is taken away");
+                            Some(Healed::new(DamageKind::TwoFiles, other.display(), wrong, done))
+                        }
+                    },
+                );
             }
         }
     }
@@ -48,7 +55,7 @@ pub(super) fn mend(
 }
 
 /// The result of resolving two names with the same base.
-enum Separated {
+enum DuplicateNameOutcome {
     /// One of the names no longer exists.
     No,
     /// Both names link to the same file, and this one should be removed.
@@ -58,34 +65,34 @@ enum Separated {
 }
 
 /// Resolves two names in `cur` that have the same base.
-fn separate(
+fn resolve_duplicate(
     fs: &dyn Fs,
     mailbox: &mut Mailbox,
     base: &Arc<str>,
-    first: &Place,
-    second: Place,
+    first: &MaildirEntry,
+    second: MaildirEntry,
     now_unix_us: u64,
     number: usize,
-) -> Result<Separated> {
+) -> Result<DuplicateNameOutcome> {
     let (kept, other) = (mailbox.path_at(base, first), mailbox.path_at(base, &second));
     // A concurrent rename can show both names in a listing, although only one exists.
-    let (Some(kept_at), Some(other_at)) = (look_up(fs, &kept)?, look_up(fs, &other)?) else {
+    let (Some(kept_at), Some(other_at)) = (inode_of(fs, &kept)?, inode_of(fs, &other)?) else {
         mailbox.scanned = None;
-        return Ok(Separated::No);
+        return Ok(DuplicateNameOutcome::No);
     };
     if kept_at == other_at {
-        return Ok(Separated::SameFile(other));
+        return Ok(DuplicateNameOutcome::SameFile(other));
     }
     let new_base = fresh_base(now_unix_us, number);
-    let place = Place { known: None, ..second };
+    let place = MaildirEntry { known: None, ..second };
     fs.rename(&other, &mailbox.path_at(&new_base, &place))?;
     mailbox.files.insert(Arc::clone(&new_base), place);
     let done = format!("this one is renamed to {new_base}, and is a message of its own");
     let wrong = "two files have the name of one message";
-    Ok(Separated::Apart(Healed::new(Harm::TwoFiles, other.display(), wrong, done)))
+    Ok(DuplicateNameOutcome::Apart(Healed::new(DamageKind::TwoFiles, other.display(), wrong, done)))
 }
 
-fn look_up(fs: &dyn Fs, path: &Path) -> Result<Option<u64>> {
+fn inode_of(fs: &dyn Fs, path: &Path) -> Result<Option<u64>> {
     match fs.metadata(path) {
         Ok(metadata) => Ok(Some(metadata.inode)),
         Err(error) if error.is_not_found() => Ok(None),

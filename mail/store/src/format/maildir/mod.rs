@@ -19,11 +19,11 @@ use nfs_compat::{Fs, Result, publish};
 
 use super::hold::Hold;
 use super::{
-    Examined, Flags, Format, FormerLists, FormerStatus, FoundMailbox, IsOurs, Lists, New, Observed,
-    ObservedFile, Source, lock, missing, stage_named,
+    Examined, Flags, Format, FoundMailbox, LegacyLists, LegacyStatus, MailboxLists, NewBody, Observed,
+    ObservedFile, OwnFlagsCheck, Source, lock, missing, stage_named,
 };
 use crate::body::Body;
-use crate::dovecot::{self, FormerAccess, Plain, PlainFile};
+use crate::dovecot::{self, DecodedFile, DecodedMessage, LegacyAcl};
 use crate::paths::Home;
 use crate::spool::Spooled;
 
@@ -36,12 +36,12 @@ mod mailbox;
 mod mend;
 mod unlisted;
 
-pub use filename::{arrival_order, made_under, named_size};
+pub use filename::{arrival_order, base_epoch, named_size};
 pub use layout::path as directory_of;
-pub use lists::Line;
-pub use unlisted::Glances;
+pub use lists::UidlistLine;
+pub use unlisted::DirectoryTimes;
 
-use mailbox::{Mailbox, Place, Watch};
+use mailbox::{Mailbox, MaildirEntry, MtimeWatch};
 
 /// Attempts to find a file that is being renamed concurrently before it is considered missing. Dovecot uses
 /// the same limit.
@@ -56,20 +56,20 @@ pub struct Maildir {
     hold: Hold,
     mailboxes: Mutex<HashMap<MailboxId, Arc<Mutex<Mailbox>>>>,
     /// The cached mailbox listing. `None` after Roost changes a mailbox directory.
-    found: Mutex<Option<Found>>,
+    found: Mutex<Option<RootListing>>,
     /// The mailboxes as last reconciled. `None` initially and after a failure.
     arranged: Mutex<Option<HashMap<MailboxId, MailboxName>>>,
     /// Mailboxes that we are changing ([`Format::end_changes`]).
     changing: Mutex<HashSet<MailboxId>>,
     /// Mailboxes with unsynced links in `tmp`.
     linked: Mutex<HashSet<MailboxId>>,
-    /// Keywords in the journal's order ([`Format::know_keywords`]).
+    /// Keywords in the journal's order ([`Format::set_keyword_order`]).
     keywords: Mutex<Arc<[Keyword]>>,
 }
 
 /// A mailbox listing, valid while the root's mtime is unchanged.
-struct Found {
-    watch: Watch,
+struct RootListing {
+    watch: MtimeWatch,
     mailboxes: Arc<[FoundMailbox]>,
 }
 
@@ -87,7 +87,7 @@ impl Maildir {
     /// incomplete.
     fn write_new(&self, mailbox: MailboxId, base: &str, octets: &[u8], date: Option<i64>) -> Result<()> {
         let path = lock(&*self.mailbox(mailbox)?).tmp(base);
-        let file = self.fs.create_own(&path)?;
+        let file = self.fs.create_unique(&path)?;
         file.write_at(octets, 0)?;
         date.map_or(Ok(()), |date| file.set_modified(unix_time(date)))?;
         self.fs.sync_new(&*file)
@@ -144,7 +144,7 @@ impl Maildir {
     }
 
     /// Renames the file at `at` to the name in `mailbox` that matches its flags.
-    fn settle_file(
+    fn rename_into_place(
         &self,
         mailbox: &mut Mailbox,
         base: &str,
@@ -154,16 +154,16 @@ impl Maildir {
     ) -> Result<()> {
         let directory = mailbox.directory.clone();
         mailbox.keywords.load(&*self.fs, &directory)?;
-        mailbox.keywords.follow(&lock(&self.keywords));
+        mailbox.keywords.assign_in_order(&lock(&self.keywords));
         let letters = mailbox.keywords.letters(&*self.fs, &directory, flags.keywords)?;
         let bare = flags.system == model::SystemFlags::NONE && letters.is_empty() && old.is_empty();
         let fresh = flags.fresh && bare;
         let suffix = if fresh { String::new() } else { filename::suffix(old, flags.system, &letters) };
         let suffix: Arc<str> = suffix.into();
-        let place = Place { fresh, suffix: Arc::clone(&suffix), known: Some(suffix) };
+        let place = MaildirEntry { fresh, suffix: Arc::clone(&suffix), known: Some(suffix) };
         let to = mailbox.path_at(base, &place);
         if at != to {
-            mailbox.change(&*self.fs, &[at, &to], now);
+            mailbox.begin_change(&*self.fs, &[at, &to], now);
             self.fs.rename(at, &to)?;
         }
         mailbox.files.insert(base.into(), place);
@@ -193,7 +193,7 @@ impl Maildir {
 
     /// Returns the cached path and suffix without asking the file server, or locates the file if it is not
     /// cached. If the path is stale, call [`relist`](Mailbox::relist) and retry.
-    fn expect(&self, mailbox: &mut Mailbox, base: &str) -> Result<(PathBuf, Arc<str>)> {
+    fn expected_path(&self, mailbox: &mut Mailbox, base: &str) -> Result<(PathBuf, Arc<str>)> {
         match mailbox.files.get(base) {
             Some(place) => Ok((mailbox.path_at(base, place), Arc::clone(&place.suffix))),
             None => self.locate(mailbox, base),
@@ -203,7 +203,7 @@ impl Maildir {
     /// Finds a body that is not in its mailbox. Searches the hold, then other mailboxes, where a crash may
     /// have left it. Other mailboxes are searched only for Roost's bases, because a foreign base may not be
     /// unique.
-    fn lost(&self, base: &str) -> Result<(PathBuf, Arc<str>)> {
+    fn find_misplaced(&self, base: &str) -> Result<(PathBuf, Arc<str>)> {
         let held = self.hold.find(base);
         match &held {
             Err(error) if error.is_not_found() && filename::read_own(base).is_some() => {}
@@ -238,7 +238,7 @@ impl Maildir {
 
 impl Format for Maildir {
     fn mailboxes(&self, now_unix_us: u64) -> Result<Arc<[FoundMailbox]>> {
-        let modified = match self.fs.directory(&self.root) {
+        let modified = match self.fs.fresh_dir_metadata(&self.root) {
             Err(error) if error.is_not_found() => return Ok(Arc::from([])),
             directory => directory?.modified,
         };
@@ -253,27 +253,28 @@ impl Format for Maildir {
             let id = layout::read_id(&*self.fs, &directory)?;
             // A substitute directory without an id is Roost's own interrupted creation, which will be
             // resumed.
-            if id.is_some() || !layout::stands_in(&name) {
+            if id.is_some() || !layout::is_substitute(&name) {
                 mailboxes.push(FoundMailbox { name, id });
             }
         }
         // Cache only if all ids are present, because writing an id does not change the root's mtime.
         let is_whole = mailboxes.iter().all(|found| found.id.is_some());
         let mailboxes = Arc::from(mailboxes);
-        let found = Found { watch: Watch::listed(modified, now), mailboxes: Arc::clone(&mailboxes) };
+        let found =
+            RootListing { watch: MtimeWatch::listed(modified, now), mailboxes: Arc::clone(&mailboxes) };
         *lock(&self.found) = is_whole.then_some(found);
         Ok(mailboxes)
     }
 
-    fn unnamed(&self) -> Result<Vec<PathBuf>> {
-        layout::unnamed(&*self.fs, &self.root)
+    fn unmapped_directories(&self) -> Result<Vec<PathBuf>> {
+        layout::unmapped_directories(&*self.fs, &self.root)
     }
 
     fn check_name(&self, name: &MailboxName) -> Result<(), NameError> {
         layout::directory_name(name).map(|_| ())
     }
 
-    fn arrange(
+    fn reconcile_mailboxes(
         &self,
         wanted: &[(MailboxId, MailboxName)],
         is_gone: &dyn Fn(MailboxId) -> bool,
@@ -281,19 +282,19 @@ impl Format for Maildir {
     ) -> Result<Vec<MailboxId>> {
         *lock(&self.found) = None;
         *lock(&self.arranged) = None;
-        let made = self.arrange_all(wanted, is_gone, now_unix_s)?;
+        let made = self.reconcile_all(wanted, is_gone, now_unix_s)?;
         *lock(&self.arranged) = Some(wanted.iter().cloned().collect());
         Ok(made)
     }
 
-    fn rearrange(
+    fn reconcile_changed(
         &self,
         moved: &[(MailboxId, Option<MailboxName>)],
         is_gone: &dyn Fn(MailboxId) -> bool,
         now_unix_s: i64,
         made: &mut Vec<MailboxId>,
     ) -> Result<bool> {
-        self.arrange_moved(moved, is_gone, now_unix_s, made)
+        self.reconcile_moved(moved, is_gone, now_unix_s, made)
     }
 
     fn adopt(&self, found: &MailboxName, id: MailboxId) -> Result<()> {
@@ -303,8 +304,8 @@ impl Format for Maildir {
         Ok(())
     }
 
-    fn base(&self, new: New) -> Arc<str> {
-        filename::own(new).into()
+    fn base(&self, new: NewBody) -> Arc<str> {
+        filename::own_base(new).into()
     }
 
     fn stage(&self, mailbox: MailboxId, base: &str, source: Source<'_>) -> Result<()> {
@@ -312,17 +313,17 @@ impl Format for Maildir {
         lock(&self.linked).insert(mailbox);
         match source {
             Source::Spooled { message, date } => {
-                self.fs.link(message.stable()?, &to)?;
+                self.fs.link(message.durable_path()?, &to)?;
                 date.map_or(Ok(()), |date| self.fs.set_modified(&to, unix_time(date)))
             }
             Source::File(path) => self.fs.link(path, &to),
             Source::Message { mailbox, base } => {
-                self.with_bytes(mailbox, base, |from| self.fs.link(from, &to))
+                self.with_body_path(mailbox, base, |from| self.fs.link(from, &to))
             }
         }
     }
 
-    fn stage_new(&self, mailbox: MailboxId, new: New, source: Source<'_>) -> Result<Arc<str>> {
+    fn stage_new(&self, mailbox: MailboxId, new: NewBody, source: Source<'_>) -> Result<Arc<str>> {
         stage_named(self, mailbox, new, |base| match source {
             Source::Spooled { message, date } if let Some(octets) = message.octets() => {
                 self.write_new(mailbox, base, &octets, date)
@@ -386,7 +387,7 @@ impl Format for Maildir {
                     if source.files.contains_key(base)
                         && let Ok((path, suffix)) = self.locate(&mut source, base)
                     {
-                        source.change(&*self.fs, &[&path], now);
+                        source.begin_change(&*self.fs, &[&path], now);
                         source.files.remove(base);
                         found = Some((path, suffix));
                         break;
@@ -398,7 +399,7 @@ impl Format for Maildir {
         if found.is_none() && !target.files.contains_key(base) {
             // The file is usually still in `tmp`.
             let staged = target.tmp(base);
-            match self.settle_file(&mut target, base, (&staged, ""), flags, now) {
+            match self.rename_into_place(&mut target, base, (&staged, ""), flags, now) {
                 Err(error) if error.is_not_found() => {}
                 settled => return settled,
             }
@@ -406,11 +407,11 @@ impl Format for Maildir {
         let (path, suffix) = match found {
             Some(found) => found,
             None => match self.locate(&mut target, base) {
-                Err(error) if error.is_not_found() => self.lost(base)?,
+                Err(error) if error.is_not_found() => self.find_misplaced(base)?,
                 located => located?,
             },
         };
-        self.settle_file(&mut target, base, (&path, &suffix), flags, now)
+        self.rename_into_place(&mut target, base, (&path, &suffix), flags, now)
     }
 
     fn sync_placed(&self, mailboxes: &[MailboxId]) -> Result<()> {
@@ -428,18 +429,18 @@ impl Format for Maildir {
         mailbox: MailboxId,
         base: &str,
         flags: Flags<'_>,
-        ours: IsOurs<'_>,
+        ours: OwnFlagsCheck<'_>,
         now_unix_s: i64,
     ) -> Result<bool> {
         let found = self.mailbox(mailbox)?;
         lock(&self.changing).insert(mailbox);
         let mut mailbox = lock(&found);
         for _ in 0..TRIES {
-            let (path, suffix) = self.expect(&mut mailbox, base)?;
-            if let Some(untold) = mailbox.untold(base) {
+            let (path, suffix) = self.expected_path(&mut mailbox, base)?;
+            if let Some(untold) = mailbox.unreported_suffix(base) {
                 let directory = mailbox.directory.clone();
                 mailbox.keywords.load(&*self.fs, &directory)?;
-                mailbox.keywords.follow(&lock(&self.keywords));
+                mailbox.keywords.assign_in_order(&lock(&self.keywords));
                 let (system, keywords) = filename::flags(&untold, &mailbox.keywords);
                 if !ours(system, keywords) {
                     // The name may have been guessed without a listing, so force a scan.
@@ -447,7 +448,7 @@ impl Format for Maildir {
                     return Ok(false);
                 }
             }
-            match self.settle_file(&mut mailbox, base, (&path, &suffix), flags, unix_time(now_unix_s)) {
+            match self.rename_into_place(&mut mailbox, base, (&path, &suffix), flags, unix_time(now_unix_s)) {
                 Err(error) if error.is_not_found() => mailbox.relist(&*self.fs)?,
                 outcome => return outcome.map(|()| true),
             }
@@ -460,9 +461,9 @@ impl Format for Maildir {
         lock(&self.changing).insert(mailbox);
         let mut mailbox = lock(&found);
         for _ in 0..TRIES {
-            let (path, _) = self.expect(&mut mailbox, base)?;
-            mailbox.change(&*self.fs, &[&path], unix_time(now_unix_s));
-            match self.hold.take(&path, base, now_unix_s) {
+            let (path, _) = self.expected_path(&mut mailbox, base)?;
+            mailbox.begin_change(&*self.fs, &[&path], unix_time(now_unix_s));
+            match self.hold.move_in(&path, base, now_unix_s) {
                 Err(error) if error.is_not_found() => mailbox.relist(&*self.fs)?,
                 taken => {
                     taken?;
@@ -491,7 +492,7 @@ impl Format for Maildir {
         for id in std::mem::take(&mut *lock(&self.changing)) {
             let mailbox = lock(&self.mailboxes).get(&id).cloned();
             if let Some(mailbox) = mailbox {
-                lock(&mailbox).explain(&*self.fs);
+                lock(&mailbox).end_change(&*self.fs);
             }
         }
     }
@@ -527,22 +528,22 @@ impl Format for Maildir {
     }
 
     fn open(&self, mailbox: MailboxId, base: &str) -> Result<Body> {
-        body(self.with_bytes(mailbox, base, |path| self.fs.open(path))?, base, None)
+        body(self.with_body_path(mailbox, base, |path| self.fs.open(path))?, base, None)
     }
 
     fn open_sized(&self, mailbox: MailboxId, base: &str, sizes: (u64, u64)) -> Result<Body> {
-        body(self.with_bytes(mailbox, base, |path| self.fs.open(path))?, base, Some(sizes))
+        body(self.with_body_path(mailbox, base, |path| self.fs.open(path))?, base, Some(sizes))
     }
 
     fn observe(&self, mailbox: MailboxId, now_unix_us: u64, thorough: bool) -> Result<Option<Observed>> {
         let mailbox = self.mailbox(mailbox)?;
         let mut mailbox = lock(&mailbox);
         let now = SystemTime::UNIX_EPOCH + Duration::from_micros(now_unix_us);
-        let Some(trouble) = mailbox.look(&*self.fs, now, thorough)? else { return Ok(None) };
-        let healed = mend::mend(&*self.fs, &self.hold, &mut mailbox, trouble, now_unix_us);
+        let Some(trouble) = mailbox.scan(&*self.fs, now, thorough)? else { return Ok(None) };
+        let healed = mend::repair_names(&*self.fs, &self.hold, &mut mailbox, trouble, now_unix_us);
         // On failure the results go unreported, so force another scan.
         let healed = healed.inspect_err(|_| mailbox.scanned = None)?;
-        mailbox.keywords.follow(&lock(&self.keywords));
+        mailbox.keywords.assign_in_order(&lock(&self.keywords));
         let keywords = mailbox.keywords.clone();
         let mut observed = Observed { files: Vec::with_capacity(mailbox.files.len()), healed };
         for (base, place) in &mut mailbox.files {
@@ -591,8 +592,8 @@ impl Format for Maildir {
         Ok(staged)
     }
 
-    fn list_anew(&self, mailbox: MailboxId) -> Result<Vec<Arc<str>>> {
-        lock(&*self.mailbox(mailbox)?).stir(&*self.fs)?;
+    fn list_uncached(&self, mailbox: MailboxId) -> Result<Vec<Arc<str>>> {
+        lock(&*self.mailbox(mailbox)?).bump_mtimes(&*self.fs)?;
         self.list(mailbox)
     }
 
@@ -605,19 +606,19 @@ impl Format for Maildir {
         }
     }
 
-    fn know_keywords(&self, keywords: Vec<Keyword>) {
+    fn set_keyword_order(&self, keywords: Vec<Keyword>) {
         *lock(&self.keywords) = keywords.into();
     }
 
-    fn held(&self, bases: &HashSet<Arc<str>>) -> Result<HashSet<Arc<str>>> {
-        self.hold.among(bases)
+    fn in_hold(&self, bases: &HashSet<Arc<str>>) -> Result<HashSet<Arc<str>>> {
+        self.hold.find_all(bases)
     }
 
     fn examine(&self, mailbox: MailboxId, base: &str) -> Result<Examined> {
         // Search only this mailbox. The listing may predate a move by Roost, and a moved file is not a new
         // message.
         let mailbox = self.mailbox(mailbox)?;
-        let expected = self.expect(&mut lock(&mailbox), base)?.0;
+        let expected = self.expected_path(&mut lock(&mailbox), base)?.0;
         let file = match self.fs.open(&expected) {
             Err(error) if error.is_not_found() => {
                 let found = self.locate(&mut lock(&mailbox), base)?.0;
@@ -630,7 +631,7 @@ impl Format for Maildir {
         super::examine(&body, unix_seconds(modified))
     }
 
-    fn write_lists(&self, id: MailboxId, lists: &Lists) -> Result<()> {
+    fn write_lists(&self, id: MailboxId, lists: &MailboxLists) -> Result<()> {
         let mailbox = self.mailbox(id)?;
         let directory = lock(&mailbox).directory.clone();
         // Another program or a stale owner may have put a different mailbox under this name.
@@ -644,36 +645,36 @@ impl Format for Maildir {
         lists::write_subscriptions(&*self.fs, &self.root, ".", names)
     }
 
-    fn former_lists(&self, mailbox: &MailboxName) -> Result<FormerLists> {
-        let directory = layout::former_path(&*self.fs, &self.root, mailbox)?;
+    fn legacy_lists(&self, mailbox: &MailboxName) -> Result<LegacyLists> {
+        let directory = layout::legacy_path(&*self.fs, &self.root, mailbox)?;
         let name = directory.join(lists::UIDLIST).display().to_string();
         Ok(lists::read_uidlist(&*self.fs, &directory, &name)?.into())
     }
 
-    fn former_knowledge(&self, mailbox: &MailboxName) -> Result<FormerLists> {
-        let directory = layout::former_path(&*self.fs, &self.root, mailbox)?;
+    fn legacy_metadata(&self, mailbox: &MailboxName) -> Result<LegacyLists> {
+        let directory = layout::legacy_path(&*self.fs, &self.root, mailbox)?;
         let below = directory.strip_prefix(&self.root).unwrap_or(&directory).display().to_string();
         dovecot::lists::of_maildir(&*self.fs, &self.root, below, mailbox)
     }
 
-    fn former_status(&self, mailbox: &MailboxName) -> Result<Option<FormerStatus>> {
-        dovecot::lists::status(&*self.fs, &layout::former_path(&*self.fs, &self.root, mailbox)?)
+    fn legacy_status(&self, mailbox: &MailboxName) -> Result<Option<LegacyStatus>> {
+        dovecot::lists::status(&*self.fs, &layout::legacy_path(&*self.fs, &self.root, mailbox)?)
     }
 
-    fn former_subscriptions(&self) -> Result<Vec<MailboxName>> {
+    fn legacy_subscriptions(&self) -> Result<Vec<MailboxName>> {
         let exists = |name: &MailboxName| matches!(self.fs.exists(&layout::path(&self.root, name)), Ok(true));
         lists::read_subscriptions(&*self.fs, &self.root, '.', &exists)
     }
 
-    fn former_access(&self, mailbox: &MailboxName) -> Result<FormerAccess> {
-        FormerAccess::of_directory(&*self.fs, &layout::former_path(&*self.fs, &self.root, mailbox)?)
+    fn legacy_acl(&self, mailbox: &MailboxName) -> Result<LegacyAcl> {
+        LegacyAcl::of_directory(&*self.fs, &layout::legacy_path(&*self.fs, &self.root, mailbox)?)
     }
 }
 
 impl Maildir {
     /// Calls `act` with the body's path, and retries if the file is renamed concurrently. Tries the cached or
     /// guessed paths first, without a lookup.
-    fn with_bytes<T>(&self, id: MailboxId, base: &str, act: impl Fn(&Path) -> Result<T>) -> Result<T> {
+    fn with_body_path<T>(&self, id: MailboxId, base: &str, act: impl Fn(&Path) -> Result<T>) -> Result<T> {
         let known = lock(&self.mailboxes).get(&id).cloned();
         let expected = known.map_or_else(Vec::new, |mailbox| {
             let mailbox = lock(&mailbox);
@@ -702,7 +703,7 @@ impl Maildir {
         });
         match in_mailbox {
             // The body was retired, or moved by a stale owner.
-            Err(error) if error.is_not_found() => self.lost(base).map(|(path, _)| path),
+            Err(error) if error.is_not_found() => self.find_misplaced(base).map(|(path, _)| path),
             found => found,
         }
     }
@@ -716,15 +717,15 @@ fn body(file: Box<dyn nfs_compat::File>, base: &str, measured: Option<(u64, u64)
     let measured = measured.or_else(|| filename::read_own(base).and(named.0.zip(named.1)));
     // The name of a file that Dovecot compressed has the size of the uncompressed message.
     if let Some(named_size) = named.0.filter(|size| *size != length)
-        && Plain::is_packed(&*file)?
+        && DecodedMessage::is_compressed(&*file)?
     {
         let (path, file) = (file.path().to_owned(), Arc::from(file));
         let size = match measured {
             Some((size, _)) => size,
             // A damaged stream fails when it is read.
-            None => Plain::unpacked_size(&file)?.unwrap_or(named_size),
+            None => DecodedMessage::unpacked_size(&file)?.unwrap_or(named_size),
         };
-        let unpacked = PlainFile::new(Plain::of_file(file, size)?, path, metadata.modified);
+        let unpacked = DecodedFile::new(DecodedMessage::of_file(file, size)?, path, metadata.modified);
         return Ok(Body::new(Box::new(unpacked), measured == Some((size, size))));
     }
     Ok(Body::new(file, measured == Some((length, length))).with_size(length))

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use model::{ContentId, EntryId, Keyword, SystemFlag, SystemFlags};
-use nfs_compat::{DiskFs, SimFs, sim::Habit};
+use nfs_compat::{DiskFs, SimFs, sim::ServerQuirk};
 
 use super::*;
 use crate::spool::Spool;
@@ -39,7 +39,11 @@ fn account_on(fs: Arc<dyn Fs>, at: PathBuf) -> Account {
     let home = Home::recognise(&*fs, &home).unwrap();
     let maildir = Maildir::new(Arc::clone(&fs), &home);
     maildir
-        .arrange(&[(id(1), MailboxName::inbox()), (id(2), name("Archive/2026"))], &|_| false, NOW_S)
+        .reconcile_mailboxes(
+            &[(id(1), MailboxName::inbox()), (id(2), name("Archive/2026"))],
+            &|_| false,
+            NOW_S,
+        )
         .unwrap();
     let spool = Spool::open(Arc::clone(&fs), &at, 1, 7);
     Account { _dir: None, at, fs, maildir, spool }
@@ -65,7 +69,7 @@ impl Account {
         let entry = EntryId::from_bytes([entry; 16]);
         let (size, wire_size) = (spooled.size, spooled.wire_size);
         let base =
-            self.maildir.base(New { entry, epoch: Epoch::new(1, 1), unix_us: NOW_US, size, wire_size });
+            self.maildir.base(NewBody { entry, epoch: Epoch::new(1, 1), unix_us: NOW_US, size, wire_size });
         let bytes = Source::Spooled { message: &spooled, date: None };
         self.maildir.stage(mailbox, &base, bytes).unwrap();
         self.maildir.sync_staged(&[mailbox]).unwrap();
@@ -110,7 +114,7 @@ fn a_delivery_is_in_new_only_after_it_was_placed() {
 }
 
 #[test]
-fn our_own_changes_need_no_look_and_others_do() {
+fn only_external_changes_trigger_a_listing() {
     let account = account();
     assert!(account.observe(false).unwrap().is_empty());
     account.deliver(id(1), 1, b"a\r\n");
@@ -123,7 +127,7 @@ fn our_own_changes_need_no_look_and_others_do() {
 }
 
 #[test]
-fn a_file_whose_delivery_left_the_directorys_time_alone_is_found_whatever_the_servers_clock_says() {
+fn a_delivery_with_an_unchanged_mtime_is_found_despite_clock_skew() {
     for server_ahead_s in [-1800, -10, 0, 10] {
         let account = account();
         let new = account.root().join("new");
@@ -142,7 +146,7 @@ fn a_file_whose_delivery_left_the_directorys_time_alone_is_found_whatever_the_se
 
         // Now mask the external delivery with one of Roost's own changes.
         account.deliver(id(1), 1, b"c\r\n");
-        let explained = account.fs.directory(&new).unwrap().modified;
+        let explained = account.fs.fresh_dir_metadata(&new).unwrap().modified;
         account.put("new/3.third.host", b"d\n");
         account.fs.set_modified(&new, explained).unwrap();
         assert!(account.observe_after(12, false).is_none(), "not detectable yet");
@@ -151,7 +155,7 @@ fn a_file_whose_delivery_left_the_directorys_time_alone_is_found_whatever_the_se
 }
 
 #[test]
-fn a_listing_during_which_names_change_loses_no_message_and_a_delivery_for_seconds_only() {
+fn concurrent_renames_lose_no_message_and_only_delay_a_delivery() {
     for seed in 0..64 {
         let volume = SimFs::new(seed);
         volume.set_now(unix_time(NOW_S));
@@ -161,7 +165,7 @@ fn a_listing_during_which_names_change_loses_no_message_and_a_delivery_for_secon
         account.put("tmp/3.c.host", b"c\n");
         assert_eq!(account.observe(false).unwrap().len(), 2);
 
-        volume.take_up(Habit::ListsWhileNamesChange);
+        volume.enable_quirk(ServerQuirk::ListsWhileNamesChange);
         volume.set_now(volume.now() + Duration::from_secs(1));
         let renames = [
             ("cur/1.a.host:2,", "cur/1.a.host:2,S"),
@@ -195,7 +199,7 @@ fn a_foreign_file_is_read_as_wire_octets() {
 }
 
 #[test]
-fn flags_and_keywords_are_written_into_names_and_foreign_changes_are_told() {
+fn flags_are_written_into_names_and_external_changes_are_reported() {
     let account = account();
     let base = account.deliver(id(1), 1, b"a\r\n");
     let keywords = [Keyword::new("$Label1").unwrap()];
@@ -245,7 +249,7 @@ fn an_expunged_message_can_be_read_until_it_is_swept() {
 }
 
 #[test]
-fn what_a_crash_left_of_a_list_is_swept_when_nobody_can_be_writing_it() {
+fn temporary_list_files_are_swept_after_36_hours() {
     let account = account();
     for (name, hours_ago) in [(".subscriptions.7.new", 37), (".subscriptions.8.new", 35)] {
         account.put(name, b"half");
@@ -271,7 +275,7 @@ fn a_copy_is_a_link_and_a_sweep_spares_newer_owners() {
     let account = account();
     let base = account.deliver(id(1), 1, b"a\r\n");
     let (entry, epoch) = (EntryId::from_bytes([2; 16]), Epoch::new(1, 2));
-    let copy = account.maildir.base(New { entry, epoch, unix_us: NOW_US, size: 3, wire_size: 3 });
+    let copy = account.maildir.base(NewBody { entry, epoch, unix_us: NOW_US, size: 3, wire_size: 3 });
     account.maildir.stage(id(2), &copy, Source::Message { mailbox: id(1), base: &base }).unwrap();
     assert_eq!(
         account.maildir.sweep(NOW_S, Epoch::new(1, 1), &|_| false).unwrap(),
@@ -283,13 +287,13 @@ fn a_copy_is_a_link_and_a_sweep_spares_newer_owners() {
 }
 
 #[test]
-fn mailboxes_follow_their_names_also_when_two_change_places() {
+fn two_mailboxes_can_swap_names() {
     let account = account();
     account.deliver(id(2), 1, b"a\r\n");
     let swap = [(id(1), MailboxName::inbox()), (id(2), name("B")), (id(3), name("C"))];
-    account.maildir.arrange(&swap, &|_| true, NOW_S).unwrap();
+    account.maildir.reconcile_mailboxes(&swap, &|_| true, NOW_S).unwrap();
     let swapped = [(id(1), MailboxName::inbox()), (id(2), name("C")), (id(3), name("B"))];
-    account.maildir.arrange(&swapped, &|_| true, NOW_S).unwrap();
+    account.maildir.reconcile_mailboxes(&swapped, &|_| true, NOW_S).unwrap();
     let again = Maildir::new(
         Arc::clone(&account.fs),
         &Home::recognise(&*account.fs, &account.at.join("ada")).unwrap(),
@@ -302,12 +306,12 @@ fn mailboxes_follow_their_names_also_when_two_change_places() {
         .collect();
     assert_eq!(found, [("B".into(), id(3)), ("C".into(), id(2)), ("INBOX".into(), id(1))]);
     assert_eq!(again.observe(id(2), NOW_US, false).unwrap().unwrap().files.len(), 1);
-    again.arrange(&[(id(1), MailboxName::inbox())], &|_| true, NOW_S).unwrap();
+    again.reconcile_mailboxes(&[(id(1), MailboxName::inbox())], &|_| true, NOW_S).unwrap();
     assert_eq!(again.mailboxes(NOW_US).unwrap().len(), 1);
 }
 
 #[test]
-fn an_inbox_that_an_operator_put_into_a_folder_is_that_folder_and_takes_nothing_with_it() {
+fn inbox_contents_moved_into_a_folder_become_a_new_mailbox() {
     let account = account();
     account.deliver(id(1), 1, b"old\r\n");
     account.deliver(id(2), 2, b"other\r\n");
@@ -318,16 +322,16 @@ fn an_inbox_that_an_operator_put_into_a_folder_is_that_folder_and_takes_nothing_
     }
     ["new", "cur", "tmp"].iter().for_each(|part| account.fs.create_dir(&root.join(part)).unwrap());
     let wanted = [(id(1), MailboxName::inbox()), (id(2), name("Archive/2026"))];
-    account.maildir.arrange(&wanted, &|_| false, NOW_S).unwrap();
+    account.maildir.reconcile_mailboxes(&wanted, &|_| false, NOW_S).unwrap();
     let found = account.maildir.mailboxes(NOW_US).unwrap();
     let ids: Vec<_> = found.iter().map(|found| (found.name.as_str(), found.id)).collect();
     assert_eq!(ids, [("2024", None), ("Archive/2026", Some(id(2))), ("INBOX", Some(id(1)))]);
-    assert_eq!(account.maildir.list_anew(id(2)).unwrap().len(), 1);
-    assert!(account.maildir.list_anew(id(1)).unwrap().is_empty());
+    assert_eq!(account.maildir.list_uncached(id(2)).unwrap().len(), 1);
+    assert!(account.maildir.list_uncached(id(1)).unwrap().is_empty());
 }
 
 #[test]
-fn mail_that_another_program_put_under_the_new_name_of_a_mailbox_is_in_it() {
+fn rename_merges_external_mail_at_the_target_name() {
     let account = account();
     account.deliver(id(2), 1, b"ours\r\n");
     let theirs = |mailbox: &str, file: &str| {
@@ -336,19 +340,19 @@ fn mail_that_another_program_put_under_the_new_name_of_a_mailbox_is_in_it() {
     };
     theirs(".Lists", "1.theirs:2,");
     let renamed = [(id(1), MailboxName::inbox()), (id(2), name("Lists"))];
-    account.maildir.arrange(&renamed, &|_| false, NOW_S).unwrap();
-    let there = account.maildir.list_anew(id(2)).unwrap();
+    account.maildir.reconcile_mailboxes(&renamed, &|_| false, NOW_S).unwrap();
+    let there = account.maildir.list_uncached(id(2)).unwrap();
     assert!(there.len() == 2 && there.iter().any(|base| &**base == "1.theirs"), "{there:?}");
     // The first merge leaves nothing behind that blocks a second one.
     theirs(".Other", "2.theirs:2,");
     let renamed = [(id(1), MailboxName::inbox()), (id(2), name("Other"))];
-    account.maildir.arrange(&renamed, &|_| false, NOW_S).unwrap();
-    assert_eq!(account.maildir.list_anew(id(2)).unwrap().len(), 3);
+    account.maildir.reconcile_mailboxes(&renamed, &|_| false, NOW_S).unwrap();
+    assert_eq!(account.maildir.list_uncached(id(2)).unwrap().len(), 3);
 }
 
 /// Each step randomly creates, deletes and renames several mailboxes at once.
 #[test]
-fn an_arrangement_that_only_looks_at_what_changed_comes_to_the_same_as_one_that_looks_at_all() {
+fn incremental_reconciliation_matches_a_full_one() {
     use rand::seq::SliceRandom as _;
     use rand::{RngExt as _, SeedableRng as _};
     let fs: Arc<dyn Fs> = Arc::new(SimFs::new(1));
@@ -373,7 +377,7 @@ fn an_arrangement_that_only_looks_at_what_changed_comes_to_the_same_as_one_that_
             let name_of = |id| wanted.iter().find(|(wanted, _)| *wanted == id).map(|(_, name)| name.clone());
             let moved: Vec<_> = (1..=u8::MAX).map(id).map(|id| (id, name_of(id))).collect();
             let mut made = Vec::new();
-            assert!(account.maildir.rearrange(&moved, &is_gone, NOW_S, &mut made).unwrap());
+            assert!(account.maildir.reconcile_changed(&moved, &is_gone, NOW_S, &mut made).unwrap());
             let found = Maildir::new(Arc::clone(&fs), &home).mailboxes(NOW_US).unwrap();
             let found: Vec<_> = found.iter().map(|found| (found.id.unwrap(), found.name.clone())).collect();
             assert_eq!(found, wanted, "seed {seed}, step {step}");
@@ -384,7 +388,7 @@ fn an_arrangement_that_only_looks_at_what_changed_comes_to_the_same_as_one_that_
                     fs.create(&path).unwrap()
                 });
                 drop(message);
-                let lies = account.maildir.list_anew(mailbox).unwrap();
+                let lies = account.maildir.list_uncached(mailbox).unwrap();
                 let own = |base: &Arc<str>| base.contains(&mailbox.to_string());
                 assert!(lies.iter().all(own), "seed {seed}, step {step}: {lies:?} in {mailbox}");
             }
@@ -393,7 +397,7 @@ fn an_arrangement_that_only_looks_at_what_changed_comes_to_the_same_as_one_that_
 }
 
 #[test]
-fn broken_and_doubled_names_are_mended_and_told() {
+fn invalid_and_duplicate_names_are_repaired_and_reported() {
     let account = account();
     account.put("cur/:2,S", b"x\n");
     account.put("cur/19.a:2,", b"one\n");
@@ -406,25 +410,30 @@ fn broken_and_doubled_names_are_mended_and_told() {
 }
 
 #[test]
-fn lists_written_are_lists_read() {
+fn lists_round_trip() {
     let account = account();
-    let lists = Lists {
+    let lists = MailboxLists {
         uid_validity: 1_795_319_792,
         uid_next: 9,
         guid: id(9),
         lines: vec![
-            Line { uid: 3, base: "a,S=1".into(), ..Line::default() },
-            Line { uid: 7, base: "b".into(), pop3_uidl: Some("0001".into()), ..Line::default() },
+            UidlistLine { uid: 3, base: "a,S=1".into(), ..UidlistLine::default() },
+            UidlistLine {
+                uid: 7,
+                base: "b".into(),
+                pop3_uidl: Some("0001".into()),
+                ..UidlistLine::default()
+            },
         ],
     };
     account.maildir.write_lists(id(1), &lists).unwrap();
-    let read = account.maildir.former_lists(&MailboxName::inbox()).unwrap();
+    let read = account.maildir.legacy_lists(&MailboxName::inbox()).unwrap();
     assert_eq!((read.uid_validity, read.uid_next), (Some(1_795_319_792), Some(9)));
     let uids = vec![(3, "a,S=1".into(), None), (7, "b".into(), Some("0001".into()))];
     assert_eq!((read.uids, read.guid), (uids, Some([9; 16])));
     let names = [name("Archive/2026"), name("Entw\u{fc}rfe"), name("R&D")];
     account.maildir.write_subscriptions(&names).unwrap();
-    assert_eq!(account.maildir.former_subscriptions().unwrap(), names);
+    assert_eq!(account.maildir.legacy_subscriptions().unwrap(), names);
 }
 
 #[test]
@@ -438,7 +447,7 @@ fn a_long_message_streams_through_the_spool() {
     let spooled = incoming.finish().unwrap();
     assert_eq!(spooled.size, 360_000);
     assert_eq!(spooled.wire_size, 360_000);
-    let path = spooled.stable().unwrap().to_owned();
+    let path = spooled.durable_path().unwrap().to_owned();
     assert_eq!(account.fs.metadata(&path).unwrap().length, 360_000);
     drop(spooled);
     assert!(!account.fs.exists(&path).unwrap());
@@ -454,11 +463,11 @@ fn bytes_that_a_crash_left_in_another_mailbox_are_found_and_placed() {
 }
 
 #[test]
-fn bytes_moved_out_of_a_mailbox_that_is_gone_are_found_where_they_were_put() {
+fn a_move_from_a_deleted_mailbox_can_be_replayed() {
     let account = account();
     let base = account.deliver(id(2), 1, b"Subject: x\r\n\r\n");
     account.maildir.place(id(1), &base, &[id(2)], fresh(), NOW_S).unwrap();
-    account.maildir.arrange(&[(id(1), MailboxName::inbox())], &|_| true, NOW_S).unwrap();
+    account.maildir.reconcile_mailboxes(&[(id(1), MailboxName::inbox())], &|_| true, NOW_S).unwrap();
     // Recovery repeats the move after a crash.
     account.maildir.place(id(1), &base, &[id(2)], fresh(), NOW_S).unwrap();
     assert_eq!(account.names("new"), [base.to_string()]);

@@ -15,7 +15,7 @@ use model::MailboxId;
 use nfs_compat::{Fs, Result};
 use serde::{Deserialize, Serialize};
 
-use super::mailbox::{Mailbox, Place, Watch};
+use super::mailbox::{Mailbox, MaildirEntry, MtimeWatch};
 use super::{Maildir, filename};
 use crate::format::lock;
 
@@ -24,13 +24,13 @@ const GUESSES_MAX: usize = 16;
 /// Maximum number of names with keywords to keep. Detecting an external keyword removal requires the old
 /// name.
 const WITH_KEYWORDS_MAX: usize = 2000;
-/// How long names stay cached after a listing. `KEPT_FOR_NEIGHBOURS` applies if an external change caused it.
-pub(super) const KEPT: Duration = Duration::from_secs(30);
-pub(super) const KEPT_FOR_NEIGHBOURS: Duration = Duration::from_secs(3600);
+/// How long names stay cached after a listing. `EXTERNAL_NAMES_TTL` applies if an external change caused it.
+pub(super) const NAMES_TTL: Duration = Duration::from_secs(30);
+pub(super) const EXTERNAL_NAMES_TTL: Duration = Duration::from_secs(3600);
 
 /// The summary that replaces a mailbox's evicted file names.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct Unlisted {
+pub(super) struct NameSummary {
     /// The number of files at eviction.
     pub(super) count: usize,
     /// Pairs of (is in `new`, suffix), most frequent first.
@@ -39,13 +39,17 @@ pub(super) struct Unlisted {
 
 /// The directory mtimes and name summaries of large mailboxes, saved for the next owner.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Glances(Vec<(MailboxId, [Watch; 2], Unlisted)>);
+pub struct DirectoryTimes(Vec<(MailboxId, [MtimeWatch; 2], NameSummary)>);
 
 impl Mailbox {
     /// Returns the candidate locations of a file that is not in `files`.
-    pub(super) fn guesses(&self) -> impl Iterator<Item = Place> {
+    pub(super) fn guesses(&self) -> impl Iterator<Item = MaildirEntry> {
         let endings = self.unlisted.iter().flat_map(|unlisted| &unlisted.endings);
-        endings.map(|(fresh, suffix)| Place { fresh: *fresh, suffix: Arc::from(&**suffix), known: None })
+        endings.map(|(fresh, suffix)| MaildirEntry {
+            fresh: *fresh,
+            suffix: Arc::from(&**suffix),
+            known: None,
+        })
     }
 
     /// Returns true if `base` is in `files`, or a guess finds it and adds it.
@@ -62,7 +66,7 @@ impl Mailbox {
         Ok(false)
     }
 
-    fn without_names(&self) -> Unlisted {
+    fn summarize_names(&self) -> NameSummary {
         let mut counts = BTreeMap::<_, usize>::new();
         self.files.values().for_each(|place| *counts.entry((place.fresh, &*place.suffix)).or_default() += 1);
         let mut seen: Vec<_> = counts.into_iter().collect();
@@ -81,22 +85,23 @@ impl Mailbox {
                 endings.push(new);
             }
         }
-        Unlisted { count: self.count(), endings }
+        NameSummary { count: self.count(), endings }
     }
 }
 
 impl Maildir {
     /// Evicts the cached names of mailboxes with at least `files_min` files, unless they were needed
     /// recently.
-    pub fn forget_names(&self, files_min: usize, now_unix_us: u64) {
+    pub fn evict_names(&self, files_min: usize, now_unix_us: u64) {
         let now = SystemTime::UNIX_EPOCH + Duration::from_micros(now_unix_us);
-        for (_, mailbox) in self.remembered() {
+        for (_, mailbox) in self.cached_mailboxes() {
             let mut mailbox = lock(&mailbox);
             let is_needed = mailbox.keeps_names_until.is_some_and(|until| now < until);
             if !mailbox.files.is_empty() && mailbox.count() >= files_min && !is_needed {
-                mailbox.unlisted = Some(mailbox.without_names());
-                let has_keywords =
-                    |(_, place): &(_, Place)| filename::letters(&place.suffix).contains(char::is_lowercase);
+                mailbox.unlisted = Some(mailbox.summarize_names());
+                let has_keywords = |(_, place): &(_, MaildirEntry)| {
+                    filename::letters(&place.suffix).contains(char::is_lowercase)
+                };
                 mailbox.files = std::mem::take(&mut mailbox.files)
                     .into_iter()
                     .filter(has_keywords)
@@ -108,18 +113,22 @@ impl Maildir {
 
     /// Exports the scan state of mailboxes with at least `files_min` files whose last listing the owner has
     /// applied.
-    pub fn glances(&self, files_min: usize, is_taken_in: &dyn Fn(MailboxId) -> bool) -> Glances {
+    pub fn directory_times(
+        &self,
+        files_min: usize,
+        is_taken_in: &dyn Fn(MailboxId) -> bool,
+    ) -> DirectoryTimes {
         let glance = |(id, mailbox): (MailboxId, Arc<_>)| {
             let mailbox: &Mailbox = &lock(&mailbox);
             let watches = mailbox.scanned.filter(|_| mailbox.count() >= files_min && is_taken_in(id))?;
-            Some((id, watches, mailbox.without_names()))
+            Some((id, watches, mailbox.summarize_names()))
         };
-        Glances(self.remembered().into_iter().filter_map(glance).collect())
+        DirectoryTimes(self.cached_mailboxes().into_iter().filter_map(glance).collect())
     }
 
     /// Restores the scan state saved by a previous owner with the same journal. Later changes show in the
     /// directory mtimes.
-    pub fn resume(&self, Glances(glances): Glances) {
+    pub fn resume(&self, DirectoryTimes(glances): DirectoryTimes) {
         for (id, watches, unlisted) in glances {
             let Some(mailbox) = lock(&self.mailboxes).get(&id).cloned() else { continue };
             let mut mailbox = lock(&mailbox);
@@ -129,7 +138,7 @@ impl Maildir {
         }
     }
 
-    fn remembered(&self) -> Vec<(MailboxId, Arc<std::sync::Mutex<Mailbox>>)> {
+    fn cached_mailboxes(&self) -> Vec<(MailboxId, Arc<std::sync::Mutex<Mailbox>>)> {
         lock(&self.mailboxes).iter().map(|(id, mailbox)| (*id, Arc::clone(mailbox))).collect()
     }
 }

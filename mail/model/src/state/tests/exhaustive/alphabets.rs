@@ -1,16 +1,16 @@
 //! The sets of actions from which histories are built. Each small set targets one kind of conflict, and one
 //! set has them all.
 
-use super::clients::Told;
-use super::judged::{HONEST, Judged};
-use crate::numbers::{self, Numbering};
-use crate::op::{NumberedUid, Path};
-use crate::state::tests::sites::{Site, honest};
+use super::clients::ExposedUids;
+use super::judged::{ModelUnderTest, UNMUTATED};
+use crate::numbers::{self, UidAuthority};
+use crate::op::{MailboxPath, QualifiedUid};
+use crate::state::tests::sites::{Site, real_apply};
 use crate::state::{AccountState, Mailbox};
 use crate::{EntryId, MailboxId, Op, SiteId, SpecialUse, Uid};
 
 /// The initial state of a history, and the actions that are possible in it.
-pub(in crate::state::tests) struct Scene {
+pub(in crate::state::tests) struct ModelScenario {
     pub(super) name: &'static str,
     pub(super) slots: [u8; 3],
     /// True if the sites differ only in their slots, which only break ties between equal times. The explorer
@@ -18,13 +18,13 @@ pub(in crate::state::tests) struct Scene {
     pub(super) sites_are_alike: bool,
     /// True if the scenario tracks the UIDs exposed to clients and reports late entries.
     pub(super) has_numbers: bool,
-    pub(super) base: fn() -> (Site, Base),
+    pub(super) base: fn() -> (Site, InitialIds),
     pub(super) actions: &'static [Action],
 }
 
 /// The mailboxes and messages that all sites start with.
 #[derive(Clone, Copy)]
-pub(in crate::state::tests) struct Base {
+pub(in crate::state::tests) struct InitialIds {
     pub(in crate::state::tests) inbox: MailboxId,
     pub(in crate::state::tests) p: MailboxId,
     pub(in crate::state::tests) q: MailboxId,
@@ -34,27 +34,27 @@ pub(in crate::state::tests) struct Base {
 }
 
 /// The inputs of an action, apart from the site's own state.
-pub(super) struct Stage<'a> {
-    pub(super) base: &'a Base,
-    pub(super) judged: &'a Judged,
-    pub(super) told: &'a Told,
+pub(super) struct ActionContext<'a> {
+    pub(super) base: &'a InitialIds,
+    pub(super) judged: &'a ModelUnderTest,
+    pub(super) told: &'a ExposedUids,
 }
 
 /// Issues one operation, or none if the site's state does not allow it.
 pub(super) struct Action {
     pub(super) name: &'static str,
-    pub(super) ordered: Option<Ordered>,
+    pub(super) ordered: Option<StampClass>,
     pub(super) tells_of_late: bool,
     /// The name of an action that differs from this one only in the mailbox. By symmetry, that action must
     /// occur first in a history.
     pub(super) like: Option<&'static str>,
-    pub(super) act: fn(&mut Site, &Stage<'_>),
+    pub(super) act: fn(&mut Site, &ActionContext<'_>),
 }
 
 /// A class of operations whose stamps are compared with each other. Operations without a class merge only by
 /// what they observed.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Ordered {
+pub(super) enum StampClass {
     Places,
     Flags,
     Names,
@@ -64,76 +64,80 @@ pub(super) enum Ordered {
     Scripts,
 }
 
-const fn act(name: &'static str, ordered: Option<Ordered>, act: fn(&mut Site, &Stage<'_>)) -> Action {
+const fn act(
+    name: &'static str,
+    ordered: Option<StampClass>,
+    act: fn(&mut Site, &ActionContext<'_>),
+) -> Action {
     Action { name, ordered, tells_of_late: false, like: None, act }
 }
 
 /// One message that is moved and removed.
-pub(super) static PLACES: Scene = Scene {
+pub(super) static PLACES: ModelScenario = ModelScenario {
     name: "places",
     slots: [0, 1, 2],
     sites_are_alike: true,
     has_numbers: false,
     base: two_mailboxes,
     actions: &[
-        act("move e to P", Some(Ordered::Places), |site, on| move_to(site, on.base.e, on.base.p)),
+        act("move e to P", Some(StampClass::Places), |site, on| move_to(site, on.base.e, on.base.p)),
         Action {
             like: Some("move e to P"),
-            ..act("move e to Q", Some(Ordered::Places), |site, on| move_to(site, on.base.e, on.base.q))
+            ..act("move e to Q", Some(StampClass::Places), |site, on| move_to(site, on.base.e, on.base.q))
         },
         act("expunge e", None, |site, on| expunge(site, on.base.e)),
     ],
 };
 
 /// One message that is moved, flagged and removed.
-pub(super) static MESSAGES: Scene = Scene {
+pub(super) static MESSAGES: ModelScenario = ModelScenario {
     name: "messages",
     slots: [0, 1, 2],
     sites_are_alike: true,
     has_numbers: false,
     base: two_mailboxes,
     actions: &[
-        act("move e to P", Some(Ordered::Places), |site, on| move_to(site, on.base.e, on.base.p)),
+        act("move e to P", Some(StampClass::Places), |site, on| move_to(site, on.base.e, on.base.p)),
         Action {
             like: Some("move e to P"),
-            ..act("move e to Q", Some(Ordered::Places), |site, on| move_to(site, on.base.e, on.base.q))
+            ..act("move e to Q", Some(StampClass::Places), |site, on| move_to(site, on.base.e, on.base.q))
         },
         act("expunge e", None, |site, on| expunge(site, on.base.e)),
-        act("set a flag of e", Some(Ordered::Flags), |site, on| store(site, on.base.e, "\\Seen", "")),
-        act("clear that flag of e", Some(Ordered::Flags), |site, on| store(site, on.base.e, "", "\\Seen")),
+        act("set a flag of e", Some(StampClass::Flags), |site, on| store(site, on.base.e, "\\Seen", "")),
+        act("clear that flag of e", Some(StampClass::Flags), |site, on| store(site, on.base.e, "", "\\Seen")),
     ],
 };
 
 /// A message is moved into a mailbox that other sites delete, rename and undelete.
-pub(super) static MAILBOXES: Scene = Scene {
+pub(super) static MAILBOXES: ModelScenario = ModelScenario {
     name: "mailboxes",
     slots: [0, 1, 2],
     sites_are_alike: true,
     has_numbers: false,
     base: two_mailboxes,
     actions: &[
-        act("move e to P", Some(Ordered::Places), |site, on| move_to(site, on.base.e, on.base.p)),
+        act("move e to P", Some(StampClass::Places), |site, on| move_to(site, on.base.e, on.base.p)),
         act("delete P", None, |site, on| delete(site, on.base.p)),
-        act("rename P to R", Some(Ordered::Names), |site, on| rename(site, on.base.p, None, "R")),
-        act("create P", Some(Ordered::Names), |site, _| create(site, None, "P")),
-        act("undelete P", Some(Ordered::Names), |site, on| undelete(site, on.base.p)),
+        act("rename P to R", Some(StampClass::Names), |site, on| rename(site, on.base.p, None, "R")),
+        act("create P", Some(StampClass::Names), |site, _| create(site, None, "P")),
+        act("undelete P", Some(StampClass::Names), |site, on| undelete(site, on.base.p)),
     ],
 };
 
 /// Two mailboxes that take each other's names.
-pub(super) static NAMES: Scene = Scene {
+pub(super) static NAMES: ModelScenario = ModelScenario {
     name: "names",
     slots: [0, 1, 2],
     sites_are_alike: true,
     has_numbers: false,
     base: two_mailboxes,
     actions: &[
-        act("create R", Some(Ordered::Names), |site, _| create(site, None, "R")),
-        act("create S", Some(Ordered::Names), |site, _| create(site, None, "S")),
-        act("rename the first R to S", Some(Ordered::Names), |site, _| {
+        act("create R", Some(StampClass::Names), |site, _| create(site, None, "R")),
+        act("create S", Some(StampClass::Names), |site, _| create(site, None, "S")),
+        act("rename the first R to S", Some(StampClass::Names), |site, _| {
             rename(site, first(site, "R"), None, "S");
         }),
-        act("rename the first S to R", Some(Ordered::Names), |site, _| {
+        act("rename the first S to R", Some(StampClass::Names), |site, _| {
             rename(site, first(site, "S"), None, "R");
         }),
         act("delete the first R", None, |site, _| delete(site, first(site, "R"))),
@@ -142,36 +146,36 @@ pub(super) static NAMES: Scene = Scene {
 
 /// UID assignment in an imported mailbox. Its UIDs are already high enough that the home's consecutive UIDs
 /// fall into other sites' blocks.
-pub(super) static NUMBERS: Scene = Scene {
+pub(super) static NUMBERS: ModelScenario = ModelScenario {
     name: "numbers",
     slots: [0, 9, 4],
     // The first site is the home.
     sites_are_alike: false,
     has_numbers: true,
-    base: a_mailbox_with_numbers,
+    base: a_mailbox_with_uids,
     actions: &[
-        act("deliver to P", Some(Ordered::Places), |site, on| {
+        act("deliver to P", Some(StampClass::Places), |site, on| {
             _ = site.append(on.base.p, "unnumbered");
         }),
-        act("deliver to P while a client waits", Some(Ordered::Places), |site, on| {
+        act("deliver to P while a client waits", Some(StampClass::Places), |site, on| {
             let uids = next_uids(site, on, 1);
-            site.append_numbered(on.base.p, "numbered", uids.first().copied());
+            site.append_with_uid(on.base.p, "numbered", uids.first().copied());
         }),
-        act("number what has none in P", None, number),
+        act("number what has none in P", None, assign_uids),
         act("expunge the last of P", None, |site, on| {
             let last = site.state.entries_in(on.base.p).max_by_key(|(_, place)| place.uid);
             let last = last.map(|(entry, _)| entry);
             last.into_iter().for_each(|entry| site.expunge(entry));
         }),
-        act("make another site the home of P", None, give_away),
+        act("make another site the home of P", None, hand_over_home),
         act("delete P", None, |site, on| delete(site, on.base.p)),
-        act("rename P to R", Some(Ordered::Names), |site, on| rename(site, on.base.p, None, "R")),
-        Action { tells_of_late: true, ..act("tell what came late", None, tell_of_late) },
+        act("rename P to R", Some(StampClass::Names), |site, on| rename(site, on.base.p, None, "R")),
+        Action { tells_of_late: true, ..act("tell what came late", None, report_late) },
     ],
 };
 
 /// Concurrent ACL changes.
-pub(super) static RIGHTS: Scene = Scene {
+pub(super) static RIGHTS: ModelScenario = ModelScenario {
     name: "rights",
     slots: [0, 1, 2],
     sites_are_alike: true,
@@ -186,58 +190,58 @@ pub(super) static RIGHTS: Scene = Scene {
 };
 
 /// Every kind of operation.
-pub(super) static EVERYTHING: Scene = Scene {
+pub(super) static EVERYTHING: ModelScenario = ModelScenario {
     name: "everything",
     slots: [0, 1, 2],
     sites_are_alike: true,
     has_numbers: false,
     base: two_mailboxes,
     actions: &[
-        act("deliver to P", Some(Ordered::Places), |site, on| _ = site.append(on.base.p, "new")),
-        act("deliver what is tried at every site", Some(Ordered::Places), |site, on| {
+        act("deliver to P", Some(StampClass::Places), |site, on| _ = site.append(on.base.p, "new")),
+        act("deliver what is tried at every site", Some(StampClass::Places), |site, on| {
             _ = site.deliver(on.base.inbox, "tried twice", Some(1));
         }),
-        act("copy e to P", Some(Ordered::Places), |site, on| copy(site, on.base.e, on.base.p)),
-        act("move e to P", Some(Ordered::Places), |site, on| move_to(site, on.base.e, on.base.p)),
-        act("move e to Q", Some(Ordered::Places), |site, on| move_to(site, on.base.e, on.base.q)),
-        act("move what is in P to Q", Some(Ordered::Places), |site, on| {
+        act("copy e to P", Some(StampClass::Places), |site, on| copy(site, on.base.e, on.base.p)),
+        act("move e to P", Some(StampClass::Places), |site, on| move_to(site, on.base.e, on.base.p)),
+        act("move e to Q", Some(StampClass::Places), |site, on| move_to(site, on.base.e, on.base.q)),
+        act("move what is in P to Q", Some(StampClass::Places), |site, on| {
             move_to(site, on.base.in_p, on.base.q);
         }),
         act("expunge e", None, |site, on| expunge(site, on.base.e)),
         act("expunge what is in P", None, |site, on| expunge(site, on.base.in_p)),
-        act("set flags of e", Some(Ordered::Flags), |site, on| store(site, on.base.e, "\\Seen $Kw", "")),
-        act("clear flags of e", Some(Ordered::Flags), |site, on| store(site, on.base.e, "", "\\Seen $kw")),
+        act("set flags of e", Some(StampClass::Flags), |site, on| store(site, on.base.e, "\\Seen $Kw", "")),
+        act("clear flags of e", Some(StampClass::Flags), |site, on| store(site, on.base.e, "", "\\Seen $kw")),
         act("give e a number", None, |site, on| {
             if site.state.place_of(on.base.e).is_some() {
-                site.number(on.base.e, 5);
+                site.assign_uid(on.base.e, 5);
             }
         }),
-        act("create P", Some(Ordered::Names), |site, _| create(site, None, "P")),
-        act("create P/Child", Some(Ordered::Names), |site, on| create(site, Some(on.base.p), "Child")),
-        act("rename P to R", Some(Ordered::Names), |site, on| rename(site, on.base.p, None, "R")),
-        act("rename Q to R", Some(Ordered::Names), |site, on| rename(site, on.base.q, None, "R")),
-        act("rename P to Q/P", Some(Ordered::Names), |site, on| {
+        act("create P", Some(StampClass::Names), |site, _| create(site, None, "P")),
+        act("create P/Child", Some(StampClass::Names), |site, on| create(site, Some(on.base.p), "Child")),
+        act("rename P to R", Some(StampClass::Names), |site, on| rename(site, on.base.p, None, "R")),
+        act("rename Q to R", Some(StampClass::Names), |site, on| rename(site, on.base.q, None, "R")),
+        act("rename P to Q/P", Some(StampClass::Names), |site, on| {
             rename(site, on.base.p, Some(on.base.q), "P")
         }),
-        act("rename Q to P/Q", Some(Ordered::Names), |site, on| {
+        act("rename Q to P/Q", Some(StampClass::Names), |site, on| {
             rename(site, on.base.q, Some(on.base.p), "Q")
         }),
         act("delete P", None, |site, on| delete(site, on.base.p)),
-        act("undelete P", Some(Ordered::Names), |site, on| undelete(site, on.base.p)),
-        act("subscribe to P", Some(Ordered::Subscriptions), |site, _| subscribe(site, true)),
-        act("unsubscribe from P", Some(Ordered::Subscriptions), |site, _| subscribe(site, false)),
-        act("write on P", Some(Ordered::Metadata), |site, on| {
+        act("undelete P", Some(StampClass::Names), |site, on| undelete(site, on.base.p)),
+        act("subscribe to P", Some(StampClass::Subscriptions), |site, _| subscribe(site, true)),
+        act("unsubscribe from P", Some(StampClass::Subscriptions), |site, _| subscribe(site, false)),
+        act("write on P", Some(StampClass::Metadata), |site, on| {
             let value = Some(vec![site.site().slot()]);
             site.issue(Op::Metadata { mailbox: Some(on.base.p), key: "/private/comment".into(), value });
         }),
-        act("make P the place for junk", Some(Ordered::Purposes), |site, on| {
+        act("make P the place for junk", Some(StampClass::Purposes), |site, on| {
             site.issue(Op::SpecialUse { mailbox: on.base.p, purpose: Some(SpecialUse::Junk) });
         }),
         act("let bob read P", None, |site, on| site.set_acl(on.base.p, "bob", Some("lr"))),
         act("let bob write in P", None, |site, on| site.set_acl(on.base.p, "bob", Some("lrsw"))),
-        act("write a script", Some(Ordered::Scripts), |site, _| site.put_script("s", "keep;")),
-        act("delete the script", Some(Ordered::Scripts), |site, _| site.delete_script("s")),
-        act("activate the script", Some(Ordered::Scripts), |site, _| {
+        act("write a script", Some(StampClass::Scripts), |site, _| site.put_script("s", "keep;")),
+        act("delete the script", Some(StampClass::Scripts), |site, _| site.delete_script("s")),
+        act("activate the script", Some(StampClass::Scripts), |site, _| {
             site.issue(Op::ScriptActivate { name: Some("s".into()) });
         }),
         act("become the home", None, |site, _| {
@@ -248,26 +252,26 @@ pub(super) static EVERYTHING: Scene = Scene {
 };
 
 /// The slot of the site that creates the initial state.
-const BEFORE: u8 = 15;
+const SETUP_SLOT: u8 = 15;
 
-fn two_mailboxes() -> (Site, Base) {
-    let mut site = Site::new(BEFORE, honest);
-    site.new_validity = HONEST.new_validity;
+fn two_mailboxes() -> (Site, InitialIds) {
+    let mut site = Site::new(SETUP_SLOT, real_apply);
+    site.new_validity = UNMUTATED.new_validity;
     let inbox = site.create_inbox();
     let (p, q) = (site.create(None, "P"), site.create(None, "Q"));
     let (e, in_p) = (site.append(inbox, "e"), site.append(p, "in P"));
-    (site, Base { inbox, p, q, e, in_p })
+    (site, InitialIds { inbox, p, q, e, in_p })
 }
 
 /// The highest initial UID. The next UID is the first of a block that belongs to the second site.
-const NUMBERED: u32 = 102_400;
+const INITIAL_UID: u32 = 102_400;
 
-fn a_mailbox_with_numbers() -> (Site, Base) {
+fn a_mailbox_with_uids() -> (Site, InitialIds) {
     let (mut site, base) = two_mailboxes();
-    site.number(base.in_p, NUMBERED);
+    site.assign_uid(base.in_p, INITIAL_UID);
     let uid_validity = site.state.mailbox(base.p).and_then(Mailbox::uid_validity).unwrap();
     let home = SiteId::new(NUMBERS.slots[0]).unwrap();
-    let horizon = numbers::horizon_above(NUMBERED);
+    let horizon = numbers::horizon_above(INITIAL_UID);
     site.issue(Op::Horizon { mailbox: base.p, uid_validity, horizon, lineage: (0, home) });
     (site, base)
 }
@@ -306,14 +310,16 @@ fn is_live(state: &AccountState, mailbox: MailboxId) -> bool {
 }
 
 fn create(site: &mut Site, parent: Option<MailboxId>, level: &str) {
-    let path = Path { parent, level: level.to_owned() };
+    let path = MailboxPath { parent, level: level.to_owned() };
     if !is_live(&site.state, site.state.mailbox_id_for(&path)) {
         site.create(parent, level);
     }
 }
 
 fn rename(site: &mut Site, mailbox: MailboxId, parent: Option<MailboxId>, level: &str) {
-    if is_live(&site.state, mailbox) && site.path_of(mailbox) != (Path { parent, level: level.to_owned() }) {
+    if is_live(&site.state, mailbox)
+        && site.path_of(mailbox) != (MailboxPath { parent, level: level.to_owned() })
+    {
         site.rename(mailbox, parent, level);
     }
 }
@@ -335,23 +341,23 @@ fn subscribe(site: &mut Site, on: bool) {
 }
 
 /// Who assigns the UIDs of P, as seen by a site that is cut off from all others and has waiting clients.
-fn numbering(site: &Site, mailbox: &Mailbox) -> Numbering {
+fn uid_authority(site: &Site, mailbox: &Mailbox) -> UidAuthority {
     let uid_validity = mailbox.uid_validity().unwrap();
     match mailbox.home(uid_validity) {
-        Some((home, limit)) if home == site.site() => Numbering::Ours(limit),
-        Some(_) | None => Numbering::Instead(mailbox.horizon(uid_validity)),
+        Some((home, limit)) if home == site.site() => UidAuthority::Ours(limit),
+        Some(_) | None => UidAuthority::Instead(mailbox.horizon(uid_validity)),
     }
 }
 
-fn next_uids(site: &Site, on: &Stage<'_>, count: usize) -> Vec<NumberedUid> {
+fn next_uids(site: &Site, on: &ActionContext<'_>, count: usize) -> Vec<QualifiedUid> {
     let mailbox = site.state.mailbox(on.base.p).unwrap();
     let uid_validity = mailbox.uid_validity().unwrap();
-    let next = |last: &u32| (on.judged.next_uid)(numbering(site, mailbox), *last, site.site());
+    let next = |last: &u32| (on.judged.next_uid)(uid_authority(site, mailbox), *last, site.site());
     let uids = std::iter::successors(Some(mailbox.greatest_uid(uid_validity)), next).skip(1).take(count);
     uids.filter_map(Uid::new).map(|uid| (uid_validity, uid)).collect()
 }
 
-fn number(site: &mut Site, on: &Stage<'_>) {
+fn assign_uids(site: &mut Site, on: &ActionContext<'_>) {
     let unnumbered = site.state.entries_in(on.base.p).filter(|(_, place)| place.uid.is_none());
     let mut unnumbered: Vec<_> = unnumbered.map(|(entry, place)| (place.stamp, entry, place.tag)).collect();
     unnumbered.sort();
@@ -365,7 +371,7 @@ fn number(site: &mut Site, on: &Stage<'_>) {
 
 /// Moves the home to the second site. This happens at most once, so that every site knows the previous home
 /// (R-U8).
-fn give_away(site: &mut Site, on: &Stage<'_>) {
+fn hand_over_home(site: &mut Site, on: &ActionContext<'_>) {
     let mailbox = site.state.mailbox(on.base.p).unwrap();
     let uid_validity = mailbox.uid_validity().unwrap();
     let only = mailbox.horizons(uid_validity).next().unwrap();
@@ -376,7 +382,7 @@ fn give_away(site: &mut Site, on: &Stage<'_>) {
     }
 }
 
-fn tell_of_late(site: &mut Site, on: &Stage<'_>) {
+fn report_late(site: &mut Site, on: &ActionContext<'_>) {
     if !on.told.late.is_empty() {
         let (tags, exposed_next) = (on.told.late.clone(), on.told.next);
         site.issue(Op::UidLate { mailbox: on.base.p, tags, exposed_next });

@@ -7,7 +7,7 @@ use crate::state::AccountState;
 use crate::{Dot, EntryId, MailboxId};
 
 #[derive(Default)]
-pub(super) struct Told {
+pub(super) struct ExposedUids {
     shown: BTreeSet<(EntryId, u32)>,
     /// UIDNEXT.
     pub(super) next: u32,
@@ -15,10 +15,10 @@ pub(super) struct Told {
     pub(super) late: Vec<(EntryId, Dot)>,
 }
 
-impl Told {
+impl ExposedUids {
     /// Simulates the clients reading the mailbox. Late entries are not exposed. An entry that vanished and
     /// has returned under its old UID is late too.
-    pub(super) fn look(&mut self, state: &AccountState, mailbox: MailboxId) {
+    pub(super) fn observe(&mut self, state: &AccountState, mailbox: MailboxId) {
         let numbered = state.entries_in(mailbox).filter_map(|(entry, place)| {
             let (_, uid) = place.uid?;
             Some((entry, place.tag, uid.get()))

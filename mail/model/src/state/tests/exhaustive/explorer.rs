@@ -2,16 +2,16 @@
 
 use std::fmt;
 
-use super::alphabets::Scene;
-use super::history::{Heard, History};
-use super::judged::Judged;
+use super::alphabets::ModelScenario;
+use super::history::{History, OpSet};
+use super::judged::ModelUnderTest;
 use crate::state::AccountState;
-use crate::state::digest::Canon;
+use crate::state::digest::CanonicalHasher;
 use crate::state::tests::invariants;
 
 /// How far a scenario is explored.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Reach {
+pub(super) struct SearchBounds {
     pub(super) sites: usize,
     pub(super) operations: usize,
     /// State merges are also checked for histories of up to this many operations.
@@ -20,13 +20,13 @@ pub(super) struct Reach {
 
 /// The final step by which a site received all operations.
 #[derive(Clone, Copy)]
-pub(in crate::state::tests) enum Way {
+pub(in crate::state::tests) enum FinalDelivery {
     Operation(usize),
     /// A site with the first set of operations merged the state of a site with the second.
-    Merge(Heard, Heard),
+    Merge(OpSet, OpSet),
 }
 
-impl fmt::Display for Way {
+impl fmt::Display for FinalDelivery {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Operation(at) => write!(f, "operation {at}, after all others"),
@@ -40,7 +40,7 @@ pub(in crate::state::tests) struct Case<'a> {
     pub(in crate::state::tests) history: &'a mut History,
     pub(in crate::state::tests) state: &'a AccountState,
     /// The states that other final deliveries would have produced.
-    pub(in crate::state::tests) otherwise: Vec<(Way, AccountState)>,
+    pub(in crate::state::tests) otherwise: Vec<(FinalDelivery, AccountState)>,
 }
 
 impl Case<'_> {
@@ -51,13 +51,13 @@ impl Case<'_> {
 }
 
 #[derive(Debug)]
-pub(super) struct Broken {
+pub(super) struct ModelViolation {
     pub(super) invariant: &'static str,
     what: String,
     history: String,
 }
 
-impl fmt::Display for Broken {
+impl fmt::Display for ModelViolation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}: {}, after{}", self.invariant, self.what, self.history)
     }
@@ -65,13 +65,13 @@ impl fmt::Display for Broken {
 
 pub(super) struct Explorer {
     history: History,
-    reach: Reach,
+    reach: SearchBounds,
     invariants: Vec<&'static invariants::Invariant>,
     pub(super) explored: u64,
 }
 
 impl Explorer {
-    pub(super) fn new(judged: Judged, scene: &'static Scene, reach: Reach) -> Self {
+    pub(super) fn new(judged: ModelUnderTest, scene: &'static ModelScenario, reach: SearchBounds) -> Self {
         let invariants = invariants::OF_STATES.iter().collect();
         Self { history: History::new(judged, scene), reach, invariants, explored: 0 }
     }
@@ -83,7 +83,7 @@ impl Explorer {
         self
     }
 
-    pub(super) fn explore(&mut self) -> Result<(), Broken> {
+    pub(super) fn explore(&mut self) -> Result<(), ModelViolation> {
         if self.history.issued.len() == self.reach.operations {
             return Ok(());
         }
@@ -91,11 +91,11 @@ impl Explorer {
         let scene = self.history.scene;
         let sites = if scene.sites_are_alike { self.reach.sites.min(acted + 1) } else { self.reach.sites };
         for site in 0..sites {
-            for heard in self.history.audible_at(site) {
+            for heard in self.history.possible_views(site) {
                 for action in scene.actions {
-                    if !self.history.is_named_elsewhere(action) && self.history.issue(site, heard, action) {
-                        if !self.history.is_told_elsewhere() {
-                            self.judge_and_merge()?;
+                    if !self.history.is_name_symmetric(action) && self.history.issue(site, heard, action) {
+                        if !self.history.is_order_symmetric() {
+                            self.check_with_merges()?;
                             self.explore()?;
                         }
                         self.history.undo();
@@ -106,46 +106,53 @@ impl Explorer {
         Ok(())
     }
 
-    fn judge_and_merge(&mut self) -> Result<(), Broken> {
+    fn check_with_merges(&mut self) -> Result<(), ModelViolation> {
         let is_merged = self.history.issued.len() <= self.reach.merged;
         let by = if is_merged { self.history.closed().to_vec() } else { Vec::new() };
         let merged = merges(&mut self.history, &by);
-        self.judge(merged)
+        self.check_invariants(merged)
     }
 
     /// Checks the single history that these random steps select. Some state merges are checked at its end.
-    pub(super) fn wander(&mut self, steps: &[(u8, u8, u8)]) -> Result<(), Broken> {
+    pub(super) fn random_walk(&mut self, steps: &[(u8, u8, u8)]) -> Result<(), ModelViolation> {
         let actions = self.history.scene.actions;
         for (site, heard, action) in steps {
             let site = usize::from(*site) % self.reach.sites;
-            let audible = self.history.audible_at(site);
+            let audible = self.history.possible_views(site);
             let heard = audible[usize::from(*heard) % audible.len()];
             if self.history.issue(site, heard, &actions[usize::from(*action) % actions.len()]) {
-                self.judge(Vec::new())?;
+                self.check_invariants(Vec::new())?;
             }
         }
         let closed = self.history.closed();
         let some = steps.iter().map(|(site, heard, _)| usize::from(*site) * usize::from(*heard));
         let some: Vec<_> = some.take(2).map(|at| closed[at % closed.len()]).collect();
         let merged = merges(&mut self.history, &some);
-        if self.history.issued.is_empty() { Ok(()) } else { self.judge(merged) }
+        if self.history.issued.is_empty() { Ok(()) } else { self.check_invariants(merged) }
     }
 
-    fn judge(&mut self, mut otherwise: Vec<(Way, AccountState)>) -> Result<(), Broken> {
+    fn check_invariants(
+        &mut self,
+        mut otherwise: Vec<(FinalDelivery, AccountState)>,
+    ) -> Result<(), ModelViolation> {
         self.explored += 1;
         let history = &mut self.history;
         let everything = history.everything();
         let state = history.state(everything).clone();
         let last = history.issued.len() - 1;
-        for at in history.unheard().filter(|at| *at != last).collect::<Vec<_>>() {
-            let mut state = history.state(everything.but(at)).clone();
+        for at in history.frontier().filter(|at| *at != last).collect::<Vec<_>>() {
+            let mut state = history.state(everything.without(at)).clone();
             history.deliver(&mut state, at);
-            otherwise.push((Way::Operation(at), state));
+            otherwise.push((FinalDelivery::Operation(at), state));
         }
         let mut case = Case { history, state: &state, otherwise };
         for invariant in &self.invariants {
             if let Err(what) = (invariant.check)(&mut case) {
-                return Err(Broken { invariant: invariant.tag, what, history: self.history.told() });
+                return Err(ModelViolation {
+                    invariant: invariant.tag,
+                    what,
+                    history: self.history.describe(),
+                });
             }
         }
         Ok(())
@@ -154,7 +161,7 @@ impl Explorer {
 
 /// For each operation set in `by`, returns the results of merging in every state that supplies the remaining
 /// operations.
-fn merges(history: &mut History, by: &[Heard]) -> Vec<(Way, AccountState)> {
+fn merges(history: &mut History, by: &[OpSet]) -> Vec<(FinalDelivery, AccountState)> {
     let everything = history.everything();
     let closed = history.closed().to_vec();
     let mut merged = Vec::new();
@@ -162,7 +169,7 @@ fn merges(history: &mut History, by: &[Heard]) -> Vec<(Way, AccountState)> {
         for theirs in closed.iter().copied().filter(|theirs| ours.joined(*theirs) == everything) {
             let mut state = history.state(ours).clone();
             (history.judged.merge)(&mut state, history.state(theirs));
-            merged.push((Way::Merge(ours, theirs), state));
+            merged.push((FinalDelivery::Merge(ours, theirs), state));
         }
     }
     merged
@@ -171,9 +178,9 @@ fn merges(history: &mut History, by: &[Heard]) -> Vec<(Way, AccountState)> {
 /// A digest of all state that can affect later operations, including invisible state. Two sites with equal
 /// digests will treat any further operation alike. It omits the clock, the order of keywords, and which of
 /// several concurrent operations removed a tag.
-pub(in crate::state::tests) fn memory(state: &AccountState) -> [u8; 32] {
+pub(in crate::state::tests) fn full_digest(state: &AccountState) -> [u8; 32] {
     let facts = &state.facts;
-    let mut canon = Canon::new("roost 2026 all that a state remembers");
+    let mut canon = CanonicalHasher::new("roost 2026 all that a state remembers");
     canon.version(&facts.seen).number(facts.newest.get()).count(facts.entries.len());
     for (id, entry) in facts.entries.iter() {
         state.digest_tagged(id, &entry, entry.tags().iter().collect(), &mut canon);

@@ -2,32 +2,32 @@
 
 use std::sync::Arc;
 
-use crate::numbers::Numbering;
-use crate::op::Header;
-use crate::state::{AccountState, Applied, Mailbox, Parts};
+use crate::numbers::UidAuthority;
+use crate::op::EntryHeader;
+use crate::state::{AccountState, Applied, Mailbox, PartialState};
 use crate::{EntryId, Record, SiteId, UidValidity};
 
 #[derive(Clone, Copy)]
-pub(in crate::state::tests) struct Judged {
+pub(in crate::state::tests) struct ModelUnderTest {
     /// Applies an operation with the given content digest.
     pub(super) apply: fn(&mut AccountState, &Record, u64) -> Applied,
     /// Merges a peer's whole state.
     pub(super) merge: fn(&mut AccountState, &AccountState),
     /// Returns the UID to assign after the greatest that a site knows of.
-    pub(super) next_uid: fn(Numbering, u32, SiteId) -> Option<u32>,
+    pub(super) next_uid: fn(UidAuthority, u32, SiteId) -> Option<u32>,
     pub(super) new_validity: fn(&AccountState, SiteId) -> UidValidity,
 }
 
-pub(super) const HONEST: Judged = Judged {
+pub(super) const UNMUTATED: ModelUnderTest = ModelUnderTest {
     apply: AccountState::apply,
     merge: merge_whole,
-    next_uid: Numbering::next,
+    next_uid: UidAuthority::next,
     new_validity: validity_above_all,
 };
 
 pub(super) fn merge_whole(state: &mut AccountState, theirs: &AccountState) {
-    let keep_base = &mut |_: EntryId, header: &Header| Arc::clone(&header.base);
-    state.merge(&Parts::from(theirs.clone()), &state.version().clone(), keep_base).unwrap();
+    let keep_base = &mut |_: EntryId, header: &EntryHeader| Arc::clone(&header.base);
+    state.merge(&PartialState::from(theirs.clone()), &state.version().clone(), keep_base).unwrap();
 }
 
 /// Allocates a UIDVALIDITY for a new mailbox, as a real site does (R-U10).

@@ -5,10 +5,10 @@
 use proptest::strategy::{Strategy, ValueTree};
 use proptest::test_runner::TestRunner;
 
-use super::alphabets::{EVERYTHING, MAILBOXES, MESSAGES, NAMES, NUMBERS, RIGHTS, Scene};
-use super::explorer::{Explorer, Reach};
-use super::judged::{HONEST, Judged, greatest_validity, merge_whole};
-use crate::numbers::{Numbering, next_own};
+use super::alphabets::{EVERYTHING, MAILBOXES, MESSAGES, ModelScenario, NAMES, NUMBERS, RIGHTS};
+use super::explorer::{Explorer, SearchBounds};
+use super::judged::{ModelUnderTest, UNMUTATED, greatest_validity, merge_whole};
+use crate::numbers::{UidAuthority, next_own};
 use crate::state::{AccountState, Applied};
 use crate::version::Head;
 use crate::{Op, Record, UidValidity, VersionVector};
@@ -17,9 +17,9 @@ use crate::{Op, Record, UidValidity, VersionVector};
 const OPERATIONS_MAX: usize = 4;
 
 /// Asserts that this invariant alone catches the mutant, and prints a shortest failing history.
-fn is_found_by(tag: &'static str, scene: &'static Scene, mutant: Judged) {
+fn assert_caught_by(tag: &'static str, scene: &'static ModelScenario, mutant: ModelUnderTest) {
     let broken = (1..=OPERATIONS_MAX).find_map(|operations| {
-        let reach = Reach { sites: 2, operations, merged: operations };
+        let reach = SearchBounds { sites: 2, operations, merged: operations };
         Explorer::new(mutant, scene, reach).only(tag).explore().err()
     });
     let broken = broken.unwrap_or_else(|| panic!("{tag} does not find it"));
@@ -28,42 +28,42 @@ fn is_found_by(tag: &'static str, scene: &'static Scene, mutant: Judged) {
 }
 
 #[test]
-fn a_home_that_counts_on_where_others_may_have_is_found() {
+fn a_home_that_ignores_its_uid_limit_is_caught() {
     // Beyond its limit, a home would have to know all UIDs that other sites have assigned. The real one
     // switches to its own blocks.
     let next_uid = |numbering, last: u32, site| match numbering {
-        Numbering::Ours(_) => last.checked_add(1),
-        Numbering::Home | Numbering::Instead(_) | Numbering::Heir(_) => numbering.next(last, site),
+        UidAuthority::Ours(_) => last.checked_add(1),
+        UidAuthority::Home | UidAuthority::Instead(_) | UidAuthority::Heir(_) => numbering.next(last, site),
     };
-    is_found_by("I3", &NUMBERS, Judged { next_uid, ..HONEST });
+    assert_caught_by("I3", &NUMBERS, ModelUnderTest { next_uid, ..UNMUTATED });
 }
 
 #[test]
-fn a_site_that_numbers_without_regard_to_the_horizon_is_found() {
+fn a_site_that_ignores_the_horizon_is_caught() {
     let next_uid = |numbering, last, site| match numbering {
-        Numbering::Instead(_) => next_own(last, site),
-        Numbering::Ours(_) | Numbering::Home | Numbering::Heir(_) => numbering.next(last, site),
+        UidAuthority::Instead(_) => next_own(last, site),
+        UidAuthority::Ours(_) | UidAuthority::Home | UidAuthority::Heir(_) => numbering.next(last, site),
     };
-    is_found_by("I3", &NUMBERS, Judged { next_uid, ..HONEST });
+    assert_caught_by("I3", &NUMBERS, ModelUnderTest { next_uid, ..UNMUTATED });
 }
 
 #[test]
-fn a_site_that_counts_on_in_place_of_a_home_that_may_still_count_is_found() {
+fn consecutive_uids_at_a_non_home_site_are_caught() {
     let next_uid = |numbering, last: u32, site| match numbering {
-        Numbering::Instead(_) | Numbering::Heir(_) => last.checked_add(1),
-        Numbering::Ours(_) | Numbering::Home => numbering.next(last, site),
+        UidAuthority::Instead(_) | UidAuthority::Heir(_) => last.checked_add(1),
+        UidAuthority::Ours(_) | UidAuthority::Home => numbering.next(last, site),
     };
-    is_found_by("I3", &NUMBERS, Judged { next_uid, ..HONEST });
+    assert_caught_by("I3", &NUMBERS, ModelUnderTest { next_uid, ..UNMUTATED });
 }
 
 #[test]
-fn a_merge_that_takes_what_this_site_has_removed_is_found() {
+fn a_merge_that_resurrects_removed_entries_is_caught() {
     let merge = |state: &mut AccountState, theirs: &AccountState| {
         let seen = std::mem::take(&mut state.facts.seen);
         merge_whole(state, theirs);
         state.facts.seen.join(&seen);
     };
-    is_found_by("I8", &MESSAGES, Judged { merge, ..HONEST });
+    assert_caught_by("I8", &MESSAGES, ModelUnderTest { merge, ..UNMUTATED });
 }
 
 fn expunge_all(state: &mut AccountState, record: &Record, digest: u64) -> Applied {
@@ -75,23 +75,23 @@ fn expunge_all(state: &mut AccountState, record: &Record, digest: u64) -> Applie
 }
 
 #[test]
-fn an_expunge_that_removes_what_it_has_not_seen_is_found() {
-    is_found_by("I7", &MESSAGES, Judged { apply: expunge_all, ..HONEST });
+fn an_expunge_of_unobserved_tags_is_caught() {
+    assert_caught_by("I7", &MESSAGES, ModelUnderTest { apply: expunge_all, ..UNMUTATED });
 }
 
 #[test]
-fn random_histories_find_an_expunge_that_removes_what_it_has_not_seen() {
+fn random_histories_catch_an_expunge_of_unobserved_tags() {
     let mut runner = TestRunner::deterministic();
     let found = (0..2000).any(|_| {
         let steps = super::steps().new_tree(&mut runner).unwrap().current();
-        let mutant = Judged { apply: expunge_all, ..HONEST };
-        Explorer::new(mutant, &EVERYTHING, super::AT_RANDOM).wander(&steps).is_err()
+        let mutant = ModelUnderTest { apply: expunge_all, ..UNMUTATED };
+        Explorer::new(mutant, &EVERYTHING, super::AT_RANDOM).random_walk(&steps).is_err()
     });
     assert!(found, "no history shows it");
 }
 
 #[test]
-fn a_deletion_that_hides_what_it_has_not_seen_is_found() {
+fn a_deletion_that_hides_unobserved_entries_is_caught() {
     let apply = |state: &mut AccountState, record: &Record, digest| {
         let mut greedy = record.clone();
         if let Op::MailboxDelete { context, .. } = &mut greedy.op {
@@ -99,21 +99,21 @@ fn a_deletion_that_hides_what_it_has_not_seen_is_found() {
         }
         state.apply(&greedy, digest)
     };
-    is_found_by("I7", &MAILBOXES, Judged { apply, ..HONEST });
+    assert_caught_by("I7", &MAILBOXES, ModelUnderTest { apply, ..UNMUTATED });
 }
 
 #[test]
-fn a_version_that_claims_more_than_its_state_holds_is_found() {
+fn a_version_vector_ahead_of_its_state_is_caught() {
     let merge = |state: &mut AccountState, theirs: &AccountState| {
         let mut boastful = theirs.clone();
         boastful.facts.seen.join(&state.facts.seen);
         merge_whole(state, &boastful);
     };
-    is_found_by("I1", &MESSAGES, Judged { merge, ..HONEST });
+    assert_caught_by("I1", &MESSAGES, ModelUnderTest { merge, ..UNMUTATED });
 }
 
 #[test]
-fn an_operation_that_is_applied_again_when_it_comes_again_is_found() {
+fn applying_a_duplicate_operation_is_caught() {
     let apply = |state: &mut AccountState, record: &Record, digest| {
         let seen = state.facts.seen.clone();
         if !seen.covers(record.dot) {
@@ -125,11 +125,11 @@ fn an_operation_that_is_applied_again_when_it_comes_again_is_found() {
         state.facts.seen = seen;
         applied
     };
-    is_found_by("I2", &MESSAGES, Judged { apply, ..HONEST });
+    assert_caught_by("I2", &MESSAGES, ModelUnderTest { apply, ..UNMUTATED });
 }
 
 #[test]
-fn an_operation_that_is_applied_before_its_predecessor_is_found() {
+fn applying_an_operation_before_its_predecessor_is_caught() {
     let apply = |state: &mut AccountState, record: &Record, digest| {
         let applied = state.apply(record, digest);
         if applied != Applied::Gap {
@@ -138,11 +138,11 @@ fn an_operation_that_is_applied_before_its_predecessor_is_found() {
         state.facts.seen.raise(record.dot.rid(), Head { seq: record.dot.seq() - 1, chain: 0 });
         state.apply(record, digest)
     };
-    is_found_by("I9", &MESSAGES, Judged { apply, ..HONEST });
+    assert_caught_by("I9", &MESSAGES, ModelUnderTest { apply, ..UNMUTATED });
 }
 
 #[test]
-fn a_message_that_is_shown_though_it_came_too_late_is_found() {
+fn showing_a_late_message_is_caught() {
     let apply = |state: &mut AccountState, record: &Record, digest| {
         let mut deaf = record.clone();
         if let Op::UidLate { tags, .. } = &mut deaf.op {
@@ -150,20 +150,20 @@ fn a_message_that_is_shown_though_it_came_too_late_is_found() {
         }
         state.apply(&deaf, digest)
     };
-    is_found_by("I4", &NUMBERS, Judged { apply, ..HONEST });
+    assert_caught_by("I4", &NUMBERS, ModelUnderTest { apply, ..UNMUTATED });
 }
 
 #[test]
-fn a_uidvalidity_that_two_sites_can_give_is_found() {
+fn a_uidvalidity_that_two_sites_can_assign_is_caught() {
     let new_validity = |state: &AccountState, _| {
         let last = greatest_validity(state).map_or(0, UidValidity::get);
         UidValidity::new(last + 1).unwrap()
     };
-    is_found_by("I5", &NAMES, Judged { new_validity, ..HONEST });
+    assert_caught_by("I5", &NAMES, ModelUnderTest { new_validity, ..UNMUTATED });
 }
 
 #[test]
-fn a_right_that_the_last_writer_grants_whatever_others_withhold_is_found() {
+fn a_last_writer_wins_acl_is_caught() {
     let apply = |state: &mut AccountState, record: &Record, digest| {
         let applied = state.apply(record, digest);
         if let Op::Acl { mailbox, identifier, rights, .. } = &record.op
@@ -176,5 +176,5 @@ fn a_right_that_the_last_writer_grants_whatever_others_withhold_is_found() {
         }
         applied
     };
-    is_found_by("I13", &RIGHTS, Judged { apply, ..HONEST });
+    assert_caught_by("I13", &RIGHTS, ModelUnderTest { apply, ..UNMUTATED });
 }

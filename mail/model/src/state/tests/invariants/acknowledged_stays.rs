@@ -2,7 +2,7 @@
 //! mailbox deletion observed it there.
 
 use crate::Op;
-use crate::state::tests::exhaustive::{Case, Issued};
+use crate::state::tests::exhaustive::{Case, IssuedOp};
 
 pub(super) fn check(case: &mut Case<'_>) -> Result<(), String> {
     let issued = &case.history.issued;
@@ -11,8 +11,8 @@ pub(super) fn check(case: &mut Case<'_>) -> Result<(), String> {
     let before = [base.e, base.in_p].map(|entry| (entry, None));
     let since = issued.iter().enumerate().filter_map(|(at, issued)| Some((issued.placed()?, Some(at))));
     for (entry, put) in before.into_iter().chain(since) {
-        let knew = |issued: &&Issued| put.is_none_or(|put| issued.heard.of(put));
-        let removes = |issued: &Issued| {
+        let knew = |issued: &&IssuedOp| put.is_none_or(|put| issued.heard.contains(put));
+        let removes = |issued: &IssuedOp| {
             let Op::Expunge { entries } = &issued.record.op else {
                 return matches!(issued.record.op, Op::MailboxDelete { .. });
             };

@@ -10,8 +10,9 @@ pub(super) fn check(case: &mut Case<'_>) -> Result<(), String> {
     });
     let wishes: Vec<_> = wishes.collect();
     for (at, _, (mailbox, identifier), rights) in &wishes {
-        let is_over =
-            wishes.iter().any(|(_, heard, whose, _)| heard.of(*at) && *whose == (*mailbox, *identifier));
+        let is_over = wishes
+            .iter()
+            .any(|(_, heard, whose, _)| heard.contains(*at) && *whose == (*mailbox, *identifier));
         if is_over {
             continue;
         }

@@ -3,7 +3,7 @@
 //!
 //! The UIDVALIDITY of a *name* can decrease, when an older mailbox is renamed to a name that a newer one had.
 
-use crate::state::tests::exhaustive::{Case, Named};
+use crate::state::tests::exhaustive::{Case, ObservedMailbox};
 
 pub(super) fn check(case: &mut Case<'_>) -> Result<(), String> {
     // Only claims assign names.
@@ -14,7 +14,7 @@ pub(super) fn check(case: &mut Case<'_>) -> Result<(), String> {
     let now = case.history.names(everything).to_vec();
     for heard in case.history.closed().to_vec() {
         for before in case.history.names(heard) {
-            let is_other = |now: &&Named| {
+            let is_other = |now: &&ObservedMailbox| {
                 (&now.name, now.uid_validity) == (&before.name, before.uid_validity) && now.id != before.id
             };
             if now.iter().any(|now| is_other(&now)) {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::state::Applied;
-use crate::state::tests::exhaustive::{Case, memory};
+use crate::state::tests::exhaustive::{Case, full_digest};
 
 pub(super) fn check(case: &mut Case<'_>) -> Result<(), String> {
     let mut shown = BTreeSet::new();
@@ -19,7 +19,7 @@ pub(super) fn check(case: &mut Case<'_>) -> Result<(), String> {
         }
     }
     // This comparison costs as much as all other checks together, so only some cases run it.
-    if case.otherwise.len() > 1 && memory(&again) != memory(case.state) {
+    if case.otherwise.len() > 1 && full_digest(&again) != full_digest(case.state) {
         return Err("what came again changed something".to_owned());
     }
     Ok(())

@@ -8,7 +8,7 @@ use crate::state::tests::exhaustive::Case;
 pub(super) fn check(case: &mut Case<'_>) -> Result<(), String> {
     let mut named = BTreeMap::new();
     for issued in &case.history.issued {
-        for (entry, tag, uid) in issued.numbered() {
+        for (entry, tag, uid) in issued.assigned_uids() {
             let mailbox = case.state.mailbox_of_tag(entry, tag);
             let first = *named.entry((mailbox, uid)).or_insert((entry, tag));
             if first != (entry, tag) {

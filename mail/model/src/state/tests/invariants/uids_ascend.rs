@@ -14,7 +14,7 @@ pub(super) fn check(case: &mut Case<'_>) -> Result<(), String> {
         {
             return Err(format!("message {entry} came too late, and is shown all the same"));
         }
-        for (entry, tag, (uid_validity, uid)) in issued.numbered() {
+        for (entry, tag, (uid_validity, uid)) in issued.assigned_uids() {
             let mailbox = case.state.mailbox_of_tag(entry, tag).and_then(|id| case.state.mailbox(id));
             let greatest = mailbox.map_or(0, |mailbox| mailbox.greatest_uid(uid_validity));
             if uid.get() > greatest {

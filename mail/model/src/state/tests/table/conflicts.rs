@@ -1,12 +1,12 @@
 //! Checks which rows are reported as conflicts, and that each is reported exactly once, whichever site acted
 //! later.
 
-use super::{Parted, parted};
+use super::{PartitionedPair, partitioned};
 use crate::state::tests::sites::Site;
 use crate::{EntryId, MailboxId, Op, SpecialUse};
 
 /// The initial state of both sites: a message in INBOX, one in M, and the empty mailboxes X and Y.
-struct Known {
+struct ConflictFixture {
     inbox: MailboxId,
     m: MailboxId,
     x: MailboxId,
@@ -15,27 +15,27 @@ struct Known {
     in_m: EntryId,
 }
 
-type Act = fn(&mut Site, &Known);
+type Act = fn(&mut Site, &ConflictFixture);
 
-fn known() -> (Parted, Known) {
-    let mut w = parted();
+fn fixture() -> (PartitionedPair, ConflictFixture) {
+    let mut w = partitioned();
     let (x, y) = (w.a.create(None, "X"), w.a.create(None, "Y"));
     w.a.store(w.e, "\\Flagged work", "");
     w.a.issue(Op::Subscribe { name: "X".to_owned(), on: true });
     w.a.set_acl(w.m, "u", Some("lrs"));
     ["s", "t"].iter().for_each(|name| w.a.put_script(name, "keep;"));
-    w.meet();
-    let known = Known { inbox: w.inbox, m: w.m, x, y, e: w.e, in_m: w.in_m[0] };
+    w.sync();
+    let known = ConflictFixture { inbox: w.inbox, m: w.m, x, y, e: w.e, in_m: w.in_m[0] };
     (w, known)
 }
 
 /// Runs one action at each site, and returns the conflict rows that the two sites report together.
 fn rows(one: Act, other: Act, later: usize) -> Vec<u8> {
-    let (mut w, known) = known();
+    let (mut w, known) = fixture();
     [&mut w.a, &mut w.b][later].now_ms += 5;
     one(&mut w.a, &known);
     other(&mut w.b, &known);
-    w.meet();
+    w.sync();
     let mut rows: Vec<_> = w.a.conflicts.iter().chain(&w.b.conflicts).map(|found| found.row()).collect();
     rows.sort_unstable();
     rows
@@ -63,7 +63,7 @@ fn activate(site: &mut Site, name: Option<&str>) {
 }
 
 #[test]
-fn whoever_is_later_a_conflict_about_a_message_is_noticed_once() {
+fn a_message_conflict_is_reported_once_in_either_order() {
     check(
         &[2],
         |a, w| _ = a.deliver(w.inbox, "mail", Some(9)),
@@ -84,7 +84,7 @@ fn whoever_is_later_a_conflict_about_a_message_is_noticed_once() {
 }
 
 #[test]
-fn whoever_is_later_a_conflict_about_a_mailbox_is_noticed_once() {
+fn a_mailbox_conflict_is_reported_once_in_either_order() {
     check(&[19], |a, _| _ = a.create(None, "P"), |b, _| _ = b.create(None, "P"));
     check(&[21], |a, w| a.rename(w.m, None, "P"), |b, w| b.rename(w.m, None, "Q"));
     check(&[22], |a, w| a.rename(w.x, None, "P"), |b, w| b.rename(w.y, None, "P"));
@@ -97,7 +97,7 @@ fn whoever_is_later_a_conflict_about_a_mailbox_is_noticed_once() {
 }
 
 #[test]
-fn whoever_is_later_a_conflict_about_rights_or_metadata_is_noticed_once() {
+fn an_acl_or_metadata_conflict_is_reported_once_in_either_order() {
     check(&[33], |a, w| a.set_acl(w.m, "u", Some("lr")), |b, w| b.set_acl(w.m, "u", None));
     check(&[33], |a, w| a.set_acl(w.m, "v", Some("lr")), |b, w| b.set_acl(w.m, "v", Some("lrs")));
     // Two successive changes at one site still cause only one conflict.
@@ -113,7 +113,7 @@ fn whoever_is_later_a_conflict_about_rights_or_metadata_is_noticed_once() {
 }
 
 #[test]
-fn whoever_is_later_a_conflict_about_a_script_is_noticed_once() {
+fn a_script_conflict_is_reported_once_in_either_order() {
     check(&[36], |a, _| a.put_script("s", "discard;"), |b, _| b.put_script("s", "stop;"));
     check(&[36], |a, _| a.put_script("new", "discard;"), |b, _| b.put_script("new", "stop;"));
     check(&[37], |a, _| a.put_script("s", "discard;"), |b, _| b.delete_script("s"));
@@ -123,7 +123,7 @@ fn whoever_is_later_a_conflict_about_a_script_is_noticed_once() {
 }
 
 #[test]
-fn what_both_write_alike_or_apart_is_no_conflict() {
+fn identical_or_unrelated_settings_do_not_conflict() {
     check(&[], |a, w| a.set_acl(w.m, "u", Some("lr")), |b, w| b.set_acl(w.m, "u", Some("lr")));
     check(&[], |a, w| a.set_acl(w.m, "u", Some("lr")), |b, w| b.set_acl(w.m, "v", Some("l")));
     check(&[], |a, w| annotate(a, Some(w.m), Some("v")), |b, w| annotate(b, Some(w.m), Some("v")));
@@ -135,7 +135,7 @@ fn what_both_write_alike_or_apart_is_no_conflict() {
 }
 
 #[test]
-fn changes_that_do_not_touch_each_other_are_no_conflict() {
+fn independent_changes_do_not_conflict() {
     check(&[], |a, w| _ = a.append(w.inbox, "x"), |b, w| _ = b.append(w.inbox, "y"));
     check(&[], |a, w| _ = a.append(w.inbox, "x"), |b, w| b.expunge(w.e));
     check(&[], |a, w| a.expunge(w.e), |b, w| b.expunge(w.e));
@@ -160,8 +160,8 @@ fn changes_that_do_not_touch_each_other_are_no_conflict() {
 }
 
 #[test]
-fn a_parent_that_is_made_and_deleted_for_its_child_deletes_nobodys_mail() {
-    let (mut w, _) = known();
+fn a_placeholder_parent_created_and_deleted_in_one_command_does_not_conflict() {
+    let (mut w, _) = fixture();
     w.b.now_ms += 5;
     let p = w.b.create(None, "P");
     w.b.delete(p);
@@ -175,21 +175,21 @@ fn a_parent_that_is_made_and_deleted_for_its_child_deletes_nobodys_mail() {
 }
 
 #[test]
-fn what_a_command_does_to_messages_that_it_removed_is_no_change_of_its_own() {
-    let (mut w, known) = known();
+fn a_flag_change_in_the_same_command_as_the_expunge_does_not_conflict() {
+    let (mut w, known) = fixture();
     let stamp = w.b.state.clock_mut().issue(w.b.now_ms);
     let observed = w.b.state.observed_tags(known.e);
     w.b.issue_at(stamp, Op::Expunge { entries: vec![(known.e, observed)] });
     let clear = vec![crate::state::tests::sites::flag("\\Deleted")];
     w.b.issue_at(stamp, Op::Flags { entries: vec![known.e], set: vec![], clear });
-    w.meet();
+    w.sync();
     assert_eq!(w.a.conflicts, []);
 }
 
 #[test]
-fn whole_states_tell_of_what_was_moved_and_named_at_both() {
+fn state_merges_report_move_and_rename_conflicts() {
     let rows = |one: Act, other: Act, later: usize| -> Vec<u8> {
-        let (mut w, known) = known();
+        let (mut w, known) = fixture();
         [&mut w.a, &mut w.b][later].now_ms += 5;
         one(&mut w.a, &known);
         other(&mut w.b, &known);

@@ -5,7 +5,7 @@
 
 use std::fmt::Write as _;
 
-use jepsen::dice::SeedRng;
+use jepsen::rng::SeedRng;
 
 const SEED: u64 = 367;
 /// Messages per thread. They are consecutive in the mailbox.

@@ -13,13 +13,13 @@ mod loads;
 mod machine;
 mod mail;
 mod markdown;
-mod observed;
 mod profile;
 mod results;
 mod run;
 mod servers;
 mod stores;
 mod subject;
+mod trace;
 
 use std::fs;
 use std::path::{Path, PathBuf};

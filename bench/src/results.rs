@@ -12,8 +12,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::loads;
 use crate::machine::Machine;
-use crate::observed::SyscallCounts;
 use crate::subject::RoundResult;
+use crate::trace::SyscallCounts;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Results {

@@ -20,9 +20,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
+use jepsen::external::{run_with, unprivileged_command, with_lf};
 use jepsen::hosts::tool;
 use jepsen::server::{Kind, Server, Setup, roost_binary, unprivileged, user};
-use jepsen::strangers::{run_with, unprivileged_command, with_lf};
 
 use crate::mail::message;
 use crate::servers::{self, Format};

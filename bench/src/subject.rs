@@ -15,10 +15,10 @@ use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 
 use crate::loads::{InitialMail, Scale};
-use crate::observed::{Trace, TraceSummary};
 use crate::profile::{PerfRecorder, Profile};
 use crate::servers;
 use crate::stores::{self, Stores};
+use crate::trace::{Trace, TraceSummary};
 
 /// The first open of a large mailbox takes minutes.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(1800);

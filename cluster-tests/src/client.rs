@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use account::Request;
-use account::door::{Append, EditFlags, Expunge, FlagEdit, NewMessage};
+use account::api::{Append, EditFlags, Expunge, FlagEdit, NewMessage};
 use account::snapshot::{MailboxView, Snapshot};
 use model::{ContentId, DeliveryKey, Flag, Keyword, MailboxId, MailboxName, SystemFlag, Uid};
 use rand::RngExt;

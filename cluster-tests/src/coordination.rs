@@ -6,7 +6,7 @@
 
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
 
-use account::tenure::{HighWaterMarks, Witness, WitnessError, Witnessed};
+use account::api::fencing::{HighWaterMarks, Witness, WitnessError, Witnessed};
 use locking::command::{Answer, Command, GrantScope, NodeId, Refusal, Request, RequestId};
 use locking::state::{DirtyState, Holder, SessionState, State};
 use locking::{Record, SessionId, Value};

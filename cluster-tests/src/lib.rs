@@ -6,7 +6,7 @@
 //! true a minute ago, and hands accounts over; sessions end by the real leases, on clocks that are wrong; [`oracle`] and [`invariants`] say what must be
 //! true all the same. `cargo run -p cluster-tests --release -- --seed N --schedules M` plays many.
 
-use account::tenure::Volume;
+use account::api::fencing::Volume;
 
 pub mod client;
 pub mod clock;

@@ -10,7 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use account::door::{Expunge, FlagEdit};
+use account::api::{Expunge, FlagEdit};
 use account::snapshot::{MessageView, Snapshot};
 use account::{Refused, Request};
 use model::{

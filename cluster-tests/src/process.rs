@@ -9,7 +9,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::SystemTime;
 
-use account::spilled::PageUnreadable;
+use account::owner::state::paging::PageUnreadable;
 use nfs_compat::{DirEntry, Error, File, Fs, Metadata, Result, SimFs, Space};
 
 use crate::Mutant;

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use account::tenure::Volume;
+use account::api::fencing::Volume;
 use locking::SessionId;
 use nfs_compat::ErrorKind;
 use rand::rngs::StdRng;

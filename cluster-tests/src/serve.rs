@@ -5,9 +5,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use account::door::{AccountResponse, Append, Expunge, NewMessage};
-use account::patience::{OpenRetry, RetryVerdict};
-use account::tenure::Volume;
+use account::api::fencing::Volume;
+use account::api::open_retry::{OpenRetry, RetryVerdict};
+use account::api::{AccountResponse, Append, Expunge, NewMessage};
 use account::{Now, Owner, Refused, Request, Shortfall};
 use nfs_compat::Fs;
 use rand::RngExt;

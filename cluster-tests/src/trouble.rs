@@ -135,7 +135,7 @@ impl Sim {
             let state = self.state();
             !state.world.service.is_live(state.session)
         };
-        if is_over && self.plan.volume == account::tenure::Volume::Shared {
+        if is_over && self.plan.volume == account::api::fencing::Volume::Shared {
             let process = {
                 let state = &mut *self.state();
                 state.nodes += 1;

@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
-use account::spilled::PagingOptions;
-use account::tenure::{Fencing, Volume, WatchedVolume, Witness};
+use account::api::fencing::{Fencing, Volume, WatchedVolume, Witness};
+use account::owner::state::paging::PagingOptions;
 use account::{Limits, Now, OpenError, Owner, Setup, Shortfall};
 use locking::SessionId;
 use model::{AccountId, Epoch, MailboxName, SiteId};
@@ -278,8 +278,8 @@ impl Opening {
             account: self.account,
             user: "ada@example.org".to_owned(),
             site: SiteId::new(1).ok_or_else(|| NotOpen::Wrong("site 1 exists".to_owned()))?,
-            sites: Arc::new(account::setup::NoPeerSites),
-            past: Arc::new(account::past::RollbackState::confirmed()),
+            sites: Arc::new(account::owner::setup::NoPeerSites),
+            past: Arc::new(account::owner::replica::rollback::RollbackState::confirmed()),
             messages: Arc::default(),
             node: process.node,
             home,
@@ -294,7 +294,11 @@ impl Opening {
             quota: Arc::default(),
             configured: MailboxName::new("Archive")
                 .into_iter()
-                .map(|name| account::configured::ConfiguredMailbox { name, special_use: None, create: true })
+                .map(|name| account::owner::ops::auto_create::ConfiguredMailbox {
+                    name,
+                    special_use: None,
+                    create: true,
+                })
                 .collect(),
             cache: None,
             // As if it were large, at every other node.

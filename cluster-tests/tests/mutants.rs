@@ -1,6 +1,6 @@
 //! The test of the test: bugs that are put in on purpose are found, and soon.
 
-use account::tenure::Volume;
+use account::api::fencing::Volume;
 use cluster_tests::many::{self, Found};
 use cluster_tests::{Mutant, Plan};
 

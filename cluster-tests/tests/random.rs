@@ -4,7 +4,7 @@
 //! The gate plays a small share of them, and the seeds in `seeds.txt`. For a million histories, use a release build:
 //! `cargo run -p cluster-tests --release -- --mode shared --seed N --schedules 1000000`.
 
-use account::tenure::Volume;
+use account::api::fencing::Volume;
 use cluster_tests::{Plan, many};
 
 /// The number of histories of each kind.

@@ -4,13 +4,13 @@
 //! the sockets and the account. It fetches listings from the source, passes them to [`brain`] with the local
 //! account and the saved sync state, and applies the resulting plan.
 //!
-//! The sync state ([`memory`]) records which source messages were processed and which flags they had at the
+//! The sync state ([`sync_state`]) records which source messages were processed and which flags they had at the
 //! source. Those flags are needed to tell a source change from a local one. The state is account metadata,
 //! journaled in the same batch as the changes it describes. It is therefore as durable as the mail and
 //! replicates with it, and no separate file can disagree with the account.
 //!
 //! If a crash leaves the sync state behind the mail, no message is imported twice. An imported message's ID
-//! is derived from its source location, and the account accepts each ID once (`account::import`).
+//! is derived from its source location, and the account accepts each ID once (`account::owner::migrate::import`).
 //!
 //! Invariants:
 //! - A sync never undoes a local addition or change. Only a mirror does.
@@ -19,17 +19,17 @@
 //! - Work is proportional to the amount of change, if the source can report changes.
 
 pub mod address;
-pub mod between;
 pub mod brain;
 pub mod flags;
 pub mod imap;
-pub mod memory;
+pub mod listing;
 pub mod names;
 pub mod report;
-pub mod source;
+pub mod site_diff;
+pub mod sync_state;
 
 pub use address::{AddressError, SourceAddress};
 pub use brain::DsyncMode;
 pub use flags::Flags;
-pub use memory::{SourceState, SyncState};
 pub use report::Report;
+pub use sync_state::{SourceState, SyncState};

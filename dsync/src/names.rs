@@ -10,7 +10,7 @@ use model::name::{NAME_BYTES_MAX, NAME_LEVELS_MAX, SEPARATOR};
 use model::utf7::{decode_utf7, encode_utf7};
 use model::{MailboxId, MailboxName, NameError};
 
-use crate::source::SourceMailbox;
+use crate::listing::SourceMailbox;
 
 /// Maximum length of a mailbox's directory name in a Maildir++ tree.
 const ENTRY_BYTES_MAX: usize = 255;
@@ -191,7 +191,7 @@ mod tests {
                 path: (*path).to_owned(),
                 name: given.assign(&[(*path).to_owned()]),
                 special_use: None,
-                status: crate::source::SourceStatus {
+                status: crate::listing::SourceStatus {
                     uid_validity: 1,
                     uid_next: 1,
                     messages: 0,

@@ -8,7 +8,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
-use crate::dice::SeedRng;
+use crate::rng::SeedRng;
 
 /// Minimum size of a plain-text [`typical_message`].
 const TYPICAL_BYTES: usize = 4096;

@@ -278,7 +278,7 @@ fn site(options: &site::Options, slices: u64, list: Option<&Path>) -> anyhow::Re
     let report = site::run(options)?;
     println!("{}", report.line());
     if let Some(list) = list {
-        site::slices::record(list, &report)?;
+        site::run_list::record(list, &report)?;
     }
     Ok(if report.violations.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

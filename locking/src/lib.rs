@@ -20,11 +20,11 @@ mod clock;
 pub mod command;
 pub mod leaders;
 pub mod lease;
+pub mod lease_state;
 pub mod marks;
 pub mod peer;
 pub mod raft;
 pub mod server;
-pub mod standing;
 pub mod state;
 pub mod witnesses;
 
@@ -36,7 +36,7 @@ pub use command::{
     BUCKETS, Bucket, DEFAULT_WEIGHT, NodeId, Record, SessionId, Subkey, VALUE_BYTES_MAX, Value, Witness,
 };
 pub use lease::LeaseLength;
+pub use lease_state::LeaseState;
 pub use peer::message::MemberChange;
 pub use peer::{PeerHandler, Peers};
 pub use server::{ChangeError, Follower, NoAnswer, RebuiltState, SitePeers, StartError};
-pub use standing::LeaseState;

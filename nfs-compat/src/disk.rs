@@ -4,7 +4,7 @@
 //! - All access to stored files through `std::fs` goes through this module.
 //! - A descriptor is never used again after a failed sync (L-FS2). The kernel may have dropped the pages that
 //!   it could not write, and a second sync would succeed without them.
-//! - A lost NFS reply does not turn a success into a failure ([`replay`], L-FS1). The check revalidates the
+//! - A lost NFS reply does not turn a success into a failure ([`retransmit`], L-FS1). The check revalidates the
 //!   new name with the server, because this host may have cached it as missing for up to a minute.
 //! - `EINTR` is retried here. After `ESTALE`, a call is retried by path up to [`STALE_TRIES`] times (L-FS1).
 #![expect(clippy::disallowed_methods, reason = "this module wraps the operating system's file calls")]
@@ -24,9 +24,9 @@ use nix::sys::stat::{UtimensatFlags, utimensat};
 use nix::sys::statfs;
 use nix::sys::time::TimeSpec;
 
-use crate::known::{self, FileIdentity, NfsVolumes};
-use crate::replay::{self, HasErrno as _};
-use crate::together::{GroupCommit, RoundTimeouts};
+use crate::cached_stat::{self, FileIdentity, NfsVolumes};
+use crate::group_commit::{GroupCommit, RoundTimeouts};
+use crate::retransmit::{self, HasErrno as _};
 use crate::{DirEntry, EntryKind, Error, ErrorKind, File, Fs, Metadata, Result, Space};
 
 /// Number of retries by path after `ESTALE` (L-FS1).
@@ -141,20 +141,21 @@ impl Fs for DiskFs {
     }
 
     fn link(&self, from: &Path, to: &Path) -> Result<()> {
-        let linked = replay::linked(with_retries(|| fs::hard_link(from, to)), || same_file(from, to));
+        let linked = retransmit::linked(with_retries(|| fs::hard_link(from, to)), || same_file(from, to));
         linked.map_err(|error| Error::new("link", to, error))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> Result<()> {
         let before = identity(from);
-        let renamed = replay::renamed(with_retries(|| fs::rename(from, to)), before, || fresh_identity(to));
+        let renamed =
+            retransmit::renamed(with_retries(|| fs::rename(from, to)), before, || fresh_identity(to));
         // Either path may be at fault. The source path identifies the file.
         renamed.map_err(|error| Error::new("rename", from, error))
     }
 
     fn unlink(&self, path: &Path) -> Result<()> {
         let before = identity(path);
-        replay::removed(with_retries(|| fs::remove_file(path)), before.is_some())
+        retransmit::removed(with_retries(|| fs::remove_file(path)), before.is_some())
             .map_err(|error| Error::new("remove", path, error))
     }
 
@@ -165,7 +166,7 @@ impl Fs for DiskFs {
 
     fn remove_dir(&self, path: &Path) -> Result<()> {
         let before = identity(path);
-        replay::removed(with_retries(|| fs::remove_dir(path)), before.is_some())
+        retransmit::removed(with_retries(|| fs::remove_dir(path)), before.is_some())
             .map_err(|error| Error::new("remove directory", path, error))
     }
 
@@ -239,7 +240,7 @@ impl Fs for DiskFs {
     }
 
     fn revalidate(&self, path: &Path) -> Result<()> {
-        crate::fresh::revalidate(path)
+        crate::revalidation::revalidate(path)
     }
 }
 
@@ -433,12 +434,12 @@ fn time_spec(time: SystemTime) -> TimeSpec {
 
 /// The identity of the file at `path`, or `None` if the lookup fails.
 fn identity(path: &Path) -> Option<FileIdentity> {
-    with_retries(|| known::identity(path)).ok()
+    with_retries(|| cached_stat::identity(path)).ok()
 }
 
 /// Like `identity`, but revalidates first to bypass a cached negative lookup.
 fn fresh_identity(path: &Path) -> Option<FileIdentity> {
-    if let Err(error) = crate::fresh::revalidate(path) {
+    if let Err(error) = crate::revalidation::revalidate(path) {
         tracing::debug!(%error, "cannot revalidate a path; using the cached lookup");
     }
     identity(path)

@@ -7,17 +7,17 @@
 //!
 //! Other crates do not call `std::fs`. Clippy's `disallowed_methods` lint enforces this.
 
+mod cached_stat;
 pub mod disk;
 pub mod error;
-mod fresh;
 pub mod fs;
-mod known;
+mod group_commit;
 pub mod lock;
 pub mod probe;
 pub mod publish;
-mod replay;
+mod retransmit;
+mod revalidation;
 pub mod sim;
-mod together;
 pub mod traffic;
 
 pub use disk::DiskFs;

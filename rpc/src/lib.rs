@@ -6,14 +6,14 @@ use std::fmt;
 
 pub mod admin;
 pub mod coordination;
-mod known;
-pub mod passage;
 pub mod peer;
 pub mod pki;
 pub mod relay;
 pub mod replication;
+mod revocation;
 mod status;
 pub mod tls;
+pub mod tunnel;
 
 /// The site and node that a peer's certificate names.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]

@@ -6,7 +6,7 @@
 //!   [`PeerIdentity`].
 //! - Both ends detect a dead or hung peer within [`PING_EVERY`] plus [`PING_TIMEOUT`].
 //! - A slow handshake does not delay other connections.
-//! - A node that only other nodes can reach is contacted through one of them ([`crate::passage`]) until the
+//! - A node that only other nodes can reach is contacted through one of them ([`crate::tunnel`]) until the
 //!   direct route works again.
 
 use std::collections::BTreeMap;
@@ -31,9 +31,9 @@ use tonic::transport::server::Connected;
 use tonic::transport::{Endpoint, Server, Uri};
 
 use crate::PeerIdentity;
-use crate::known::RevocableStream;
-use crate::passage;
+use crate::revocation::RevocableStream;
 use crate::tls::{ALPN, Handshaker, NodeTls, TUNNEL_ALPN, identity_of, server_name};
+use crate::tunnel;
 
 /// Timeout for the TCP connect and TLS handshake to a peer.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -114,7 +114,7 @@ impl PeerStream {
         &self.identity
     }
 
-    /// True if the peer wants a tunnel to another node ([`passage::serve_tunnel`]) instead of making calls.
+    /// True if the peer wants a tunnel to another node ([`tunnel::serve_tunnel`]) instead of making calls.
     pub fn wants_tunnel(&self) -> bool {
         self.wants_passage
     }
@@ -313,7 +313,7 @@ impl Channels {
         }
         for (gate, gate_address) in self.gateways(node) {
             let reached = async {
-                let passage = passage::open_tunnel(&self.tls, (gate.clone(), &gate_address), node).await?;
+                let passage = tunnel::open_tunnel(&self.tls, (gate.clone(), &gate_address), node).await?;
                 // A frozen node accepts TCP connections but never completes the handshake.
                 let shaken = connect_tls(&connector, passage, ALPN);
                 tokio::time::timeout(CONNECT_TIMEOUT, shaken).await?

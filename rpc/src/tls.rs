@@ -6,7 +6,7 @@
 //! - The dialling side names the node or site that it expects, and refuses any other regardless of address.
 //! - A peer's identity comes from its certificate, never from its messages.
 //! - A replacement certificate is validated first, and applies to new connections.
-//! - Revocation also applies to established connections ([`crate::known`]).
+//! - Revocation also applies to established connections ([`crate::revocation`]).
 //!
 //! The protocol version is negotiated with ALPN, so an incompatible node is refused before any of its data is
 //! parsed.
@@ -29,12 +29,12 @@ use rustls::{
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use crate::PeerIdentity;
-use crate::known::RevocationWatch;
 use crate::pki::is_site_name;
+use crate::revocation::RevocationWatch;
 
 /// The ALPN protocol for calls between nodes.
 pub const ALPN: &[u8] = b"roost/1";
-/// The ALPN protocol for requesting a tunnel to another node ([`crate::passage`]).
+/// The ALPN protocol for requesting a tunnel to another node ([`crate::tunnel`]).
 pub(crate) const TUNNEL_ALPN: &[u8] = b"roost-passage/1";
 
 #[derive(Clone, Debug, thiserror::Error)]

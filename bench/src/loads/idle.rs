@@ -12,9 +12,9 @@ use jepsen::wait;
 
 use super::{InitialMail, Load, Step};
 use crate::mail::message;
-use crate::observed::resident_kib;
 use crate::servers::Format;
 use crate::subject::{BenchServer, RoundResult};
+use crate::trace::resident_kib;
 
 const SESSIONS_PER_USER: usize = 25;
 /// Sessions opened in one wave. Until Dovecot hibernates a session, it needs a process and several inotify

@@ -1,6 +1,6 @@
 //! J4, L-CM2: an owner whose epoch is over acknowledges no change.
 
-use account::door::AccountResponse;
+use account::api::AccountResponse;
 use account::{Refused, Reply};
 
 /// `lsn` is what the deposed owner last showed.

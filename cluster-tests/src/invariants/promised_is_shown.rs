@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use account::door::{AccountResponse, EditFlags, FlagEdit};
+use account::api::{AccountResponse, EditFlags, FlagEdit};
 use account::{Reply, Request};
 use model::rights::Right;
 use model::{ContentId, Flag, MailboxId};

@@ -6,13 +6,13 @@
 use std::collections::{BTreeSet, HashMap, HashSet};
 
 use account::MessageView;
-use account::import::{FlagChange, MessageVersion};
+use account::owner::migrate::import::{FlagChange, MessageVersion};
 use model::{EntryId, MessageId};
 
 use super::DsyncMode;
 use crate::Flags;
-use crate::memory::{SyncState, SyncedMessage};
-use crate::source::{DateAndSize, SourceListing, SourceMessage, UnlistedMessages};
+use crate::listing::{DateAndSize, SourceListing, SourceMessage, UnlistedMessages};
+use crate::sync_state::{SyncState, SyncedMessage};
 
 /// The local mailbox that the source is compared with.
 #[derive(Clone, Copy, Debug)]
@@ -283,7 +283,7 @@ mod tests {
     use rand::{RngExt, SeedableRng};
 
     use super::*;
-    use crate::memory::SourceState;
+    use crate::sync_state::SourceState;
 
     fn flags(text: &str) -> Flags {
         text.split_whitespace().map(|flag| Flag::parse(flag).unwrap()).collect()

@@ -1,9 +1,9 @@
 //! The sync algorithm. It plans changes from the source's listing, the local account and the saved sync
 //! state, and does no I/O.
 
+pub mod mailboxes;
 pub mod messages;
-pub mod numbers;
-pub mod pairs;
+pub mod uids;
 pub mod views;
 
 /// How a run treats local changes.

@@ -9,7 +9,7 @@
 
 use std::collections::{HashMap, HashSet};
 
-use crate::source::DateAndSize;
+use crate::listing::DateAndSize;
 
 /// The attributes of a message that are the same in every mailbox that shows it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

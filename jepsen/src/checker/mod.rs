@@ -5,10 +5,10 @@
 //! - Each checker has tests with invalid histories, which prove that it can fail.
 
 pub mod counters;
-pub mod falling;
 pub mod flags;
 pub mod idle;
 pub mod lock;
+pub mod monotonic;
 pub mod pop3;
 pub mod set;
 mod sites;
@@ -101,7 +101,7 @@ fn check_global_rules(account: usize, entries: &[&Entry], unanswered: Unanswered
 
 /// Checks the rules that hold only among the responses of one site.
 fn check_local_rules(account: usize, entries: &[&Entry]) -> Vec<Violation> {
-    let rules = [uid::check, falling::check, counters::check, pop3::check];
+    let rules = [uid::check, monotonic::check, counters::check, pop3::check];
     rules.iter().flat_map(|check| check(account, entries)).collect()
 }
 

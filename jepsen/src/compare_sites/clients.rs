@@ -10,7 +10,7 @@ use crate::client::imap::Imap;
 use crate::client::imap_value::Untagged;
 use crate::client::lmtp::Lmtp;
 use crate::client::{Failure, Result, in_parallel};
-use crate::dice::SeedRng;
+use crate::rng::SeedRng;
 use crate::server::{Ports, user};
 use crate::wait;
 

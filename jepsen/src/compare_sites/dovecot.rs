@@ -9,10 +9,10 @@ use std::time::{Duration, Instant};
 use anyhow::ensure;
 
 use super::pair::PairServer;
+use crate::external::{ProgramOutput, find, run_with};
 use crate::hosts::{self, address};
 use crate::server::user;
 use crate::site::chown_to_server;
-use crate::strangers::{ProgramOutput, find, run_with};
 
 pub(super) const PROGRAMS: [&str; 2] = ["dovecot", "doveadm"];
 const REPLICATOR: &str = "/usr/lib/dovecot/replicator";

@@ -5,11 +5,11 @@
 //! - If one operation completed before another began, its `told_us` is less than the other's `begun_us`.
 //! - The history file stays readable if the run is killed. Operations that were in flight read as *info*.
 //!
-//! [`recorder`] collects the entries, and [`written`] defines the file formats.
+//! [`recorder`] collects the entries, and [`encoding`] defines the file formats.
 
+mod encoding;
 pub mod lock;
 mod recorder;
-mod written;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
@@ -17,8 +17,8 @@ use std::fmt::Debug;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+pub use encoding::{from_json, to_edn, to_json};
 pub use recorder::{InvokedOp, Recorder};
-pub use written::{from_json, to_edn, to_json};
 
 /// An operation that can be recorded in a history.
 pub trait HistoryOp: Clone + Debug + Serialize + DeserializeOwned {

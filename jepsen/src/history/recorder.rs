@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
-use super::written::Line;
+use super::encoding::Line;
 use super::{Entry, HistoryOp, Op, Outcome};
 
 /// A handle to an operation in flight.

@@ -8,7 +8,7 @@
 //! - A missing prerequisite is always reported ([`MissingPrerequisite`]).
 
 pub mod disk;
-mod inside;
+mod namespaces;
 pub mod network;
 
 use std::ffi::OsStr;
@@ -18,7 +18,7 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context as _, bail};
 
-pub use inside::{MissingPrerequisite, in_namespaces, missing, rerun_in_namespaces};
+pub use namespaces::{MissingPrerequisite, in_namespaces, missing, rerun_in_namespaces};
 
 /// Hosts are numbered from 1, as nodes are.
 pub type HostNumber = u8;

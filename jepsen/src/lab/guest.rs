@@ -18,10 +18,10 @@ use nix::unistd::Pid;
 
 use super::agent::{PORT, Request};
 use super::packages::Tools;
-use super::running::GuestProcess;
+use super::process::GuestProcess;
+use crate::external::ProgramOutput;
 use crate::hosts::network::tap_name;
 use crate::hosts::{HostNumber, run_line, tool};
-use crate::strangers::ProgramOutput;
 use crate::wait;
 
 const INIT: &str = include_str!("guest-init");

@@ -13,9 +13,9 @@
 pub mod agent;
 mod guest;
 mod packages;
+mod process;
 mod processor;
 pub mod renames;
-mod running;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -23,12 +23,12 @@ use std::time::Duration;
 use anyhow::Context as _;
 use clap::ValueEnum;
 
+use crate::external::find;
 use crate::hosts::{self, HostNumber, MissingPrerequisite, network::Network};
-use crate::strangers::find;
 use crate::wait;
 use guest::{EXPORT, LabSettings, Role};
 pub use guest::{Export, Guest};
-pub use running::GuestProcess;
+pub use process::GuestProcess;
 
 pub const MOUNT_POINT: &str = "/mnt/nfs";
 pub const DISK: &str = "/srv/disk";

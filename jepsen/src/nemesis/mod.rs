@@ -19,8 +19,8 @@ use std::time::Duration;
 
 use clap::ValueEnum;
 
-use crate::dice::SeedRng;
 use crate::hosts::HostNumber;
+use crate::rng::SeedRng;
 use crate::site::Site;
 use crate::site::commands::has_cluster_command;
 use crate::site::node::faketime;

@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 use crate::client::imap::Imap;
 use crate::client::lmtp::Lmtp;
 use crate::client::{Failure, Result};
-use crate::dice::SeedRng;
+use crate::external::equals_ignoring_trace;
+use crate::rng::SeedRng;
 use crate::server::{password, user};
-use crate::strangers::equals_ignoring_trace;
 use crate::workload::kill::message::{compose, token_of};
 
 pub(super) const IMAP: u16 = 143;

@@ -7,9 +7,9 @@ use anyhow::{Context as _, bail};
 use serde_json::Value;
 
 use super::Site;
+use crate::external::run_with;
 use crate::hosts::HostNumber;
 use crate::server::{roost_binary, user};
-use crate::strangers::run_with;
 
 /// Timeout for an admin command, which blocks until its operation completes.
 const TIMEOUT: Duration = Duration::from_secs(60);

@@ -13,17 +13,17 @@
 mod clients;
 pub(crate) mod commands;
 mod digests;
+mod final_read;
 mod layout;
+mod machine;
 pub mod neighbours;
 mod new_accounts;
 pub mod newcomers;
 pub mod node;
 mod paged;
-mod place;
-mod reading;
 pub mod rollback;
 mod run;
-pub mod slices;
+pub mod run_list;
 pub mod takeover;
 pub mod versions;
 
@@ -37,11 +37,11 @@ use anyhow::{Context as _, bail};
 use clap::{Args, ValueEnum};
 use tempfile::TempDir;
 
-use crate::dice::SeedRng;
 use crate::history::{Fault, Op, Outcome, Phase, Recorder};
 use crate::hosts::{self, HostNumber, disk::Disk, network::Network};
 use crate::lab::{self, Lab};
 use crate::nemesis::Kind;
+use crate::rng::SeedRng;
 use crate::server::roost_binary;
 use crate::wait;
 use clients::{NodeEndpoints, SiteClients};
@@ -244,7 +244,7 @@ impl Site {
         let mail = Mutex::new(mail.collect::<anyhow::Result<Vec<_>>>()?);
         let mut dice = SeedRng::substream(options.seed, 7);
         let nodes_each = options.nodes;
-        let disk_bytes = if options.paged { paged::DISK_BYTES } else { place::DISK_BYTES };
+        let disk_bytes = if options.paged { paged::DISK_BYTES } else { machine::DISK_BYTES };
         let nodes: anyhow::Result<Vec<Node>> = (1..=nodes_each * options.sites)
             .map(|number| match &lab {
                 None => {

@@ -13,12 +13,12 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, ensure};
 use clap::Args;
 
-use super::{Options, Site, lease_seconds, reading};
+use super::{Options, Site, final_read, lease_seconds};
 use crate::checker;
 use crate::client::imap::Imap;
+use crate::external::{find, with_lf};
 use crate::history::{Op, Outcome, UidLocation};
 use crate::lab::{self, Guest, MOUNT_POINT};
-use crate::strangers::{find, with_lf};
 use crate::wait;
 use crate::workload::kill::message::{compose, token_of};
 
@@ -117,7 +117,7 @@ impl Site {
             seen.entry("neomutt flags").or_default().extend(times);
         }
         let differ =
-            reading::read_all(&self.arena).map_err(|failure| anyhow::anyhow!("reading: {failure}"))?;
+            final_read::read_all(&self.arena).map_err(|failure| anyhow::anyhow!("reading: {failure}"))?;
         ensure!(differ.is_empty(), "nodes show different mailboxes: {differ:?}");
         let broken = checker::check_site(&self.arena.recorder.history());
         let broken: Vec<String> = broken.iter().map(ToString::to_string).collect();

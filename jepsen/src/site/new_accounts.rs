@@ -14,8 +14,8 @@ use serde_json::Value;
 use super::clients::NodeEndpoints;
 use super::{Options, Site};
 use crate::checker::uidvalidity::LINKED;
-use crate::dice::SeedRng;
 use crate::history::{Op, Outcome, Phase};
+use crate::rng::SeedRng;
 use crate::wait;
 
 const ACCOUNTS: usize = 24;

@@ -11,8 +11,8 @@ use clap::Args;
 use super::{Options, Site, lease_seconds};
 use crate::checker;
 use crate::client::lmtp::Lmtp;
-use crate::dice::SeedRng;
 use crate::lab;
+use crate::rng::SeedRng;
 
 /// The number of recipients per message.
 const RECIPIENTS: usize = 3;

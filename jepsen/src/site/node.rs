@@ -13,13 +13,13 @@ use anyhow::{Context as _, bail};
 use nix::sys::signal::Signal;
 
 use super::layout::{HTTP, IMAP, LMTP, POP3, chown_to_server, name};
-use super::place::{Host, NodeAdminCli, NodeMachine, Process};
+use super::machine::{Host, NodeAdminCli, NodeMachine, Process};
 use crate::hosts::{HostNumber, disk::Disk};
 use crate::lab::Lab;
 use crate::server::{is_ready, tail_of};
 use crate::wait;
 
-pub use super::place::faketime;
+pub use super::machine::faketime;
 
 /// `limits.drain_timeout`. A node that is unplugged while it stops cannot close its client sessions, and may
 /// wait this long.

@@ -14,10 +14,10 @@ use clap::{Args, ValueEnum};
 
 use super::{Options, Site, lease_seconds};
 use crate::client::Failure;
-use crate::dice::SeedRng;
 use crate::history::MailboxView;
 use crate::hosts::tool;
 use crate::lab::{self, Export};
+use crate::rng::SeedRng;
 use crate::server::user;
 use crate::wait;
 use crate::workload::kill::reader::all_mailboxes;

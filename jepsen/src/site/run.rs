@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use super::{MAILDIR, Options, Site, SiteWorkload, digests, new_accounts, paged, reading};
+use super::{MAILDIR, Options, Site, SiteWorkload, digests, final_read, new_accounts, paged};
 use crate::checker::idle::{SETTLE_TIME, notify_limit};
 use crate::checker::{self, Violation};
 use crate::client::Failure;
@@ -276,7 +276,7 @@ pub(super) fn retry_and_read(site: &Site) -> Vec<String> {
         wrong
             .push(format!("liveness: {waiting} deliveries are still unacknowledged after retries: {last:?}"));
     }
-    match reading::read_all(&site.arena) {
+    match final_read::read_all(&site.arena) {
         Ok(differ) => wrong.extend(differ.into_iter().map(|what| format!("views: {what}"))),
         Err(failure @ (Failure::Refused(_) | Failure::Lost(_) | Failure::Broken(_))) => {
             wrong.push(format!("views: a healed site can't be read: {failure}"));

@@ -9,8 +9,8 @@ use anyhow::{Context as _, ensure};
 use clap::{Args, ValueEnum};
 
 use super::{Options, Site, commands};
-use crate::dice::SeedRng;
 use crate::hosts::HostNumber;
+use crate::rng::SeedRng;
 use crate::server::user;
 use crate::wait;
 

@@ -2,8 +2,8 @@
 //!
 //! An even seed uses NFSv4.2, and an odd seed NFSv3. `ROOST_NFS_SECONDS` sets the length of the run under faults.
 
+use jepsen::external::find;
 use jepsen::lab::missing;
-use jepsen::strangers::find;
 
 use crate::hosts;
 

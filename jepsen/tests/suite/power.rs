@@ -9,9 +9,9 @@ use std::fs::{self, File, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
+use jepsen::external::{equals_ignoring_trace, find};
 use jepsen::hosts::tool;
 use jepsen::server::{Kind, Server, Setup};
-use jepsen::strangers::{equals_ignoring_trace, find};
 use tempfile::TempDir;
 
 /// Large enough for the minimum size of XFS.

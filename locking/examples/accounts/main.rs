@@ -10,8 +10,8 @@ use std::sync::Arc;
 use tokio::time::Instant;
 
 use filled::{FilledState, resident_bytes};
-use locking::raft::copy::SledCache;
 use locking::raft::machine::Machine;
+use locking::raft::sled_cache::SledCache;
 use locking::raft::snapshot::Snapshots;
 use locking::raft::{SnapshotMeta, TypeConfig};
 use nfs_compat::DiskFs;

@@ -18,7 +18,7 @@ use tokio::time::Instant;
 
 use super::counters::Counters;
 use super::lock;
-use super::prospect::PendingSince;
+use super::quorum::PendingSince;
 use crate::clock::boottime;
 use crate::command::{Answer, Command, RECORDS_MAX, Record, Refusal, Request, RequestId};
 use crate::server::{NoAnswer, PendingProposal, ProposalFailure, Voter};

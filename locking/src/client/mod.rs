@@ -9,12 +9,12 @@
 mod batch;
 mod buckets;
 mod counters;
-mod frozen;
 mod holdings;
+mod leader_balance;
+mod lease_monitor;
+pub(crate) mod local_witness;
 mod map;
-pub(crate) mod noted;
-mod prospect;
-mod spreading;
+mod quorum;
 mod weight;
 
 use std::collections::BTreeMap;
@@ -31,13 +31,13 @@ pub use counters::{LATENCY_BOUNDS_US, WitnessCounters};
 pub use map::{
     BucketLoad, BucketOwner, BucketPlacement, BucketStatus, NodeStatus, Role, Surplus, fair_share,
 };
-pub use prospect::QuorumStatus;
+pub use quorum::QuorumStatus;
 
 use buckets::GroupClient;
 use counters::Counters;
 use holdings::Holdings;
-use noted::LocalWitnesses;
-use prospect::PendingSince;
+use local_witness::LocalWitnesses;
+use quorum::PendingSince;
 
 use crate::clock::boottime;
 use crate::command::{
@@ -46,10 +46,10 @@ use crate::command::{
 };
 use crate::leaders;
 use crate::lease::{Lease, LeaseLength};
+use crate::lease_state::{self, LeaseState};
 use crate::peer::message::MemberChange;
 use crate::raft::log::LogOptions;
 use crate::server::{ChangeError, GroupStatus, NoAnswer, SitePeers, StartError, Voter, VoterOptions};
-use crate::standing::{self, LeaseState};
 use crate::state::State;
 
 /// Delay between attempts to open the first session at startup.
@@ -165,7 +165,7 @@ struct Inner {
     tenure: Arc<Mutex<SessionLease>>,
     sessions: watch::Sender<SessionId>,
     /// Decides what may be served after the lease expires. `None` for a single node.
-    standing: Option<Mutex<standing::LeaseTracker>>,
+    standing: Option<Mutex<lease_state::LeaseTracker>>,
     standings: watch::Sender<LeaseState>,
     holdings: Arc<Holdings>,
     noted: LocalWitnesses,
@@ -291,7 +291,7 @@ impl Locking {
             standing: options
                 .peers
                 .as_ref()
-                .map(|_| Mutex::new(standing::LeaseTracker::new(frozen_read_max))),
+                .map(|_| Mutex::new(lease_state::LeaseTracker::new(frozen_read_max))),
             standings: watch::Sender::new(LeaseState::Held),
             tenure,
             holdings,
@@ -305,9 +305,9 @@ impl Locking {
         });
         lock(&inner.tasks).push(tokio::spawn(renew(Arc::downgrade(&inner), options.lease)));
         lock(&inner.tasks).push(tokio::spawn(weight::keep_published(Arc::downgrade(&inner))));
-        lock(&inner.tasks).push(tokio::spawn(noted::flush_when_full(Arc::downgrade(&inner))));
+        lock(&inner.tasks).push(tokio::spawn(local_witness::flush_when_full(Arc::downgrade(&inner))));
         if inner.standing.is_some() {
-            lock(&inner.tasks).push(tokio::spawn(frozen::run(Arc::downgrade(&inner))));
+            lock(&inner.tasks).push(tokio::spawn(lease_monitor::run(Arc::downgrade(&inner))));
         }
         Ok(Self(inner))
     }

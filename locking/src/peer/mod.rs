@@ -8,7 +8,7 @@
 
 pub mod grpc;
 pub mod message;
-pub mod wires;
+pub mod sim;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError, Weak};

@@ -4,11 +4,11 @@
 //! `Fs`. The applied state ([`machine`]) is in memory. Its cache in sled ([`measure_cache`]) only speeds up a restart.
 
 pub mod coding;
-pub mod copy;
 pub mod frame;
 pub mod log;
 pub mod machine;
 pub mod network;
+pub mod sled_cache;
 pub mod snapshot;
 pub mod store;
 

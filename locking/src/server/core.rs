@@ -15,9 +15,9 @@ use openraft::raft::{AppendEntriesResponse, SnapshotResponse};
 use serde::de::DeserializeOwned;
 
 use super::STOPPED;
-use super::around::LeaderContact;
+use super::identity::MarkFile;
 use super::leader::{ProposalOrder, RenewalTracker};
-use super::life::MarkFile;
+use super::leader_probe::LeaderContact;
 use crate::command::NodeId;
 use crate::lease::LeaseLength;
 use crate::peer::message::{

@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use openraft::BasicNode;
 
-use super::forming;
+use super::bootstrap;
 use super::{
     GroupStorage, RETRY_EVERY, START_MAX, StartError, Voter, VoterContext, VoterOptions, WARN_EVERY, failed,
     open_at,
@@ -36,7 +36,7 @@ pub(super) fn is_directory(name: &OsStr) -> bool {
 /// Opens the stores of the bucket groups and checks their ids against the node's identity. Blocking.
 fn open(options: &VoterOptions, first_store: u64) -> Result<Vec<GroupStorage>, StartError> {
     let lost = |group| StartError::LogLost { path: directory(&options.state_dir, group) };
-    let identity = forming::read(options, first_store, false)?;
+    let identity = bootstrap::read(options, first_store, false)?;
     let mut identity =
         identity.ok_or_else(|| StartError::LogLost { path: options.state_dir.join("raft") })?;
     let mut groups = Vec::new();
@@ -50,7 +50,7 @@ fn open(options: &VoterOptions, first_store: u64) -> Result<Vec<GroupStorage>, S
             return Err(lost(group));
         }
         identity.shards = stores;
-        forming::write(&*options.fs, &options.state_dir, &identity)?;
+        bootstrap::write(&*options.fs, &options.state_dir, &identity)?;
         return Ok(groups);
     }
     let differs = (0..stores.len().max(identity.shards.len()))

@@ -12,9 +12,9 @@ use std::time::Duration;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::{BasicNode, ChangeMembers, Instant};
 
-use super::asking::unexpected;
 use super::core::{VoterCore, wrong_store_message};
 use super::leader::{CONFIRM_MAX, LeaderUnavailable};
+use super::leader_client::unexpected;
 use super::{APPEND_ENTRIES, RETRY_EVERY, STOPPED};
 use crate::command::{Command, NodeId};
 use crate::peer::message::{

@@ -6,17 +6,17 @@
 //!   incarnation does not start.
 //! - The log stays short: at a size or entry limit, a snapshot is taken and the entries that it covers are
 //!   purged.
-//! - A voter participates only under its own identity ([`forming`]).
+//! - A voter participates only under its own identity ([`bootstrap`]).
 
-mod around;
-mod asking;
+mod bootstrap;
 mod core;
 mod disk;
-pub mod exercise;
-mod forming;
+pub mod fuzz;
 mod groups;
+mod identity;
 mod leader;
-mod life;
+mod leader_client;
+mod leader_probe;
 mod members;
 mod mirror;
 mod rebuild;
@@ -37,18 +37,18 @@ use openraft::errors::ClientWriteError;
 use openraft::raft::ClientWriteResult;
 use openraft::{BasicNode, Config, Instant as _, RaftMetrics, SnapshotPolicy};
 
+use self::bootstrap::{Identity, JoiningNode, StartRole};
 pub(crate) use self::core::VoterCore;
-use self::forming::{Identity, JoiningNode, StartRole};
-use self::life::MarkFile;
+use self::identity::MarkFile;
 pub use self::rebuild::RebuiltState;
 use crate::command::{Answer, Command, Refusal, Request, RequestId, SessionId};
 use crate::lease::LeaseLength;
 use crate::peer::message::{JoinVerdict, MemberChange, RaftId, VoterReply, VoterRequest, node_of, raft_id};
 use crate::peer::{GroupEndpoint, NoPeers, PeerHandler, Peers};
-use crate::raft::copy::SledCache;
 use crate::raft::log::{LogOptions, OpenError};
 use crate::raft::machine::{Machine, StateReader};
 use crate::raft::network::Network;
+use crate::raft::sled_cache::SledCache;
 use crate::raft::snapshot::Snapshots;
 use crate::raft::store::{LogReader, LogStore};
 use crate::raft::{LogId, Raft, TypeConfig, run_to_completion};
@@ -277,7 +277,7 @@ impl Voter {
             let drawn = tokio::task::spawn_blocking(move || life.generate());
             drawn.await.map_err(failed)?.map_err(failed)?;
             if !opened.blank {
-                life::verify_with_peers(&options, &opened, &peers).await?;
+                identity::verify_with_peers(&options, &opened, &peers).await?;
             }
         }
         let id = match part {
@@ -290,7 +290,7 @@ impl Voter {
         match voter.join_or_found(&options, part).await {
             Ok(()) => {
                 if options.peers.is_some() {
-                    voter.tasks.push(tokio::spawn(life::maintain_marks(Arc::downgrade(&voter.core))));
+                    voter.tasks.push(tokio::spawn(identity::maintain_marks(Arc::downgrade(&voter.core))));
                 }
                 Ok(voter)
             }
@@ -404,10 +404,10 @@ impl Voter {
                     return Err(StartError::OtherStore(core::wrong_store_message(self.core.node)));
                 }
                 Ok(JoinVerdict::PutBack) => {
-                    return Err(StartError::PutBack(life::stale_store_message(self.core.node)));
+                    return Err(StartError::PutBack(identity::stale_store_message(self.core.node)));
                 }
                 Ok(JoinVerdict::Elsewhere) => {
-                    return Err(StartError::Elsewhere(life::duplicate_node_message(self.core.node)));
+                    return Err(StartError::Elsewhere(identity::duplicate_node_message(self.core.node)));
                 }
                 Ok(JoinVerdict::Removed | JoinVerdict::NotMember) => {
                     let node = self.core.node;
@@ -487,13 +487,15 @@ impl Voter {
     /// Sends a membership change to the leader. It is safe to repeat the call.
     pub async fn change(&self, change: MemberChange) -> Result<(), ChangeError> {
         let longest = members::CHANGE_MAX * 3;
-        let attempt = if change.is_brief() { asking::ATTEMPT_MAX } else { longest };
+        let attempt = if change.is_brief() { leader_client::ATTEMPT_MAX } else { longest };
         let until = tokio::time::Instant::now() + longest;
         let reply = self.core.call_leader(VoterRequest::Change(change), attempt, until).await?;
         if let VoterReply::Failed(why) = reply {
             return Err(ChangeError::Refused(why));
         }
-        matches!(reply, VoterReply::Changed).then_some(()).ok_or_else(|| asking::unexpected(reply).into())
+        matches!(reply, VoterReply::Changed)
+            .then_some(())
+            .ok_or_else(|| leader_client::unexpected(reply).into())
     }
 
     /// Queries all members and returns whether each supports protocol level `level`.
@@ -711,7 +713,7 @@ async fn resolve_role(
     };
     let identity = Identity { node: options.node_id, id, store, shards: Vec::new() };
     let (fs, directory) = (Arc::clone(&options.fs), options.state_dir.clone());
-    let written = tokio::task::spawn_blocking(move || forming::write(&*fs, &directory, &identity));
+    let written = tokio::task::spawn_blocking(move || bootstrap::write(&*fs, &directory, &identity));
     written.await.map_err(|error| StartError::Raft(error.to_string()))??;
     Ok(part)
 }
@@ -720,7 +722,7 @@ fn open(options: &VoterOptions) -> Result<GroupStorage, StartError> {
     options.disk().prepare()?;
     let directory = options.state_dir.join("raft");
     let opened = open_at(options, &directory, options.copy.as_deref())?;
-    let identity = forming::read(options, opened.store.store(), opened.blank)?;
+    let identity = bootstrap::read(options, opened.store.store(), opened.blank)?;
     Ok(GroupStorage { identity, ..opened })
 }
 

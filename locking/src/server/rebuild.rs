@@ -19,13 +19,13 @@ use openraft::type_config::alias::CommittedLeaderIdOf;
 use openraft::vote::RaftLeaderId;
 use openraft::{BasicNode, Membership, StoredMembership};
 
-use super::forming::{self, Identity};
+use super::bootstrap::{self, Identity};
 use super::{StartError, failed, groups};
 use crate::command::{Bucket, Subkey, Value, Witness};
 use crate::peer::Peers;
 use crate::peer::message::{Hello, Kind, RaftId, raft_id};
-use crate::raft::copy::remove_tree;
 use crate::raft::log::LogOptions;
+use crate::raft::sled_cache::remove_tree;
 use crate::raft::snapshot::Snapshots;
 use crate::raft::store::LogStore;
 use crate::raft::{LogId, SnapshotMeta, TypeConfig, coding};
@@ -119,8 +119,8 @@ impl RebuiltState {
         }
         let shards = stores.split_off(1);
         let identity = Identity { node, id: raft_id(node, 0), store: stores[0], shards };
-        forming::write(&**fs, &unfinished, &identity)?;
-        forming::write_atomic(&**fs, &raft.join("rebuilt"), &coding::encode(&INDEX).map_err(failed)?)?;
+        bootstrap::write(&**fs, &unfinished, &identity)?;
+        bootstrap::write_atomic(&**fs, &raft.join("rebuilt"), &coding::encode(&INDEX).map_err(failed)?)?;
         fs.sync_dir(&raft)?;
         fs.rename(&raft, &state_dir.join("raft"))?;
         fs.sync_dir(state_dir)?;

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use locking::peer::wires::SimPeerNetwork;
+use locking::peer::sim::SimPeerNetwork;
 use locking::{
     LeaseLength, Locking, MemberChange, Options, PeerHandler, Peers, SitePeers, StartError, Value,
 };

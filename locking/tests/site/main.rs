@@ -9,7 +9,7 @@ mod giving;
 mod groups;
 mod grpc;
 mod harness;
-mod lives;
+mod identity;
 mod members;
 mod replay;
 mod schedule;

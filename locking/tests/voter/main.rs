@@ -1,8 +1,8 @@
 //! One voter: its state machine, its storage and its service. `tests/site` runs several voters together.
 
-mod local_copy;
 mod raft_store;
 mod service;
+mod sled_cache;
 mod state_exploration;
+mod state_mirroring;
 mod state_rules;
-mod state_sharing;

@@ -5,7 +5,7 @@
 
 pub mod dovecot_auth;
 #[doc(hidden)]
-pub mod exercise;
+pub mod fuzz;
 pub mod imap;
 pub mod line;
 pub mod lmtp;

@@ -2,34 +2,34 @@
 
 use std::path::Path;
 
-use codec::exercise;
+use codec::fuzz;
 
 /// Number of mutations for each seed.
 const MUTATIONS: usize = 300;
 
 #[test]
 fn pop3_invariants_hold_on_the_corpus() {
-    run("pop3", exercise::pop3);
+    run("pop3", fuzz::pop3);
 }
 
 #[test]
 fn lmtp_invariants_hold_on_the_corpus() {
-    run("lmtp", exercise::lmtp);
+    run("lmtp", fuzz::lmtp);
 }
 
 #[test]
 fn imap_invariants_hold_on_the_corpus() {
-    run("imap", exercise::imap);
+    run("imap", fuzz::imap);
 }
 
 #[test]
 fn managesieve_invariants_hold_on_the_corpus() {
-    run("managesieve", exercise::managesieve);
+    run("managesieve", fuzz::managesieve);
 }
 
 #[test]
 fn message_invariants_hold_on_the_corpus() {
-    run("message", exercise::message);
+    run("message", fuzz::message);
 }
 
 fn run(target: &str, exercise: fn(&[u8])) {

@@ -8,7 +8,8 @@
 //! followed by records ([`record`]), all little-endian. Every header pins its predecessor and names the
 //! newest checkpoint in `c/`, so the whole chain is reachable by name from one [`Mark`] (L-FN2).
 
-pub mod exercise;
+pub mod fuzz;
+mod identify;
 pub mod name;
 pub mod reader;
 pub mod record;
@@ -16,8 +17,8 @@ pub mod scan;
 pub mod segment;
 pub mod show;
 pub mod trim;
-mod whose;
 
+pub use identify::account_of;
 pub use name::{CheckpointName, SegmentName};
 pub use reader::{
     JournalCorruption, Orphan, ReadError, Replay, Tail, Torn, lacks_last_segment, read_beyond, read_exact,
@@ -29,4 +30,3 @@ pub use segment::{
     CheckpointPin, Header, Mark, SEGMENT_BYTES_MAX, SegmentPin, WriteError, Writer, content_hash,
 };
 pub use show::{JournalItem, JournalListing};
-pub use whose::account_of;

@@ -19,7 +19,7 @@ pub mod date;
 pub mod decode;
 mod envelope;
 #[doc(hidden)]
-pub mod exercise;
+pub mod fuzz;
 pub mod header;
 mod ids;
 mod mime;

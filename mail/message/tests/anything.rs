@@ -1,7 +1,7 @@
 //! Property tests for the parser: random bytes, almost valid mail, and generated MIME trees that it must
 //! reconstruct.
 
-use message::{Content, Limits, MimePart, SectionKind, exercise, parse, section};
+use message::{Content, Limits, MimePart, SectionKind, fuzz, parse, section};
 use proptest::prelude::*;
 
 /// Generates a random sequence of MIME syntax fragments.
@@ -107,12 +107,12 @@ proptest! {
 
     #[test]
     fn invariants_hold_for_random_octets(data in proptest::collection::vec(any::<u8>(), 0..400)) {
-        exercise::message(&data);
+        fuzz::message(&data);
     }
 
     #[test]
     fn invariants_hold_for_almost_valid_mail(data in almost_mail()) {
-        exercise::message(&data);
+        fuzz::message(&data);
     }
 
     #[test]

@@ -19,13 +19,13 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use account::door::{Append, NewMessage, Request};
-use account::field_cache::FieldCache;
+use account::api::fencing::{Fencing, Volume, WatchedVolume, Witness, WitnessError, Witnessed};
+use account::api::{Append, NewMessage, Request};
 use account::owner::Owner;
-use account::past::RollbackState;
+use account::owner::replica::rollback::RollbackState;
+use account::owner::setup::{Limits, NoPeerSites, Now, Setup};
+use account::reader::cache::FieldCache;
 use account::reader::{ReadError, Reader};
-use account::setup::{Limits, NoPeerSites, Now, Setup};
-use account::tenure::{Fencing, Volume, WatchedVolume, Witness, WitnessError, Witnessed};
 use bytes::Bytes;
 use model::{AccountId, Epoch, MailboxName, SiteId};
 use nfs_compat::{DiskFs, Fs, Space};

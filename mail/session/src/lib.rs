@@ -17,9 +17,9 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
-use account::arrange::{SortOutput, SortSpec, SortValues};
-use account::door;
-use account::search::Query;
+use account::api;
+use account::reader::query::Query;
+use account::reader::sort::{SortOutput, SortSpec, SortValues};
 use account::snapshot::{MessageView, Snapshot};
 pub use account::{CachedFields as Description, Ticket};
 use codec::imap::Tag;
@@ -27,14 +27,13 @@ use model::rights::AclPrincipal;
 use model::{MailboxId, MailboxName};
 use store::spool::Spooled;
 
-use blob::SessionExport;
+use export::SessionExport;
 
-pub mod blob;
+pub mod export;
 pub mod imap;
 pub mod lmtp;
 pub mod managesieve;
 mod outbox;
-mod picture;
 pub mod pop3;
 pub mod refused;
 
@@ -193,7 +192,7 @@ pub enum BackendRequest {
     /// Otherwise the reply is `LoginFailed`, or `LoggedIn` if the account has since moved to this node.
     HandOver(HandOver),
     /// Modify this session's account, or get a fresh snapshot of it.
-    Account(door::Request),
+    Account(api::Request),
     /// Read message bytes or data derived from them.
     Read(Read),
     /// IMAP: drive a shared-mailbox session. Only [`SharedSession::Listen`] has a reply, `Heard`.
@@ -218,7 +217,7 @@ pub enum BackendRequest {
     /// LMTP: deliver to a recipient that was looked up earlier. Reply: `Delivered`.
     Deliver {
         recipient: RecipientId,
-        append: door::Append,
+        append: api::Append,
         envelope: Envelope,
     },
     /// Start spooling an incoming message. There is no reply until `SpoolFinish`, except that a failure is
@@ -365,7 +364,7 @@ pub enum BackendReply {
     LoggedIn(LoggedIn),
     Elsewhere(RemoteLogin),
     LoginFailed(LoginFailed),
-    Account(Result<door::AccountResponse, door::Refused>),
+    Account(Result<api::AccountResponse, api::Refused>),
     Described(Vec<Result<Description, ReadFailed>>),
     Octets(Result<Bytes, ReadFailed>),
     Heard(Result<Bytes, SharedSessionError>),

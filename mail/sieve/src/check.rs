@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use crate::arguments::Arguments;
+use crate::diagnostic::ERRORS_MAX;
 use crate::headers::{AddressTest, EnvelopeTest, ExistsTest, HeaderTest};
 use crate::matching::{Comparator, Keys, MatchType, Matcher};
-use crate::mistake::ERRORS_MAX;
 use crate::program::{Block, Statement, Test};
 use crate::relation::Relation;
 use crate::text::{Text, decode_characters};

@@ -15,15 +15,16 @@ mod body;
 mod check;
 mod date;
 mod delivery;
+mod diagnostic;
 mod duplicate;
 mod editheader;
 mod environment;
-#[doc(hidden)]
-pub mod exercise;
 mod extension;
 mod extracttext;
 mod flags;
 mod foreverypart;
+#[doc(hidden)]
+pub mod fuzz;
 mod headers;
 mod html;
 mod include;
@@ -32,7 +33,6 @@ mod lexer;
 mod mailbox;
 mod matching;
 mod mime;
-mod mistake;
 mod notify;
 mod outcome;
 mod parts;
@@ -52,8 +52,8 @@ mod variables;
 mod wildcard;
 
 pub use delivery::{Account, Delivery, Mail};
+pub use diagnostic::{SieveError, SieveErrors};
 pub use extension::EXTENSIONS;
-pub use mistake::{SieveError, SieveErrors};
 pub use outcome::{Action, ExpiringKey, Key, Outcome, RunDiagnostic, Store};
 pub use reply::GeneratedMail;
 

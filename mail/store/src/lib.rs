@@ -6,13 +6,13 @@
 pub mod body;
 mod courier;
 pub mod dovecot;
-pub mod exercise;
 pub mod format;
-pub mod healed;
+pub mod fuzz;
+pub mod heal;
 pub mod index;
+pub mod location;
 pub mod paths;
 #[cfg(feature = "seeded-bugs")]
 pub mod seeded;
 pub mod spool;
-pub mod stated;
 mod text;

@@ -24,7 +24,7 @@ use std::path::{Path, PathBuf};
 use nfs_compat::{Error, Fs, Result};
 
 use crate::dovecot::{Layout, Location, StoreKind, names};
-use crate::stated;
+use crate::location;
 
 /// Roost's private directory in a home.
 const STATE_DIRECTORY: &str = ".roost";
@@ -43,7 +43,7 @@ pub struct Home {
 impl Home {
     /// Detects the layout of `home`, which may contain a Maildir, be one itself, or have none yet.
     pub fn recognise(fs: &dyn Fs, home: &Path) -> Result<Self> {
-        let stated = stated::read_location(fs, home, &home.join(STATE_DIRECTORY).join(LOCATION))?;
+        let stated = location::read_location(fs, home, &home.join(STATE_DIRECTORY).join(LOCATION))?;
         // A Maildir++ is served directly, wherever it is.
         if let Some(at) =
             stated.as_ref().filter(|at| (at.kind, at.layout) == (StoreKind::Maildir, Layout::MaildirPlusPlus))

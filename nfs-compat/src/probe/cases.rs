@@ -6,7 +6,7 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use super::together::WATCH_TIMEOUT;
+use super::two_nodes::WATCH_TIMEOUT;
 use super::{Finding, Severity};
 use crate::{Fs, Result};
 

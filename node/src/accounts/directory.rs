@@ -18,10 +18,10 @@ use nfs_compat::{Fs, Metadata};
 use store::paths::Home;
 use tokio::sync::watch;
 
-use super::{list_notes, on_volume, read_note, write_note};
-use crate::asking::Services;
-use crate::users::{AccountLocation, Homes, account_id};
-use crate::volume_watch::{SUSPENDED, VolumeMonitor};
+use crate::account_admin::{list_notes, on_volume, read_note, write_note};
+use crate::accounts::homes::{AccountLocation, Homes, account_id};
+use crate::frontend::backend::Services;
+use crate::volume::monitor::{SUSPENDED, VolumeMonitor};
 
 pub const REFRESH: Duration = Duration::from_secs(3);
 
@@ -88,7 +88,7 @@ impl AccountDirectory {
     }
 
     /// Durably maps each user to an account, in the given order. Blocking.
-    pub(super) fn assign(&self, accounts: &[(UserName, UserName)]) -> nfs_compat::Result<()> {
+    pub(crate) fn assign(&self, accounts: &[(UserName, UserName)]) -> nfs_compat::Result<()> {
         let path = store::paths::renamed(self.homes.root());
         let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
         for (user, account) in accounts {

@@ -1,64 +1,607 @@
-//! Deletes and renames whole accounts at one site. Replication notifies the peer sites.
+//! The registry of accounts that are open on this node. Each has one owner, which runs on one worker thread
+//! at a time, and publishes snapshots for readers.
 //!
-//! The node that owns an account makes the change while the account is closed.
+//! Invariants:
+//! - This process has one [`Account`] per account at a time, with at most one owner (L-FN1).
+//! - An owner that no longer knows what is committed is dropped and reopened from disk. Its unpublished
+//!   changes were never visible.
+//! - Each request gets exactly one reply, in queue order.
+//! - An account that is paused for a handover starts no work. It either resumes, or moves and refuses its
+//!   queued requests as no longer owned.
+//! - While the volume is suspended, new requests are refused. Requests in progress complete when the volume
+//!   responds.
 
-pub mod deletion;
+pub mod accept_loss;
+mod batch;
+pub mod caches;
+mod descriptors;
 pub mod directory;
-pub mod files;
-pub mod rename;
+mod heal_metrics;
+pub mod homes;
+mod location;
+pub mod maildrop;
+mod move_out;
+pub mod open_retry;
+mod quorum_wait;
+pub mod quota;
+mod replication_events;
+mod request_kind;
+pub mod rollback_check;
+pub(crate) mod sieve_lock;
+mod spool_sync;
+mod suspended;
+pub mod takeovers;
+mod timers;
+mod uid_wait;
+pub mod usage;
+pub mod witness;
 
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::collections::{BTreeSet, HashMap};
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::{Duration, Instant};
 
-use auth::UserRecord;
+use account::api::AccountResponse;
+use account::api::fencing::{Fencing, Volume, Witness};
+use account::owner::admin::verify::BodyVerifier;
+use account::owner::ops::auto_create::ConfiguredMailbox;
+use account::reader::Reader;
+use account::{Limits, Now, Owner, Setup};
+use account::{Refused, Request, Snapshot};
+use futures::StreamExt as _;
+use locking::QuorumStatus;
+use model::{AccountId, Epoch, SiteId};
 use nfs_compat::Fs;
+use store::dovecot::StoreKind;
+use store::format;
+use tokio::sync::{oneshot, watch};
 
-use crate::asking::Services;
-use crate::registry::Account;
-use crate::users::account_id;
+use crate::accounts::directory::AccountDirectory;
+use crate::accounts::homes::AccountLocation;
+use crate::accounts::open_retry::{AccountOpener, AccountUnavailable};
+use crate::accounts::quota::AccountQuota;
+use crate::accounts::takeovers::{TakeOver, TakeOvers};
+use crate::accounts::usage::AccountActivity;
+use crate::delivery::SieveLocks;
+use crate::descriptors::AccountSlots;
+use crate::pool::{Job, Pool};
+use crate::sites::Replicator;
+use crate::sites::standby::Standby;
+use crate::telemetry::metrics::Metrics;
+use crate::time;
+use crate::volume::io_pool::IoPool;
+use crate::volume::monitor::{SUSPENDED, VolumeMonitor};
+use request_kind::is_user_change;
+use suspended::is_rescan;
+use timers::AccountTimers;
 
-const NOTE_BYTES_MAX: u64 = 4096;
-const RENAMED: &str = "this account has another name now: log in again";
+/// Maximum requests per commit. They share one sync.
+const BATCH_MAX: usize = 256;
 
-impl Services {
-    /// Returns the registry entry of a user's account without opening the account.
-    pub async fn unopened(&self, record: &UserRecord) -> Result<Arc<Account>, String> {
-        let place = self.homes.location(record).map_err(|error| error.to_string())?;
-        let (id, user) = (account_id(&record.account), record.user.as_str());
-        if let Some(before) = self.registry.rename(id, user, &place).await {
-            self.live.kick(&before, RENAMED);
+/// Accounts that a stopping node closes at the same time.
+const CLOSING_MAX: usize = 64;
+
+type ReplySender = oneshot::Sender<Result<AccountResponse, Refused>>;
+
+/// Settings and handles shared by all accounts on this node.
+pub struct RegistryContext {
+    pub fs: Arc<dyn Fs>,
+    pub site: SiteId,
+    pub sites: Arc<Replicator>,
+    pub standby: Arc<Standby>,
+    pub node: u8,
+    pub volume: Volume,
+    pub witness: Arc<dyn Witness>,
+    pub tenures: Arc<dyn EpochSource>,
+    pub limits: Limits,
+    pub configured: Vec<ConfiguredMailbox>,
+    /// The storage format for new accounts.
+    pub format: StoreKind,
+    pub location: Option<config::MailLocation>,
+    /// Directory that records which account owns each store outside a home.
+    pub claims: PathBuf,
+    /// Directory of the field caches, in the node's own `state_dir`.
+    pub caches: PathBuf,
+    /// Interval between rescans of selected mailboxes for external changes. With 0, they are rescanned only
+    /// on a client's request.
+    pub observe_us: u64,
+    pub metrics: Arc<Metrics>,
+    pub takeovers: TakeOvers,
+    pub watch: Arc<VolumeMonitor>,
+    pub threads: Arc<IoPool>,
+    pub directory: Arc<AccountDirectory>,
+    pub slots: AccountSlots,
+}
+
+/// Provides the epoch under which this node may own an account. Methods block unless noted.
+pub trait EpochSource: Send + Sync {
+    fn epoch(&self, account: AccountId) -> Result<Epoch, String>;
+
+    /// Releases the epoch, so that an unanswered proposal made under it cannot be accepted after the witness
+    /// has been read again (L-CM3). Blocking.
+    fn release(&self, account: AccountId);
+
+    /// Removes the witness of an account that is deleted. Blocking.
+    fn forget(&self, account: AccountId, epoch: Epoch) -> Result<(), String>;
+
+    /// Whether a change started now is likely to commit. Does not block.
+    fn quorum_status(&self, account: AccountId) -> QuorumStatus;
+
+    /// Whether this node still holds `epoch`. Does not block.
+    fn holds(&self, account: AccountId, epoch: Epoch) -> bool;
+}
+
+/// All open accounts.
+pub struct Registry {
+    shared: Arc<RegistryContext>,
+    pool: Arc<Pool>,
+    open: Mutex<Accounts>,
+    /// Held while an account is closed to be reopened under another name or home.
+    renaming: tokio::sync::Mutex<()>,
+    /// Held while an account is deleted or renamed.
+    pub changing: tokio::sync::Mutex<()>,
+    stopping: AtomicBool,
+}
+
+#[derive(Default)]
+struct Accounts {
+    open: HashMap<AccountId, Arc<Account>>,
+    /// Buckets that are being handed over. No account is opened in them.
+    leaving: BTreeSet<u16>,
+}
+
+/// One account, open or about to be.
+pub struct Account {
+    pub id: AccountId,
+    pub user: String,
+    place: AccountLocation,
+    /// The permit to keep files open between batches.
+    slot: Mutex<Option<tokio::sync::OwnedSemaphorePermit>>,
+    shared: Arc<RegistryContext>,
+    pool: Weak<Pool>,
+    this: Weak<Account>,
+    queue: Mutex<Queue>,
+    owner: Mutex<Option<Box<Owner>>>,
+    /// Epoch of the owner, 0 without one.
+    epoch: AtomicU64,
+    snapshot: watch::Sender<Option<Arc<Snapshot>>>,
+    reader: Mutex<Option<Reader>>,
+    /// Whether the store hard-links new messages from the spool.
+    links: AtomicBool,
+    /// POP3's exclusive lock (RFC 1939 §3).
+    pub maildrop: Arc<maildrop::Maildrop>,
+    /// Held during an import from another server.
+    pub importing: tokio::sync::Mutex<()>,
+    /// Serializes deliveries that depend on the Sieve history.
+    pub filtering: SieveLocks,
+    pub watched: Arc<AccountActivity>,
+    pub quota: AccountQuota,
+    /// The number of messages, which is also updated while the account is opening.
+    pub messages: Arc<AtomicU64>,
+    times: AccountTimers,
+    opening: AccountOpener,
+    /// The state of the rollback check against the peer sites.
+    past: rollback_check::RollbackCheck,
+}
+
+#[derive(Default)]
+struct Queue {
+    waiting: Vec<(Request, ReplySender)>,
+    /// Callers waiting for the account to open.
+    opening: Vec<oneshot::Sender<Result<Arc<Snapshot>, String>>>,
+    verifying: Vec<oneshot::Sender<BodyVerifier>>,
+    losing: Vec<accept_loss::LossRequest>,
+    tick: bool,
+    /// Open the account even though no request needs it.
+    reopen: bool,
+    close: Option<oneshot::Sender<()>>,
+    /// A request to pause for a handover. Signalled once the work in progress has finished.
+    hold: Option<oneshot::Sender<()>>,
+    /// True while the account is paused.
+    held: bool,
+    /// True while the account is in the pool's queue or running.
+    scheduled: bool,
+    closed: bool,
+    /// True if the account was closed because it moved or was retired.
+    left: bool,
+}
+
+impl Registry {
+    pub fn new(shared: RegistryContext, pool: Arc<Pool>) -> Arc<Self> {
+        let shared = Arc::new(shared);
+        let (open, renaming, changing, stopping) = Default::default();
+        Arc::new(Self { shared, pool, open, renaming, changing, stopping })
+    }
+
+    pub fn limits(&self) -> &Limits {
+        &self.shared.limits
+    }
+
+    /// Returns the account's entry, creating it if needed. Does not open the account.
+    pub fn get(&self, id: AccountId, user: &str, place: AccountLocation) -> Result<Arc<Account>, String> {
+        if self.stopping.load(Ordering::Acquire) {
+            return Err("this node is stopping".into());
         }
-        self.registry.get(id, user, place)
+        let mut accounts = lock(&self.open);
+        if accounts.leaving.contains(&id.bucket()) {
+            return Err("the account is about to move to another node".into());
+        }
+        let entry = accounts.open.entry(id);
+        Ok(Arc::clone(entry.or_insert_with(|| Account::closed(self, id, user, place))))
+    }
+
+    /// The recorded takeovers of this account by this node.
+    pub fn takeovers(&self, account: AccountId) -> Vec<TakeOver> {
+        self.shared.takeovers.of(account)
+    }
+
+    /// Buckets with an account that is open.
+    pub fn buckets(&self) -> BTreeSet<u16> {
+        let accounts = lock(&self.open);
+        let open = accounts.open.values().filter(|account| account.snapshot.borrow().is_some());
+        open.map(|account| account.id.bucket()).collect()
+    }
+
+    /// All registered accounts, including those that are currently closed.
+    pub fn accounts(&self) -> Vec<Arc<Account>> {
+        lock(&self.open).open.values().cloned().collect()
+    }
+
+    /// The number of open accounts.
+    pub fn open_count(&self) -> usize {
+        lock(&self.open).open.values().filter(|account| account.snapshot.borrow().is_some()).count()
+    }
+
+    /// Schedules the background work that is due, which includes closing idle accounts.
+    pub fn tick(&self) {
+        if self.shared.watch.is_suspended() {
+            return;
+        }
+        let now_us = time::unix_us();
+        for account in self.accounts() {
+            if account.is_due(now_us) {
+                account.schedule(|queue| queue.tick = true);
+            }
+        }
+    }
+
+    /// Closes all accounts and refuses new ones. Closing makes all changes durable and writes them back for
+    /// other programs. Returns false without waiting if the volume is suspended.
+    pub async fn stop(&self) -> bool {
+        self.stopping.store(true, Ordering::Release);
+        // Close concurrently, so that the syncs overlap.
+        let close = futures::stream::iter(self.accounts()).for_each_concurrent(CLOSING_MAX, |account| async move {
+            let (sender, closed) = oneshot::channel();
+            account.schedule(|queue| (queue.close, queue.held) = (Some(sender), false));
+            if closed.await.is_err() {
+                tracing::warn!(user = %account.user, "account was not closed cleanly; its journal is complete");
+            }
+        });
+        tokio::select! {
+            () = close => true,
+            () = self.shared.watch.wait_suspended() => false,
+        }
     }
 }
 
-/// Runs blocking work on the mail volume.
-async fn on_volume<T: Send + 'static>(
-    services: &Services,
-    work: impl FnOnce() -> nfs_compat::Result<T> + Send + 'static,
-) -> Result<T, String> {
-    let done = services.threads.run_for_site(work).await;
-    done.map_err(|why| why.to_string())?.map_err(|error| error.to_string())
-}
-
-/// Reads the lines of a small file, bypassing the NFS client cache. A missing file has no lines.
-fn read_note(fs: &dyn Fs, path: &Path) -> nfs_compat::Result<Vec<String>> {
-    fs.revalidate(path)?;
-    match fs.read(path, NOTE_BYTES_MAX) {
-        Err(error) if error.is_not_found() => Ok(Vec::new()),
-        bytes => Ok(String::from_utf8_lossy(&bytes?).lines().map(str::to_owned).collect()),
+impl Accounts {
+    fn in_bucket(&self, bucket: u16) -> Vec<Arc<Account>> {
+        self.open.values().filter(|account| account.id.bucket() == bucket).cloned().collect()
     }
 }
 
-fn write_note(fs: &dyn Fs, directory: &Path, name: &str, lines: &[&str]) -> nfs_compat::Result<()> {
-    fs.create_dir_all(directory)?;
-    nfs_compat::publish(fs, directory, name, format!("{}\n", lines.join("\n")).as_bytes())
+impl Account {
+    /// Creates the entry for an account that is not open yet.
+    fn closed(registry: &Registry, id: AccountId, user: &str, place: AccountLocation) -> Arc<Self> {
+        Arc::new_cyclic(|this| Self {
+            id,
+            user: user.to_owned(),
+            place,
+            slot: Mutex::default(),
+            shared: Arc::clone(&registry.shared),
+            pool: Arc::downgrade(&registry.pool),
+            this: this.clone(),
+            queue: Mutex::default(),
+            owner: Mutex::default(),
+            epoch: AtomicU64::new(0),
+            snapshot: watch::Sender::new(None),
+            reader: Mutex::default(),
+            links: AtomicBool::new(true),
+            messages: Arc::default(),
+            maildrop: Arc::default(),
+            importing: tokio::sync::Mutex::default(),
+            filtering: SieveLocks::default(),
+            watched: Arc::default(),
+            quota: AccountQuota::default(),
+            times: AccountTimers::default(),
+            opening: AccountOpener::default(),
+            past: rollback_check::RollbackCheck::new(&registry.shared.sites, user),
+        })
+    }
+
+    /// Whether the account has moved to another node. If it returns, it gets a new `Account`.
+    pub fn has_moved(&self) -> bool {
+        lock(&self.queue).left
+    }
+
+    /// Refuses the queued requests and drops the owner. The last snapshot remains for the sessions that
+    /// follow the account.
+    fn mark_moved(&self) {
+        let (waiting, opening) = {
+            let mut queue = lock(&self.queue);
+            (queue.closed, queue.left, queue.held) = (true, true, true);
+            (std::mem::take(&mut queue.waiting), std::mem::take(&mut queue.opening))
+        };
+        for (_, sender) in waiting {
+            // The caller may have stopped waiting.
+            let _ = sender.send(Err(Refused::Deposed));
+        }
+        for sender in opening {
+            let _ = sender.send(Err("the account has moved to another node".into()));
+        }
+        // The next owner does the pending write-back and detects any missing changes.
+        self.opening.reset(&self.shared.metrics);
+        *lock(&self.owner) = None;
+        *lock(&self.slot) = None;
+        *lock(&self.reader) = None;
+    }
+
+    /// The latest snapshot, or `None` if the account is closed.
+    pub fn snapshot(&self) -> Option<Arc<Snapshot>> {
+        self.snapshot.borrow().clone()
+    }
+
+    /// Subscribes to new snapshots.
+    pub fn watch(&self) -> watch::Receiver<Option<Arc<Snapshot>>> {
+        self.snapshot.subscribe()
+    }
+
+    pub fn reader(&self) -> Option<Reader> {
+        lock(&self.reader).clone()
+    }
+
+    /// Sends a request to the owner. A successful reply means that the change is durable.
+    pub async fn request(&self, request: Request) -> Result<AccountResponse, Refused> {
+        let watch = &self.shared.watch;
+        let looks = is_rescan(&request);
+        if is_user_change(&request)
+            && let Some(why) = self.shared.standby.reason()
+        {
+            return Err(Refused::Unavailable(why.into()));
+        }
+        if watch.is_suspended() {
+            return self.reply_while_suspended(looks);
+        }
+        if let Some(answer) = self.wait_for_quorum(&request).await {
+            return answer;
+        }
+        self.wait_for_rollback_check(&request).await;
+        self.make_stable(&request).await;
+        // The volume may have been suspended during those waits.
+        if watch.is_suspended() {
+            return self.reply_while_suspended(looks);
+        }
+        let adds = request.added().is_some() || matches!(request, Request::Copy { .. });
+        if adds && let Some(why) = self.shared.sites.refusal(&self.user) {
+            return Err(Refused::Unavailable(why));
+        }
+        let waits = uid_wait::waits_for_uids(&request);
+        let (sender, answer) = oneshot::channel();
+        if !self.schedule(|queue| queue.waiting.push((request, sender))) {
+            let left = lock(&self.queue).left;
+            return Err(if left {
+                Refused::Deposed
+            } else {
+                Refused::Unavailable("this node is stopping".into())
+            });
+        }
+        tokio::select! {
+            biased;
+            // The channel closes only if the owner died with the request, so the outcome is unknown.
+            answer = answer => match answer.unwrap_or(Err(Refused::Unknown)) {
+                Ok(done) if adds && !self.wait_for_peer_ack(&done).await => Err(Refused::Unknown),
+                Ok(done) if waits => Ok(self.wait_for_uids(done).await),
+                answer => {
+                    if matches!(answer, Err(Refused::NotStored(_) | Refused::NoSpace(_))) {
+                        watch.report_write_failure();
+                    }
+                    answer
+                }
+            },
+            () = watch.wait_suspended(), if looks => self.reply_while_suspended(looks),
+            () = watch.wait_abandoned() => Err(Refused::Unknown),
+        }
+    }
+
+    /// In the semi-synchronous modes, waits for a peer site to acknowledge the new messages. Returns `false`
+    /// only if the mode is `semi-require` and no peer acknowledged them in time.
+    async fn wait_for_peer_ack(&self, done: &AccountResponse) -> bool {
+        self.shared.sites.wait_for_ack(self.id, &self.user, done).await
+    }
+
+    /// Compares the files with the journal and index. The caller reads the message bodies afterwards, so that
+    /// the owner is not blocked.
+    pub async fn verify(&self) -> Result<BodyVerifier, String> {
+        if self.shared.watch.is_suspended() {
+            return Err(SUSPENDED.into());
+        }
+        let (sender, verified) = oneshot::channel();
+        if !self.schedule(|queue| queue.verifying.push(sender)) {
+            return Err("this node is stopping".into());
+        }
+        verified.await.map_err(|_| "the account cannot be opened; the node's log says why".into())
+    }
+
+    /// Opens the account if needed and returns its snapshot. The error is for the operator and says what to
+    /// do.
+    pub async fn ensure_open(&self) -> Result<Arc<Snapshot>, String> {
+        // A new caller must not get the snapshot of a fenced owner.
+        if let Some(snapshot) = self.snapshot().filter(|_| self.may_serve()) {
+            return Ok(snapshot);
+        }
+        let watch = &self.shared.watch;
+        if watch.is_suspended() {
+            return Err(SUSPENDED.into());
+        }
+        let (sender, opened) = oneshot::channel();
+        self.schedule(|queue| queue.opening.push(sender));
+        tokio::select! {
+            biased;
+            opened = opened => opened.unwrap_or_else(|_| Err("the account was closed".into())),
+            () = watch.wait_suspended() => Err(SUSPENDED.into()),
+        }
+    }
+
+    /// Applies `change` to the queue and schedules the account on the pool. Returns false if it is
+    /// permanently closed.
+    fn schedule(&self, change: impl FnOnce(&mut Queue)) -> bool {
+        let mut queue = lock(&self.queue);
+        if queue.closed {
+            return false;
+        }
+        change(&mut queue);
+        if !queue.scheduled
+            && !queue.held
+            && let (Some(pool), Some(this)) = (self.pool.upgrade(), self.this.upgrade())
+        {
+            queue.scheduled = true;
+            pool.queue(this);
+        }
+        true
+    }
+
+    fn open_owner(&self) -> Result<Option<Box<Owner>>, AccountUnavailable> {
+        let began = time::now();
+        let open =
+            |setup: &Setup| self.opening.open(setup, &self.shared.metrics, |wait| self.schedule_reopen(wait));
+        let mut setup = self.setup()?;
+        let mut owner = open(&setup)?;
+        if self.should_switch_store(&setup.home, &mut owner) {
+            drop(owner);
+            self.reinitialize(&setup)?;
+            setup = self.setup()?;
+            owner = open(&setup)?;
+        }
+        Ok(Some(self.activate(owner, setup.tenure.epoch, began)))
+    }
+
+    /// Builds the owner's setup, under the epoch with which this node holds the account's bucket.
+    fn setup(&self) -> Result<Setup, AccountUnavailable> {
+        let shared = &self.shared;
+        let fs = Arc::clone(&shared.fs);
+        let told = |error: &dyn std::fmt::Display| error.to_string();
+        let epoch = shared.tenures.epoch(self.id)?;
+        let home = self.find_home()?;
+        let witness = Arc::clone(&shared.witness);
+        #[cfg(feature = "seeded-bugs")]
+        let witness = crate::seeded_bugs::volume::witness(&witness, &fs, &home)?;
+        let tenure = Fencing { epoch, volume: shared.volume, watched: shared.watch.clone(), witness };
+        let format = format::of_account(&fs, &home, shared.format, epoch).map_err(|error| told(&error))?;
+        self.links.store(format.links_files(), Ordering::Relaxed);
+        let (cache, spilling) = caches::of_account(&fs, &shared.caches, self.id);
+        Ok(Setup {
+            account: self.id,
+            user: self.user.clone(),
+            site: shared.site,
+            sites: shared.sites.peers_of(&self.user),
+            past: Arc::clone(&self.past.known),
+            node: shared.node,
+            home,
+            fs,
+            format,
+            tenure,
+            limits: shared.limits.clone(),
+            quota: Arc::clone(&self.quota.allowance),
+            messages: Arc::clone(&self.messages),
+            configured: shared.configured.clone(),
+            cache: Some(cache),
+            spilling: Some(spilling),
+        })
+    }
+
+    /// Publishes a newly opened owner to readers and replication, and records the takeover.
+    fn activate(&self, owner: Owner, epoch: Epoch, began: Instant) -> Box<Owner> {
+        let shared = &self.shared;
+        let now_us = time::unix_us();
+        self.times.opened(now_us, began.elapsed());
+        self.epoch.store(epoch.get(), Ordering::Relaxed);
+        *lock(&self.reader) = Some(owner.reader());
+        self.publish(&owner);
+        shared.sites.on_account_opened(&self.user);
+        let takeover = TakeOver { account: self.id, epoch, unix_s: time::unix_s(), took: began.elapsed() };
+        if shared.takeovers.record(takeover) {
+            shared.metrics.takeovers.inc();
+            shared.metrics.takeover_seconds.observe(takeover.took.as_secs_f64());
+        }
+        Box::new(owner)
+    }
+
+    /// Schedules an attempt to open the account after `wait`, even if no request needs it.
+    fn schedule_reopen(&self, wait: Duration) {
+        if let Some(pool) = self.pool.upgrade() {
+            pool.queue_after(wait, Arc::new(Reopen(self.this.clone())));
+        }
+    }
+
+    fn publish(&self, owner: &Owner) {
+        let is_new = self.snapshot.send_if_modified(|held| {
+            let new = owner.snapshot();
+            let changed = held.as_ref().is_none_or(|held| !Arc::ptr_eq(held, &new));
+            *held = Some(new);
+            changed
+        });
+        if let Some(this) = self.this.upgrade().filter(|_| is_new) {
+            self.shared.sites.notify_changed(&this);
+        }
+    }
+
+    fn commit(&self, owner: &mut Owner, waiting: Vec<(Request, ReplySender)>) {
+        self.times.used_us.store(time::unix_us(), Ordering::Relaxed);
+        let (requests, senders): (Vec<_>, Vec<_>) = waiting.into_iter().unzip();
+        let answers = owner.commit(now(), requests);
+        self.assign_fallback_uids(owner);
+        self.publish(owner);
+        for (answer, sender) in answers.into_iter().zip(senders) {
+            // The session may have ended.
+            let _ = sender.send(answer);
+        }
+    }
+
+    /// Runs background work, and rescans selected mailboxes for external changes. Other mailboxes are
+    /// rescanned on request.
+    fn tick(&self, owner: &mut Owner) {
+        if self.rescan_is_due(time::unix_us()) {
+            self.times.looked_us.store(time::unix_us(), Ordering::Relaxed);
+            let snapshot = owner.snapshot();
+            let selected = self.watched.selected();
+            let selected = selected.iter().filter_map(|name| Some(snapshot.by_name(name)?.view.as_ref()?.id));
+            let looks = selected.map(|id| Request::Observe { mailbox: Some(id) }).collect();
+            let looked = owner.commit(now(), looks);
+            for refused in looked.into_iter().filter_map(Result::err) {
+                tracing::warn!(user = %self.user, %refused, "cannot rescan a mailbox for external changes");
+            }
+        }
+        self.assign_fallback_uids(owner);
+        owner.tick(now());
+    }
 }
 
-/// Lists the files in a directory, except temporary ones. A missing directory is treated as empty.
-fn list_notes(fs: &dyn Fs, directory: &Path) -> nfs_compat::Result<Vec<PathBuf>> {
-    fs.revalidate(directory)?;
-    let names =
-        files::names(fs, directory)?.into_iter().filter(|name| !nfs_compat::publish::is_temporary(name));
-    Ok(names.map(|name| directory.join(name)).collect())
+/// A delayed job that retries opening an account.
+struct Reopen(Weak<Account>);
+
+impl Job for Reopen {
+    fn run(self: Arc<Self>) {
+        if let Some(account) = self.0.upgrade() {
+            account.schedule(|queue| queue.reopen = true);
+        }
+    }
+}
+
+fn now() -> Now {
+    time::wall()
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -7,12 +7,12 @@ use std::path::{Path, PathBuf};
 
 use rpc::admin::{AdminClient, CallError, ConnectError, Event};
 
-use super::auth::{self, AuthCommand};
+use super::commands::auth::{self, AuthCommand};
+use super::commands::sieve::SieveCommand;
 use super::exit::{Exit, Failure, eprint_line};
 use super::progress::ProgressDisplay;
-use super::sieve::SieveCommand;
 use super::{Command, Globals, prompt};
-use crate::serve::load_config;
+use crate::server::load_config;
 
 /// Runs the command on the node and prints its output.
 pub(crate) fn run(command: &Command, globals: &Globals, words: Vec<OsString>) -> Result<Exit, Failure> {
@@ -21,7 +21,7 @@ pub(crate) fn run(command: &Command, globals: &Globals, words: Vec<OsString>) ->
         && args.dry_run
         && !socket.as_ref().is_ok_and(|socket| std::os::unix::net::UnixStream::connect(socket).is_ok())
     {
-        return super::adopt::dry_run_offline(args, globals);
+        return super::commands::adopt::dry_run_offline(args, globals);
     }
     let socket = socket?;
     let arguments = arguments(command, globals, words)?;

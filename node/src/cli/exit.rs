@@ -4,11 +4,11 @@ use std::io::Write as _;
 use std::process::ExitCode;
 
 use account::Refused;
-use account::access::GrantRefused;
+use account::owner::ops::acl::GrantRefused;
+use account::owner::ops::scripts::ScriptRefused;
 use account::reader::ReadError;
-use account::scripts::ScriptRefused;
 
-use crate::volume_threads::NotRun;
+use crate::volume::io_pool::NotRun;
 
 /// Exit codes, as sysexits(3) names them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

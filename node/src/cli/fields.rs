@@ -1,6 +1,6 @@
 //! Parses and evaluates the FIELDS of `roost fetch`. The names are the same as in doveadm.
 
-use account::uidl::UidlFormat;
+use account::snapshot::uidl::UidlFormat;
 use account::{CachedFields, Fields, Reader};
 use account::{MailboxView, MessageView};
 use bytes::Bytes;
@@ -10,9 +10,9 @@ use model::MailboxName;
 use store::body::Body;
 
 use super::exit::Failure;
-use super::found::unreadable;
-use super::when;
+use super::select_messages::unreadable;
 use crate::time;
+use crate::time::format;
 
 /// Octets read at a time.
 pub(crate) const CHUNK: usize = 64 << 10;
@@ -262,7 +262,7 @@ impl FetchSource<'_> {
             (None, _) => FetchFieldValue::Missing,
             (Some(date), FetchDateFormat::UnixTime) => unix_time(date.unix),
             (Some(date), FetchDateFormat::ForEyes) => {
-                FetchFieldValue::Text(when::text_in_zone(date.unix, date.zone_minutes))
+                FetchFieldValue::Text(format::text_in_zone(date.unix, date.zone_minutes))
             }
         })
     }
@@ -291,7 +291,7 @@ pub(crate) fn flags(message: &MessageView) -> Vec<String> {
 
 fn date(unix_s: i64, written: FetchDateFormat) -> FetchFieldValue {
     match written {
-        FetchDateFormat::ForEyes => FetchFieldValue::Text(when::text(unix_s)),
+        FetchDateFormat::ForEyes => FetchFieldValue::Text(format::text(unix_s)),
         FetchDateFormat::UnixTime => unix_time(unix_s),
     }
 }

@@ -8,66 +8,26 @@
 //! - Every command exits with one of the codes in [`exit`]. Errors go to standard error.
 //! - With `--json`, standard output is one JSON value or empty.
 
-mod about;
-mod account;
-mod acl;
-mod adopt;
-mod altmove;
-mod auth;
-mod choose;
 mod client;
-mod cluster;
-mod config;
-mod conflicts;
-mod doctor;
-mod dsync;
-mod dump;
-mod each;
-pub(crate) mod elsewhere;
+pub(crate) mod commands;
+pub mod demo;
 pub(crate) mod exit;
-mod explain;
-mod explain_message;
-mod expunge;
-mod fetch;
 mod fields;
-mod flags;
-mod found;
-mod home;
-mod index;
-mod journal;
-mod journal_text;
-mod kick;
-mod lock;
-pub mod logging;
-mod mailbox;
-mod man;
+pub(crate) mod forward;
+pub mod handler;
+pub(crate) mod json_merge;
+pub(crate) mod op_format;
 mod output;
 mod paths;
-mod pieces;
-mod pki;
+pub(crate) mod per_user;
 mod preflight;
 mod progress;
 mod prompt;
-mod purge;
-mod pw;
 mod query;
-mod quota;
-mod rebuild;
-mod release;
-mod relocate;
-mod replication;
-mod save;
-mod search;
-mod serve;
-mod sieve;
-mod stats;
+pub(crate) mod select_messages;
+pub(crate) mod select_users;
 mod table;
-mod uid;
-mod undelete;
-mod undelete_message;
-mod verify;
-pub(crate) mod when;
-mod who;
+pub(crate) mod target;
 pub(crate) mod wildcard;
 
 use std::ffi::OsString;
@@ -77,10 +37,9 @@ use std::process::ExitCode;
 use clap::error::ErrorKind;
 use clap::{Args, CommandFactory, Parser, Subcommand};
 
-use crate::demo;
+pub(crate) use crate::time::format::rfc5322;
 use exit::{Exit, Failure};
 pub(crate) use output::{Context, Output};
-pub(crate) use when::rfc5322;
 
 /// The configuration file used if neither `--config` nor `ROOST_CONFIG` is set.
 const CONFIG_DEFAULT: &str = "/etc/roost/roost.toml";
@@ -136,92 +95,92 @@ pub(crate) enum Command {
     /// Run a demo cluster on loopback with two users and sample mail
     Demo(demo::DemoArgs),
     /// Run a node
-    Serve(serve::ServeArgs),
+    Serve(commands::serve::ServeArgs),
     /// Check, print or reload a configuration
     #[command(subcommand)]
-    Config(config::ConfigCommand),
+    Config(commands::config::ConfigCommand),
     /// Check whether a directory and its mount are safe for storing mail
-    Doctor(doctor::DoctorArgs),
+    Doctor(commands::doctor::DoctorArgs),
     /// Hash a password
-    Pw(pw::PwArgs),
+    Pw(commands::pw::PwArgs),
     /// Test a login
     #[command(subcommand)]
-    Auth(auth::AuthCommand),
+    Auth(commands::auth::AuthCommand),
     /// List live sessions
-    Who(who::WhoArgs),
+    Who(commands::who::WhoArgs),
     /// Disconnect a user's sessions
-    Kick(kick::KickArgs),
+    Kick(commands::kick::KickArgs),
     /// List and change mailboxes
     #[command(subcommand)]
-    Mailbox(mailbox::MailboxCommand),
+    Mailbox(commands::mailbox::MailboxCommand),
     /// List and change access rights on mailboxes
     #[command(subcommand)]
-    Acl(acl::AclCommand),
+    Acl(commands::acl::AclCommand),
     /// Show and recalculate quota usage
     #[command(subcommand)]
-    Quota(quota::QuotaCommand),
+    Quota(commands::quota::QuotaCommand),
     /// List and change Sieve scripts
     #[command(subcommand)]
-    Sieve(sieve::SieveCommand),
+    Sieve(commands::sieve::SieveCommand),
     /// Print fields of messages
-    Fetch(fetch::FetchArgs),
+    Fetch(commands::fetch::FetchArgs),
     /// Find messages
-    Search(search::SearchArgs),
+    Search(commands::search::SearchArgs),
     /// Expunge messages
-    Expunge(expunge::ExpungeArgs),
+    Expunge(commands::expunge::ExpungeArgs),
     /// Restore expunged messages
-    Undelete(undelete_message::UndeleteArgs),
+    Undelete(commands::undelete_message::UndeleteArgs),
     /// Move messages to a mailbox
-    Move(relocate::MoveArgs),
+    Move(commands::move_messages::MoveArgs),
     /// Change flags of messages
     #[command(subcommand)]
-    Flags(flags::FlagsCommand),
+    Flags(commands::flags::FlagsCommand),
     /// Store a message read from standard input
-    Save(save::SaveArgs),
+    Save(commands::save::SaveArgs),
     /// Serve another server's mail store in place
-    Adopt(adopt::AdoptArgs),
+    Adopt(commands::adopt::AdoptArgs),
     /// Export an account as a store that Dovecot can open
-    Release(release::ReleaseArgs),
+    Release(commands::release::ReleaseArgs),
     /// Move old mail to the alternative storage, or back
-    Altmove(altmove::AltmoveArgs),
+    Altmove(commands::altmove::AltmoveArgs),
     /// Reclaim the space of expunged messages in an mdbox or sdbox
-    Purge(purge::PurgeArgs),
+    Purge(commands::purge::PurgeArgs),
     /// Print a whole account as JSON
-    Dump(dump::DumpArgs),
+    Dump(commands::dump::DumpArgs),
     /// Migrate mail from another server while it is still in use
     #[command(subcommand)]
-    Dsync(dsync::DsyncCommand),
+    Dsync(commands::dsync::DsyncCommand),
     /// Check all stored mail against the journal and index
-    Verify(verify::VerifyArgs),
+    Verify(commands::verify::VerifyArgs),
     /// Read an account's journal
     #[command(subcommand)]
-    Journal(journal::JournalCommand),
+    Journal(commands::journal::JournalCommand),
     /// List, delete and rename accounts, or recover from data loss
     #[command(subcommand)]
-    Account(account::AccountCommand),
+    Account(commands::account::AccountCommand),
     /// Rebuild derived files
     #[command(subcommand)]
-    Index(index::IndexCommand),
+    Index(commands::index::IndexCommand),
     /// Print the metrics of a node
-    Stats(stats::StatsArgs),
+    Stats(commands::stats::StatsArgs),
     /// Show an account's owner and files, or why a message is visible
-    Explain(explain::ExplainArgs),
+    Explain(commands::explain::ExplainArgs),
     /// Show bucket ownership
     #[command(subcommand)]
-    Lock(lock::LockCommand),
+    Lock(commands::lock::LockCommand),
     /// Show the UIDs of a mailbox
     #[command(subcommand)]
-    Uid(uid::UidCommand),
+    Uid(commands::uid::UidCommand),
     /// Show and manage the nodes of this site
     #[command(subcommand)]
-    Cluster(cluster::ClusterCommand),
+    Cluster(commands::cluster::ClusterCommand),
     /// Show and manage replication with other sites
     #[command(subcommand)]
-    Replication(replication::ReplicationCommand),
+    Replication(commands::replication::ReplicationCommand),
     /// Print completions for a shell
-    Completions(man::CompletionsArgs),
+    Completions(commands::man::CompletionsArgs),
     /// Write man pages to a directory
-    Man(man::ManArgs),
+    Man(commands::man::ManArgs),
 }
 
 /// Parses the process arguments and runs the command.
@@ -241,16 +200,24 @@ pub fn main() -> ExitCode {
 fn run(cli: Cli, words: Vec<OsString>) -> ExitCode {
     let outcome = match cli.command {
         Command::Demo(args) => demo::run(&args, cli.globals.json),
-        Command::Serve(args) => serve::run(&args, &cli.globals),
-        Command::Config(config::ConfigCommand::Check(args)) => config::check(&args, &cli.globals),
-        Command::Config(config::ConfigCommand::Show(args)) => config::show(&args, &cli.globals),
-        Command::Doctor(args) => doctor::run(&args, &cli.globals),
-        Command::Pw(args) => pw::run(&args, cli.globals.json),
-        Command::Completions(args) => man::completions(&args),
-        Command::Man(args) => man::pages(&args),
-        Command::Cluster(cluster::ClusterCommand::Pki(command)) => pki::run(&command, cli.globals.json),
-        Command::Cluster(cluster::ClusterCommand::Rebuild) => rebuild::run(&cli.globals, cli.globals.json),
-        command @ (Command::Config(config::ConfigCommand::Reload)
+        Command::Serve(args) => commands::serve::run(&args, &cli.globals),
+        Command::Config(commands::config::ConfigCommand::Check(args)) => {
+            commands::config::check(&args, &cli.globals)
+        }
+        Command::Config(commands::config::ConfigCommand::Show(args)) => {
+            commands::config::show(&args, &cli.globals)
+        }
+        Command::Doctor(args) => commands::doctor::run(&args, &cli.globals),
+        Command::Pw(args) => commands::pw::run(&args, cli.globals.json),
+        Command::Completions(args) => commands::man::completions(&args),
+        Command::Man(args) => commands::man::pages(&args),
+        Command::Cluster(commands::cluster::ClusterCommand::Pki(command)) => {
+            commands::cluster::pki::run(&command, cli.globals.json)
+        }
+        Command::Cluster(commands::cluster::ClusterCommand::Rebuild) => {
+            commands::cluster::rebuild::run(&cli.globals, cli.globals.json)
+        }
+        command @ (Command::Config(commands::config::ConfigCommand::Reload)
         | Command::Auth(_)
         | Command::Who(_)
         | Command::Kick(_)
@@ -288,61 +255,69 @@ fn run(cli: Cli, words: Vec<OsString>) -> ExitCode {
 /// Runs a command inside the node.
 pub(crate) async fn dispatch(context: &mut Context, command: Command) -> Result<Exit, Failure> {
     match command {
-        Command::Config(config::ConfigCommand::Reload) => config::reload(context).await,
-        Command::Auth(auth::AuthCommand::Test(args)) => auth::test(context, &args).await,
-        Command::Who(args) => who::run(context, &args).await,
-        Command::Kick(args) => kick::run(context, &args).await,
-        Command::Mailbox(command) => mailbox::run(context, command).await,
-        Command::Acl(command) => acl::run(context, command).await,
-        Command::Quota(command) => quota::run(context, &command).await,
-        Command::Sieve(command) => sieve::run(context, command).await,
-        Command::Fetch(args) => fetch::run(context, &args).await,
-        Command::Search(args) => search::run(context, &args).await,
-        Command::Expunge(args) => expunge::run(context, &args).await,
-        Command::Undelete(args) => undelete_message::run(context, &args).await,
-        Command::Move(args) => relocate::run(context, &args).await,
-        Command::Flags(command) => flags::run(context, command).await,
-        Command::Save(args) => save::run(context, &args).await,
-        Command::Adopt(args) => adopt::run(context, &args).await,
-        Command::Release(args) => release::run(context, &args).await,
-        Command::Altmove(args) => altmove::run(context, &args).await,
-        Command::Purge(args) => purge::run(context, &args).await,
-        Command::Dump(args) => dump::run(context, &args).await,
-        Command::Dsync(command) => dsync::run(context, &command).await,
-        Command::Verify(args) => verify::run(context, &args).await,
-        Command::Journal(journal::JournalCommand::Show(args)) => journal::show(context, &args).await,
-        Command::Account(command) => account::run(context, &command).await,
-        Command::Index(index::IndexCommand::Rebuild(args)) => index::rebuild(context, &args).await,
-        Command::Stats(_) => stats::run(context).await,
-        Command::Explain(args) => explain::run(context, &args).await,
-        Command::Lock(lock::LockCommand::Show(args)) => lock::show(context, &args).await,
-        Command::Uid(uid::UidCommand::Show(args)) => uid::show(context, &args).await,
-        Command::Cluster(command) => cluster::run(context, command).await,
-        Command::Replication(replication::ReplicationCommand::Status(args)) => {
-            replication::status(context, &args).await
+        Command::Config(commands::config::ConfigCommand::Reload) => commands::config::reload(context).await,
+        Command::Auth(commands::auth::AuthCommand::Test(args)) => commands::auth::test(context, &args).await,
+        Command::Who(args) => commands::who::run(context, &args).await,
+        Command::Kick(args) => commands::kick::run(context, &args).await,
+        Command::Mailbox(command) => commands::mailbox::run(context, command).await,
+        Command::Acl(command) => commands::acl::run(context, command).await,
+        Command::Quota(command) => commands::quota::run(context, &command).await,
+        Command::Sieve(command) => commands::sieve::run(context, command).await,
+        Command::Fetch(args) => commands::fetch::run(context, &args).await,
+        Command::Search(args) => commands::search::run(context, &args).await,
+        Command::Expunge(args) => commands::expunge::run(context, &args).await,
+        Command::Undelete(args) => commands::undelete_message::run(context, &args).await,
+        Command::Move(args) => commands::move_messages::run(context, &args).await,
+        Command::Flags(command) => commands::flags::run(context, command).await,
+        Command::Save(args) => commands::save::run(context, &args).await,
+        Command::Adopt(args) => commands::adopt::run(context, &args).await,
+        Command::Release(args) => commands::release::run(context, &args).await,
+        Command::Altmove(args) => commands::altmove::run(context, &args).await,
+        Command::Purge(args) => commands::purge::run(context, &args).await,
+        Command::Dump(args) => commands::dump::run(context, &args).await,
+        Command::Dsync(command) => commands::dsync::run(context, &command).await,
+        Command::Verify(args) => commands::verify::run(context, &args).await,
+        Command::Journal(commands::journal::JournalCommand::Show(args)) => {
+            commands::journal::show(context, &args).await
         }
-        Command::Replication(replication::ReplicationCommand::Retry(args)) => {
-            replication::retry(context, &args).await
+        Command::Account(command) => commands::account::run(context, &command).await,
+        Command::Index(commands::index::IndexCommand::Rebuild(args)) => {
+            commands::index::rebuild(context, &args).await
         }
-        Command::Replication(replication::ReplicationCommand::Conflicts(args)) => {
-            conflicts::run(context, &args).await
+        Command::Stats(_) => commands::stats::run(context).await,
+        Command::Explain(args) => commands::explain::run(context, &args).await,
+        Command::Lock(commands::lock::LockCommand::Show(args)) => commands::lock::show(context, &args).await,
+        Command::Uid(commands::uid::UidCommand::Show(args)) => commands::uid::show(context, &args).await,
+        Command::Cluster(command) => commands::cluster::run(context, command).await,
+        Command::Replication(commands::replication::ReplicationCommand::Status(args)) => {
+            commands::replication::status(context, &args).await
         }
-        Command::Replication(replication::ReplicationCommand::Home(args)) => home::run(context, &args).await,
-        Command::Replication(replication::ReplicationCommand::Pause(args)) => {
-            replication::pause(context, &args, true).await
+        Command::Replication(commands::replication::ReplicationCommand::Retry(args)) => {
+            commands::replication::retry(context, &args).await
         }
-        Command::Replication(replication::ReplicationCommand::Promote(args)) => {
-            replication::set_role(context, &args, true).await
+        Command::Replication(commands::replication::ReplicationCommand::Conflicts(args)) => {
+            commands::conflicts::run(context, &args).await
         }
-        Command::Replication(replication::ReplicationCommand::Demote(args)) => {
-            replication::set_role(context, &args, false).await
+        Command::Replication(commands::replication::ReplicationCommand::Home(args)) => {
+            commands::uid_home::run(context, &args).await
         }
-        Command::Replication(replication::ReplicationCommand::Resume(args)) => {
-            replication::pause(context, &args, false).await
+        Command::Replication(commands::replication::ReplicationCommand::Pause(args)) => {
+            commands::replication::pause(context, &args, true).await
+        }
+        Command::Replication(commands::replication::ReplicationCommand::Promote(args)) => {
+            commands::replication::set_role(context, &args, true).await
+        }
+        Command::Replication(commands::replication::ReplicationCommand::Demote(args)) => {
+            commands::replication::set_role(context, &args, false).await
+        }
+        Command::Replication(commands::replication::ReplicationCommand::Resume(args)) => {
+            commands::replication::pause(context, &args, false).await
         }
         Command::Demo(_)
         | Command::Serve(_)
-        | Command::Config(config::ConfigCommand::Check(_) | config::ConfigCommand::Show(_))
+        | Command::Config(
+            commands::config::ConfigCommand::Check(_) | commands::config::ConfigCommand::Show(_),
+        )
         | Command::Doctor(_)
         | Command::Pw(_)
         | Command::Completions(_)

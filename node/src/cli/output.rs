@@ -8,7 +8,7 @@ use serde_json::Value;
 use tokio::runtime::Handle;
 
 use super::exit::{Exit, Failure};
-use crate::serve::NodeContext;
+use crate::server::NodeContext;
 
 /// The state of one command invocation.
 pub(crate) struct Context {

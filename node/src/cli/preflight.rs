@@ -12,8 +12,9 @@ use nfs_compat::{DiskFs, EntryKind, Fs};
 use nix::unistd::{AccessFlags, access};
 
 use crate::descriptors::{self, FileLimit};
-use crate::key_files::KeyFiles;
-use crate::{bind, options, peer, privileges, tls};
+use crate::frontend::key_files::KeyFiles;
+use crate::frontend::tls;
+use crate::server::{options, peer_listener, privileges, sockets};
 
 /// The longest path of a UNIX socket on Linux.
 const SOCKET_PATH_BYTES_MAX: usize = 107;
@@ -63,7 +64,7 @@ pub(super) fn examine(config: &Config) -> PreflightReport {
         tls::acceptor(&certificates, Arc::new(DiskFs::new()), Arc::clone(&keys)).map(drop),
     );
     if config.cluster.tls.certificate.is_some() {
-        report.record_error("cluster.tls: ", peer::tls(config, &fs, &keys).map(drop));
+        report.record_error("cluster.tls: ", peer_listener::tls(config, &fs, &keys).map(drop));
     }
     for (key, scripts) in [("sieve.before", &config.sieve.before), ("sieve.after", &config.sieve.after)] {
         scripts.iter().for_each(|script| report.check_path(key, script, EntryKind::File, AccessFlags::R_OK));
@@ -96,7 +97,7 @@ impl PreflightReport {
     fn check_sockets(&mut self, config: &Config, fs: &dyn Fs) {
         let mut paths = vec![("node.admin_socket".to_owned(), &config.node.admin_socket)];
         for (name, listener) in config.listen.all() {
-            self.record_error(&format!("listen.{name}: "), bind::owner(listener).map(drop));
+            self.record_error(&format!("listen.{name}: "), sockets::owner(listener).map(drop));
             if let Endpoint::Unix(path) = &listener.address {
                 paths.push((format!("listen.{name}"), path));
             }

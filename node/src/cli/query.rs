@@ -9,13 +9,14 @@
 use std::collections::VecDeque;
 
 use account::MailboxView;
-use account::search::Query;
+use account::reader::query::Query;
 use codec::imap::{Body, Frame, Framer, Limits, SearchKey};
 use model::{MailboxName, Uid};
 use session::imap::criteria::Criteria;
 
 use super::exit::Failure;
-use super::{when, wildcard};
+use super::wildcard;
+use crate::time::format;
 
 /// Maximum nesting of parentheses, NOT and OR.
 const DEPTH_MAX: usize = 100;
@@ -188,7 +189,7 @@ impl Parser {
             }
             "SENTBEFORE" | "SENTON" | "SENTSINCE" => {
                 let typed = self.argument(name)?;
-                let day = when::parse_date(&typed).ok_or_else(|| invalid_date(name, &typed))?;
+                let day = format::parse_date(&typed).ok_or_else(|| invalid_date(name, &typed))?;
                 line.extend_from_slice(format!(" {day}").as_bytes());
             }
             _ => {}
@@ -210,7 +211,7 @@ impl Parser {
 
     fn time_argument(&mut self, key: &str) -> Result<i64, Failure> {
         let typed = self.argument(key)?;
-        when::parse(&typed, self.now_unix_s).ok_or_else(|| invalid_date(key, &typed))
+        format::parse(&typed, self.now_unix_s).ok_or_else(|| invalid_date(key, &typed))
     }
 }
 

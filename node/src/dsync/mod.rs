@@ -10,17 +10,9 @@
 //! - A local mailbox is unchanged if the run skips it for any reason.
 //! - The report has an error for all mail that the source lists but does not return.
 
-mod carry;
-mod certificates;
-mod connection;
-mod former;
-mod look;
-mod ours;
-pub(crate) mod pace;
-mod server;
-mod source;
-mod spooling;
-mod survey;
+mod apply;
+mod plan;
+pub(crate) mod source;
 mod views;
 
 use std::collections::BTreeMap;
@@ -34,16 +26,16 @@ use model::MailboxName;
 use model::removals::is_mass_removal;
 use tokio::sync::watch;
 
-pub use certificates::SourceTrust;
-pub use connection::SourceEndpoint;
 pub use source::SourceSpec;
+pub use source::connection::SourceEndpoint;
+pub use source::tls::SourceTrust;
 
-use crate::asking::Services;
-use crate::registry::Account;
-use crate::volume_threads::NotRun;
+use crate::accounts::Account;
+use crate::frontend::backend::Services;
+use crate::volume::io_pool::NotRun;
 use nfs_compat::Fs;
 use source::Source;
-use spooling::ImportSpool;
+use source::spool::ImportSpool;
 
 /// The first retry delay. It doubles after each failure, up to `WAIT_MAX`.
 const WAIT_FIRST: Duration = Duration::from_secs(1);

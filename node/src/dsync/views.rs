@@ -4,7 +4,7 @@
 //! So a run copies the messages of a view that no other mailbox holds, and does so before it removes anything.
 
 use dsync::brain::views::{Identities, IdentityCounts};
-use dsync::source::{SourceMailbox, SourceMessage};
+use dsync::listing::{SourceMailbox, SourceMessage};
 use model::SpecialUse;
 
 use super::{SyncError, SyncRun};

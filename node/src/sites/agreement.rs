@@ -12,16 +12,16 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use account::exchange::{SyncReply, SyncRequest};
+use account::owner::replica::{SyncReply, SyncRequest};
 use account::{Reply, Request};
 use auth::UserRecord;
 use futures::future::join_all;
 use model::VersionVector;
 
-use super::ship::probe_peer;
+use super::send::probe_peer;
 use super::{PEER_POLL, PeerSite, Replicator, lock};
-use crate::asking::Services;
-use crate::registry::Account;
+use crate::accounts::Account;
+use crate::frontend::backend::Services;
 
 /// The first delay between polls of a peer. It doubles up to `PAUSE_MAX`.
 const PAUSE_MIN: Duration = Duration::from_millis(5);

@@ -10,32 +10,15 @@
 //! - An account that is fully replicated costs nothing.
 //! - Each account has its own stream and backoff, so a failing account does not delay the others.
 
+mod account_changes;
 mod agreement;
-mod changes;
-mod checks;
-mod clocks;
-mod compare;
-mod confirm;
-mod ended;
-mod flow;
-mod greet;
-mod guards;
-pub mod hollow;
-pub mod level;
-mod line;
-mod modes;
-pub mod numbers;
-mod of_user;
-mod policy;
-mod reached;
-mod relaying;
-mod running;
-mod ship;
+pub mod compare;
+pub mod metrics;
+pub(crate) mod peer;
+pub mod receive;
+mod send;
 pub mod standby;
 pub mod status;
-mod sweep;
-pub mod take;
-mod under_way;
 
 use std::collections::HashMap;
 use std::path::PathBuf;
@@ -44,7 +27,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 use account::Reply;
-use account::door::AccountResponse;
+use account::api::AccountResponse;
 use anyhow::{Context, Result};
 use config::{Config, ReplicationMode, ReplicationSite};
 use futures::future::select_all;
@@ -52,31 +35,31 @@ use locking::Locking;
 use model::{AccountId, SiteId};
 use nfs_compat::{Fs, publish};
 use replication::{PartialBodies, SkewEstimator};
-use rpc::peer::{self, Channel, Channels};
+use rpc::peer::{Channel, Channels};
 use rpc::replication::SiteHeartbeat;
 use rpc::tls::NodeTls;
 use store::spool::Incoming;
 use tokio::sync::{Notify, mpsc, watch};
 
-use crate::asking::Services;
-use crate::cli::logging::AUDIT;
-use crate::metrics::Metrics;
-use crate::registry::Account;
-use crate::router::OwnerNode;
+use crate::accounts::Account;
+use crate::cluster::router::OwnerNode;
+use crate::frontend::backend::Services;
+use crate::telemetry::logging::AUDIT;
+use crate::telemetry::metrics::Metrics;
 use crate::time;
-use checks::ScrubSchedule;
-use clocks::PeerClock;
-use confirm::PeerAcks;
-use flow::SendScheduler;
-use guards::GuardedAccounts;
-use line::ReplicationStream;
-use modes::{AckModes, is_semi_sync};
-use numbers::PeerMetrics;
-use policy::PeerPolicy;
-use reached::AckedPositions;
-use running::RestartCheck;
+use compare::scrub::ScrubSchedule;
+use metrics::PeerMetrics;
+use peer::ack_mode::{AckModes, is_semi_sync};
+use peer::clock::PeerClock;
+use peer::policy::PeerPolicy;
+use peer::restart_check::RestartCheck;
+use receive::removal_guard::GuardedAccounts;
+use send::acked::AckedPositions;
+use send::catch_up::CatchUpProgress;
+use send::scheduler::SendScheduler;
+use send::semi_sync::PeerAcks;
+use send::stream::ReplicationStream;
 use status::by_level;
-use sweep::CatchUpProgress;
 
 /// After this long without a heartbeat, a peer is no longer relied on to assign UIDs (R-U3).
 const PEER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -444,14 +427,14 @@ impl Replicator {
         let Some(mut coming) = lock(&self.coming).take() else { return };
         // This runs only once, so the cell is empty.
         let _ = self.services.set(Arc::clone(&services));
-        tokio::spawn(hollow::watch(Arc::clone(&services), ended.clone()));
+        tokio::spawn(receive::missing_bodies::watch(Arc::clone(&services), ended.clone()));
         for other in &self.others {
             let (sites, other, mut ended) = (Arc::clone(self), Arc::clone(other), ended.clone());
             let services = Arc::clone(&services);
             tokio::spawn(async move {
                 tokio::select! {
-                    () = greet::heartbeat_loop(&sites, &other) => {}
-                    () = changes::send_deletions_loop(&services, &other) => {}
+                    () = peer::heartbeat::heartbeat_loop(&sites, &other) => {}
+                    () = account_changes::send_deletions_loop(&services, &other) => {}
                     _ = ended.wait_for(|ended| *ended) => {}
                 }
             });
@@ -464,10 +447,10 @@ impl Replicator {
                     _ = over.wait_for(|ended| *ended) => return,
                 };
                 let Some(account) = account else { return };
-                sites.others.iter().for_each(|other| ship::wake_stream(&sites, other, &account));
+                sites.others.iter().for_each(|other| send::wake_stream(&sites, other, &account));
             }
         });
-        tokio::spawn(sweep::run(Arc::clone(self), locking, ended.clone()));
+        tokio::spawn(send::catch_up::run(Arc::clone(self), locking, ended.clone()));
     }
 
     /// Builds a heartbeat with this site's identity and current time.

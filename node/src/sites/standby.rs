@@ -16,8 +16,8 @@ use config::Config;
 use nfs_compat::{Fs, Result, publish};
 use tokio::sync::watch;
 
-use crate::asking::Services;
-use crate::cli::logging::AUDIT;
+use crate::frontend::backend::Services;
+use crate::telemetry::logging::AUDIT;
 
 /// Interval between checks of the marker file, which another node may have changed.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);

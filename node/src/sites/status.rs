@@ -4,8 +4,8 @@ use model::VersionVector;
 use replication::CatchUp;
 use serde::Serialize;
 
-use super::line::AccountLag;
-pub use super::sweep::CatchUpStatus;
+pub use super::send::catch_up::CatchUpStatus;
+use super::send::stream::AccountLag;
 use super::{Replicator, lock};
 use crate::time;
 

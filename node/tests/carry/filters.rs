@@ -1,7 +1,7 @@
 //! Sieve at delivery. Scripts run on the account's owner, whichever node receives the message.
 
 use account::Request;
-use account::scripts::{EditScript, ScriptName};
+use account::owner::ops::scripts::{EditScript, ScriptName};
 
 use crate::mta::Mta;
 use crate::world::{ADA, BOB, Client, EVE, InProcessNode, eventually, world};

@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use locking::{BucketOwner, NodeId};
-use roost::volume_threads::{COMMAND_THREADS, SESSION_THREADS};
+use roost::volume::io_pool::{COMMAND_THREADS, SESSION_THREADS};
 
+use crate::faulty_volume::FaultyVolume;
 use crate::site::{send, site_on_mounts};
-use crate::still::FaultyVolume;
 use crate::world::{ADA, BOB, Client, EVE, InProcessNode, eventually, message};
 
 /// Time limit for a response while the volume is suspended. No client should wait for the disk.

@@ -10,15 +10,15 @@
 )]
 
 mod deliveries;
-mod ends;
+mod faulty_volume;
 mod filters;
 mod frozen;
 mod hangs;
 mod moves;
 #[path = "../mta/mod.rs"]
 mod mta;
+mod owner_changes;
 mod sessions;
 mod site;
-mod still;
 mod stops;
 mod world;

@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use roost::live::ProxyLink;
-use roost::router::OwnerNode;
+use roost::cluster::router::OwnerNode;
+use roost::cluster::sessions::ProxyLink;
 
 use crate::world::{ADA, BOB, EVE, eventually, message, world};
 

@@ -9,12 +9,12 @@ use std::time::{Duration, Instant};
 use config::{Config, Endpoint, Member};
 use locking::{BucketOwner, BucketPlacement, NodeId};
 use nfs_compat::{DiskFs, Fs};
-use roost::bind::{Sockets, prepare_directories};
-use roost::serve::Ownership;
+use roost::server::Ownership;
+use roost::server::sockets::{Sockets, prepare_directories};
 use rpc::pki;
 use tempfile::TempDir;
 
-use crate::still::FaultyVolume;
+use crate::faulty_volume::FaultyVolume;
 use crate::world::{Client, InProcessNode, ScriptedOwners, account, configuration, eventually};
 
 pub(crate) struct Site {
@@ -174,8 +174,8 @@ impl Site {
     pub(crate) fn wait_for_sessions(&self, user: &str, id: u8, count: usize) {
         eventually("the sessions at their new owner", || {
             let live = self.node(id).live();
-            let served = |who: &&roost::live::LiveSessionInfo| {
-                let away = matches!(who.via, Some(roost::live::ProxyLink::To { .. }));
+            let served = |who: &&roost::cluster::sessions::LiveSessionInfo| {
+                let away = matches!(who.via, Some(roost::cluster::sessions::ProxyLink::To { .. }));
                 who.user.as_deref() == Some(user) && !away
             };
             live.iter().filter(served).count() == count

@@ -11,10 +11,10 @@ use auth::UserName;
 use config::{Config, Member};
 use model::AccountId;
 use nfs_compat::{DiskFs, Fs};
-use roost::bind::{Sockets, prepare_directories};
-use roost::router::{OwnerNode, OwnershipMap};
-use roost::serve::{Node, NodeContext, Ownership};
-use roost::users::account_id;
+use roost::accounts::homes::account_id;
+use roost::cluster::router::{OwnerNode, OwnershipMap};
+use roost::server::sockets::{Sockets, prepare_directories};
+use roost::server::{Node, NodeContext, Ownership};
 use rpc::PeerIdentity;
 use rpc::pki::{self, CertificateAndKey};
 use tempfile::TempDir;
@@ -213,7 +213,7 @@ impl InProcessNode {
         client
     }
 
-    pub(crate) fn live(&self) -> Vec<roost::live::LiveSessionInfo> {
+    pub(crate) fn live(&self) -> Vec<roost::cluster::sessions::LiveSessionInfo> {
         self.node.as_ref().unwrap().running.services.live.list()
     }
 

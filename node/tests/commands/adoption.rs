@@ -7,7 +7,7 @@ use std::process::Command;
 use rpc::admin::{AdminClient, Event};
 use serde_json::Value;
 
-use super::former::{assert_matches_sample, unpack_sample, with_sample};
+use super::legacy_stores::{assert_matches_sample, unpack_sample, with_sample};
 use super::node::{ADA, CliOutput, GRACE, Node, ROOST, eventually};
 use super::pair::{Pair, pair};
 use super::release::OfflineDoveadm;

@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use super::behind::replicate_without_body;
 use super::clock::FakeWallClock;
+use super::lag_status::replicate_without_body;
 use super::node::{ADA, Node, eventually};
 use super::pair::{Pair, pair};
 

@@ -18,10 +18,10 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use serde_json::Value;
 
-use super::boxes::start;
 use super::clock;
-use super::former::{messages, unpack_sample};
+use super::dbox::start;
 use super::killed::{STORES, account, files, without_guids};
+use super::legacy_stores::{messages, unpack_sample};
 use super::node::{ADA, GRACE, Node, eventually};
 use super::traced::{self, Fault, SyscallStep, Traced};
 

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Instant;
 
-use super::former::{messages, unpack_sample};
+use super::legacy_stores::{messages, unpack_sample};
 use super::node::{ADA, Node, ROOST, SocketClient, eventually};
 
 const HOME: &str = "mail/example.org/ada";

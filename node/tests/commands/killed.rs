@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-use super::former::{messages, unpack_sample};
+use super::legacy_stores::{messages, unpack_sample};
 use super::node::{ADA, GRACE, Node, ROOST};
 
 /// Sample names, each with the directory name of its store.

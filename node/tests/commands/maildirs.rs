@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 
 use model::utf7::encode_utf7;
 
-use super::boxes;
+use super::dbox;
 use super::node::{ADA, GRACE, Node, SocketClient, eventually};
 
 const MESSAGE: &str = "Subject: hello\n\nfirst line\nsecond line\n";
@@ -161,7 +161,7 @@ fn a_mailbox_is_listed_as_it_was_created_and_found_by_every_spelling() {
 fn a_store_takes_every_name_that_it_can_hold() {
     let long = "x".repeat(300);
     for format in ["mdbox", "sdbox"] {
-        let node = boxes::start(format);
+        let node = dbox::start(format);
         let mut client = log_in(&node);
         for name in ["example.com/St. Ives", &long] {
             ask(&mut client, &format!("CREATE \"{name}\""));

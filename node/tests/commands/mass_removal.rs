@@ -6,7 +6,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use account::feed::encode_state;
+use account::owner::replica::outbound::encode_state;
 use model::user::UserName;
 use model::{AccountState, Dot, Op, Record, ReplicaId, SiteId};
 use nfs_compat::DiskFs;
@@ -56,7 +56,7 @@ fn papers(node: &Node) -> u32 {
 /// It also includes a third site's operation that is in no journal. A peer that lacks this operation must
 /// therefore be sent the full state.
 fn without_papers(site: &Node) -> AccountState {
-    let account = roost::users::account_id(&UserName::parse(ADA, None).unwrap());
+    let account = roost::accounts::homes::account_id(&UserName::parse(ADA, None).unwrap());
     let third = SiteId::new(2).unwrap();
     let (fs, directory) = (DiskFs::new(), site.path("mail/example.org/ada/.roost/j"));
     let mut state = AccountState::new(account, third);

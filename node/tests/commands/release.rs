@@ -8,7 +8,7 @@ use std::process::Command;
 
 use serde_json::{Value, json};
 
-use super::former::{messages, with_sample};
+use super::legacy_stores::{messages, with_sample};
 use super::node::{ADA, GRACE, Node};
 
 const DOVEADM: &str = "/usr/bin/doveadm";

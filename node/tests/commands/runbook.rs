@@ -10,7 +10,7 @@ use std::time::Instant;
 use super::node::{ADA, CliOutput, GRACE, Node, TIMEOUT, eventually};
 use super::old_server::Session;
 use super::pair::{Pair, pair};
-use super::put_back::inbox;
+use super::rollback::inbox;
 
 /// Minimum number of messages acknowledged before the site is lost.
 const ACKED_BEFORE_LOSS: usize = 30;

@@ -8,17 +8,17 @@
 //! - Truncated input is never mistaken for complete input.
 //! - Both directions apply backpressure, so buffering is bounded.
 
-mod carry;
 mod client;
+mod forward;
 mod server;
 mod socket;
 
 use bytes::Bytes;
 
-pub use carry::{
+pub use client::{AdminClient, CallError, ConnectError, Replies};
+pub use forward::{
     AdmittedCommand, CommandForwardError, ForwardHandler, PeerService, RemoteCommand, begin, peer_service,
 };
-pub use client::{AdminClient, CallError, ConnectError, Replies};
 pub use server::{Captured, Events, Handler, HungUp, Input, InputError, ServeError, captured, serve};
 pub use socket::{AdminSocket, BindError, PATH_BYTES_MAX};
 

@@ -1,8 +1,8 @@
 //! The gRPC services over real sockets, linked as one program.
 
 mod admin;
-mod carried;
 mod coordination;
+mod forwarded;
 mod garbage;
-mod passage;
 mod peers;
+mod tunnel;

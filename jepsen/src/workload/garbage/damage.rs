@@ -9,7 +9,7 @@ use anyhow::{Context as _, bail, ensure};
 use super::{GarbageFixture, VICTIM};
 use crate::client::Failure;
 use crate::corpus;
-use crate::dice::SeedRng;
+use crate::rng::SeedRng;
 use crate::server::Kind;
 use crate::wait;
 
@@ -26,7 +26,7 @@ pub(super) fn maildir(scene: &GarbageFixture, account: usize) -> anyhow::Result<
 fn message_file(scene: &GarbageFixture, number: u64) -> anyhow::Result<PathBuf> {
     let dir = maildir(scene, VICTIM)?;
     let wanted = corpus::message(5, number).bytes;
-    let lf = crate::strangers::with_lf(&wanted);
+    let lf = crate::external::with_lf(&wanted);
     for part in ["cur", "new"] {
         for entry in fs::read_dir(dir.join(part))? {
             let path = entry?.path();

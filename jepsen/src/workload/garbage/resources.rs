@@ -11,9 +11,9 @@ use nix::mount::{MntFlags, MsFlags};
 use super::damage::maildir;
 use super::{GarbageFixture, VICTIM};
 use crate::client::{Failure, Wire};
-use crate::dice::SeedRng;
+use crate::external::run;
+use crate::rng::SeedRng;
 use crate::server::{Kind, Setup, open_files, resident_kib, unprivileged};
-use crate::strangers::run;
 use crate::wait;
 
 const TIMEOUT: Duration = Duration::from_secs(60);

@@ -14,8 +14,8 @@ use super::message::{compose, token_of};
 use crate::client::imap::{Imap, UidPlusId};
 use crate::client::lmtp::Lmtp;
 use crate::client::{Failure, Result};
-use crate::dice::SeedRng;
 use crate::history::{MailboxView, Op, Outcome, Recorder, UidLocation};
+use crate::rng::SeedRng;
 use crate::server::{Ports, user};
 
 /// Above this many messages in an account, clients expunge instead of moving, to keep rounds short.

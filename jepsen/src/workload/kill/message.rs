@@ -1,6 +1,6 @@
 //! Test messages that contain a token and are derived from it, so that a reader can identify and verify them.
 
-use crate::dice::SeedRng;
+use crate::rng::SeedRng;
 
 /// Builds the message for a token. It includes a queue id, which an MTA keeps across retries.
 pub(crate) fn compose(token: &str) -> Vec<u8> {

@@ -18,8 +18,8 @@ use std::time::{Duration, Instant};
 use anyhow::bail;
 
 use crate::checker;
-use crate::dice::SeedRng;
 use crate::history::{Entry, Op, Outcome, Recorder, to_edn, to_json};
+use crate::rng::SeedRng;
 use crate::server::{Format, Kind, Server, Setup};
 use crate::timeline;
 use crate::wait;

@@ -4,8 +4,8 @@ use super::clients::KillClients;
 use super::message::{compose, token_of};
 use crate::client::imap::Imap;
 use crate::client::{Failure, Result};
+use crate::external::equals_ignoring_trace;
 use crate::history::{MailboxView, ObservedMessage, Op, Outcome};
-use crate::strangers::equals_ignoring_trace;
 
 const READER: u32 = 0;
 

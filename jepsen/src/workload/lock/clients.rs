@@ -10,9 +10,9 @@ use std::net::{SocketAddr, TcpStream};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use crate::dice::SeedRng;
 use crate::history::lock::{LockOp, Witness};
 use crate::history::{Outcome, Recorder};
+use crate::rng::SeedRng;
 
 /// The request timeout: longer than a leader election, but shorter than the longest pause.
 const TIMEOUT: Duration = Duration::from_millis(2500);

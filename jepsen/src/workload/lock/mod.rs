@@ -15,9 +15,9 @@ use anyhow::{Context as _, bail};
 use nix::sys::signal::Signal;
 
 use crate::checker::{self, Violation};
-use crate::dice::SeedRng;
 use crate::history::lock::LockOp;
 use crate::history::{Entry, Fault, Outcome, Phase, Recorder, to_edn, to_json};
+use crate::rng::SeedRng;
 use crate::timeline;
 use crate::wait;
 use clients::{Client, LockClients};

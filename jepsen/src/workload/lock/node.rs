@@ -14,8 +14,8 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use crate::hosts::{self, network::Network};
+use crate::proxy::PartitionProxy;
 use crate::server::tail_of;
-use crate::ways::PartitionProxy;
 
 pub(super) const NODES: [u8; 3] = [1, 2, 3];
 /// The client port on a separate host. A peer connects to this port plus its own node number.

@@ -6,8 +6,8 @@ use std::fs;
 use std::time::Duration;
 
 use jepsen::corpus;
+use jepsen::external::{run_ok, server_for};
 use jepsen::server::{Setup, password, user};
-use jepsen::strangers::{run_ok, server_for};
 
 const TIMEOUT: Duration = Duration::from_secs(240);
 

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use jepsen::external::{run_ok, server_for};
 use jepsen::server::{Setup, password, user};
-use jepsen::strangers::{run_ok, server_for};
 
 #[test]
 fn imaplib_completes_a_typical_session() -> anyhow::Result<()> {

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use jepsen::corpus::{self, Kind, Message};
+use jepsen::external::{run_ok, server_for, with_lf};
 use jepsen::server::{Server, Setup, password, user};
-use jepsen::strangers::{run_ok, server_for, with_lf};
 
 const TIMEOUT: Duration = Duration::from_secs(240);
 

@@ -4,9 +4,9 @@ mod curl;
 mod imaplib;
 mod mbsync;
 mod neomutt;
-mod own;
 mod pop3;
 mod postfix;
+mod round_trip;
 mod sieve_connect;
 mod swaks;
 

@@ -6,8 +6,8 @@ use std::fs;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use jepsen::external::{run_with, server_for};
 use jepsen::server::{Setup, password, user};
-use jepsen::strangers::{run_with, server_for};
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 

@@ -10,8 +10,8 @@ use std::time::Duration;
 use anyhow::{bail, ensure};
 use jepsen::client::printable_prefix;
 use jepsen::corpus::{self, Kind};
+use jepsen::external::{ProgramOutput, run_with, server_for, unprivileged_command, with_lf};
 use jepsen::server::{Server, Setup, password, user};
-use jepsen::strangers::{ProgramOutput, run_with, server_for, unprivileged_command, with_lf};
 
 const TIMEOUT: Duration = Duration::from_secs(240);
 /// The corpus size. getmail, which forks for each message, retrieves about a third of it.

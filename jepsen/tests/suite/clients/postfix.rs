@@ -13,8 +13,8 @@ use base64::engine::general_purpose::STANDARD;
 use jepsen::client::Failure;
 use jepsen::client::lmtp::Lmtp;
 use jepsen::corpus;
+use jepsen::external::{equals_ignoring_trace, find, run_with, server_for};
 use jepsen::server::{Server, Setup, password, user};
-use jepsen::strangers::{equals_ignoring_trace, find, run_with, server_for};
 use jepsen::wait;
 
 const TIMEOUT: Duration = Duration::from_secs(60);

@@ -7,8 +7,8 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::ensure;
+use jepsen::external::{ProgramOutput, is_roost, run_with, server_for};
 use jepsen::server::{Server, Setup, password, user};
-use jepsen::strangers::{ProgramOutput, is_roost, run_with, server_for};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 

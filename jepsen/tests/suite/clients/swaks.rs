@@ -6,8 +6,8 @@ use std::fs;
 use std::time::Duration;
 
 use jepsen::corpus;
+use jepsen::external::{equals_ignoring_trace, run, run_ok, server_for};
 use jepsen::server::{Setup, user};
-use jepsen::strangers::{equals_ignoring_trace, run, run_ok, server_for};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 

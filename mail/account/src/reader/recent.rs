@@ -14,7 +14,7 @@ use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
 
 use model::EntryId;
 
-use crate::described::CachedFields;
+use crate::reader::cache::record::CachedFields;
 
 /// Memory budget for one account's small records.
 const ACCOUNT_BYTES_MAX: usize = 256 << 10;

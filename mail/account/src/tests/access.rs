@@ -5,10 +5,10 @@ use model::rights::{AclPrincipal, Rights};
 use super::neighbours::{dovecot_store, put};
 use super::sites::Pair;
 use super::world::*;
-use crate::access::{Grant, GrantRefused, IDENTIFIER_BYTES_MAX, IDENTIFIERS_MAX, RightsUpdate};
-use crate::door::{Refused, Request};
+use crate::api::fencing::Volume;
+use crate::api::{Refused, Request};
 use crate::owner::Owner;
-use crate::tenure::Volume;
+use crate::owner::ops::acl::{Grant, GrantRefused, IDENTIFIER_BYTES_MAX, IDENTIFIERS_MAX, RightsUpdate};
 
 fn grant(mailbox: &str, identifier: &str, change: RightsUpdate, rights: &str) -> Request {
     let rights = Rights::parse(rights).unwrap();

@@ -10,9 +10,9 @@ use nfs_compat::sim::Operation::{
 };
 
 use super::world::*;
-use crate::door::{Append, EditFlags, Expunge, FlagEdit, Request};
+use crate::api::fencing::Volume;
+use crate::api::{Append, EditFlags, Expunge, FlagEdit, Request};
 use crate::owner::Owner;
-use crate::tenure::Volume;
 
 /// An account that is open, with what it asks for.
 struct Asked {

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use super::world::*;
-use crate::door::{Expunge, Request};
-use crate::tenure::Volume;
+use crate::api::fencing::Volume;
+use crate::api::{Expunge, Request};
 
 #[test]
 fn what_left_with_its_mailbox_is_read_for_five_minutes_by_who_still_sees_it() {

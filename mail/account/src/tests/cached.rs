@@ -9,11 +9,11 @@ use nfs_compat::sim::Operation;
 
 use super::world::*;
 use crate::Fields;
-use crate::arrange::SortSpec;
-use crate::field_cache::FieldCache;
+use crate::api::fencing::Volume;
 use crate::owner::Owner;
-use crate::search::Query;
-use crate::tenure::Volume;
+use crate::reader::cache::FieldCache;
+use crate::reader::query::Query;
+use crate::reader::sort::SortSpec;
 
 const CACHE: &str = "/mail/ada.cache";
 const DAY_S: u64 = 86_400;

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use model::{Flag, ModSeq, SpecialUse};
 
 use super::world::*;
-use crate::allowance::Quota;
-use crate::door::{Append, EditFlags, Expunge, FlagEdit, NewMessage, Refused, Reply, Request};
+use crate::api::fencing::Volume;
+use crate::api::{Append, EditFlags, Expunge, FlagEdit, NewMessage, Refused, Reply, Request};
 use crate::owner::Owner;
-use crate::search::Query;
-use crate::tenure::Volume;
+use crate::reader::query::Query;
+use crate::snapshot::quota::Quota;
 
 fn flag(text: &str) -> Flag {
     Flag::parse(text).unwrap()
@@ -210,7 +210,7 @@ fn a_snapshot_shares_what_did_not_change_with_the_one_before() {
     assert!(Arc::ptr_eq(&view(&before, "Other"), &view(&after, "Other")));
     let (before, after) = (view(&before, "INBOX"), view(&after, "INBOX"));
     let [_, copied] = after.messages.unshared(&before.messages);
-    assert_eq!(copied.count(), crate::chunks::CHUNK_MESSAGES_MAX);
+    assert_eq!(copied.count(), crate::snapshot::chunks::CHUNK_MESSAGES_MAX);
     assert_eq!(after.changes_since(&before).changed, uids(&[500]));
 }
 
@@ -454,11 +454,11 @@ fn the_account_can_be_dumped_and_verified() {
     let (mut world, mut owner) = with_messages(&["one", "two"]);
     let request = store(&owner, &[2], FlagEdit::Add, &["\\Seen", "work"]);
     world.done(&mut owner, request);
-    let dump = serde_json::to_value(crate::dump::dump(
+    let dump = serde_json::to_value(crate::inspect::dump::dump(
         &owner.snapshot(),
         &owner.reader(),
         &Default::default(),
-        &crate::uidl::UidlFormat::read("%u"),
+        &crate::snapshot::uidl::UidlFormat::read("%u"),
     ))
     .unwrap();
     assert_eq!(dump["pop3_uidl_inbox"], serde_json::json!(["1", "2"]));

@@ -5,11 +5,11 @@ use rand::rngs::StdRng;
 
 use super::sites::{Pair, act, flagged};
 use super::world::*;
-use crate::conflicts::{CONFLICTS_MAX, CONFLICTS_PREFIX, ConflictRecord, decode};
-use crate::door::{EditFlags, FlagEdit, Request};
-use crate::metadata::{Annotation, MetadataKey};
+use crate::api::fencing::Volume;
+use crate::api::{EditFlags, FlagEdit, Request};
 use crate::owner::Owner;
-use crate::tenure::Volume;
+use crate::owner::ops::metadata::{Annotation, MetadataKey};
+use crate::owner::replica::conflicts::{CONFLICTS_MAX, CONFLICTS_PREFIX, ConflictRecord, decode};
 
 /// All lists that the account holds.
 fn kept(owner: &Owner) -> Vec<Vec<ConflictRecord>> {

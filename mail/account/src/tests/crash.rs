@@ -5,9 +5,9 @@ use std::sync::Arc;
 use nfs_compat::{DirEntry, File, Fs, Metadata, Space};
 
 use super::world::*;
-use crate::door::{EditFlags, Expunge, FlagEdit, Refused, Request};
+use crate::api::fencing::Volume;
+use crate::api::{EditFlags, Expunge, FlagEdit, Refused, Request};
 use crate::owner::{Now, Owner};
-use crate::tenure::Volume;
 
 const STEPS: u32 = 15;
 

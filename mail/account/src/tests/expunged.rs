@@ -9,12 +9,12 @@ use super::held::{DAY_S, days_pass, files};
 use super::neighbours::look;
 use super::sites::{Pair, flagged};
 use super::world::*;
-use crate::door::{EditFlags, Expunge, FlagEdit, Refused, Reply, Request};
-use crate::expunged::ExpungedMail;
+use crate::api::fencing::Volume;
+use crate::api::{EditFlags, Expunge, FlagEdit, Refused, Reply, Request};
 use crate::owner::Owner;
-use crate::restore::{Restore, Restored};
+use crate::owner::admin::restore::{Restore, Restored};
+use crate::owner::ops::retained_messages::ExpungedMail;
 use crate::snapshot::MessageView;
-use crate::tenure::Volume;
 
 const HOLD: &str = "/mail/ada/.roost/hold";
 

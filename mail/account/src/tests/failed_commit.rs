@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 use store::index::checkpoint;
 
 use super::world::*;
-use crate::door::{EditFlags, FlagEdit, Request};
+use crate::api::fencing::Volume;
+use crate::api::{EditFlags, FlagEdit, Request};
 use crate::owner::Owner;
-use crate::tenure::Volume;
 
 const CHECKPOINTS: &str = "/mail/ada/.roost/c";
 

@@ -4,10 +4,10 @@ use nfs_compat::ErrorKind;
 use nfs_compat::sim::Operation;
 
 use super::world::*;
-use crate::door::{Expunge, Refused, Request};
-use crate::open::OpenError;
+use crate::api::fencing::Volume;
+use crate::api::{Expunge, Refused, Request};
 use crate::owner::Owner;
-use crate::tenure::Volume;
+use crate::owner::open::OpenError;
 
 fn with_message(volume: Volume) -> (World, Owner) {
     let mut world = World::new(volume);

@@ -2,18 +2,18 @@
 
 use std::path::{Path, PathBuf};
 
-use store::healed::DamageKind;
+use store::heal::DamageKind;
 
 use super::neighbours::{look, put};
 use super::sites::{Pair, Place};
 use super::world::*;
-use crate::bookmark::VerifyProgress;
-use crate::door::Request;
+use crate::api::Request;
+use crate::api::fencing::Volume;
 use crate::owner::Owner;
+use crate::owner::admin::restore::Restore;
+use crate::owner::admin::verify::Problem;
+use crate::owner::admin::verify_progress::VerifyProgress;
 use crate::reader::ReadError;
-use crate::restore::Restore;
-use crate::tenure::Volume;
-use crate::verify::Problem;
 
 const KINDS: [StoreKind; 3] = [StoreKind::Maildir, StoreKind::Mdbox, StoreKind::Sdbox];
 const NEW: &str = "/mail/ada/Maildir/new";

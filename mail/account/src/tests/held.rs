@@ -7,11 +7,11 @@ use nfs_compat::EntryKind;
 use super::neighbours::look;
 use super::sites::{Pair, flagged};
 use super::world::*;
-use crate::door::{Expunge, Refused, Reply, Request};
-use crate::held::RetainedMailbox;
+use crate::api::fencing::Volume;
+use crate::api::{Expunge, Refused, Reply, Request};
 use crate::owner::Owner;
-use crate::restore::{Restore, Restored};
-use crate::tenure::Volume;
+use crate::owner::admin::restore::{Restore, Restored};
+use crate::owner::ops::deleted_mailboxes::RetainedMailbox;
 
 pub(super) const DAY_S: u64 = 24 * 60 * 60;
 
@@ -31,10 +31,10 @@ fn deleted(world: &mut World, owner: &mut Owner) -> Mailbox {
     world.done(owner, request);
     let mailbox = id_of(owner, "A/Box");
     world.done(owner, Request::Expunge { mailbox: mailbox.into(), which: Expunge::Exactly(uids(&[1])) });
-    let edit = crate::door::EditFlags {
+    let edit = crate::api::EditFlags {
         mailbox: mailbox.into(),
         uids: uids(&[3]),
-        edit: crate::door::FlagEdit::Add,
+        edit: crate::api::FlagEdit::Add,
         flags: ["\\Flagged", "work"].map(|flag| model::Flag::parse(flag).unwrap()).to_vec(),
         unchanged_since: None,
     };

@@ -3,14 +3,14 @@
 use model::{Dot, EntryId, Flag, ModSeq, Uid, UidValidity};
 
 use super::world::*;
-use crate::door::{Refused, Reply, Request};
-use crate::import::{
+use crate::api::fencing::Volume;
+use crate::api::{Refused, Reply, Request};
+use crate::owner::Owner;
+use crate::owner::migrate::import::{
     FlagChange, Import, ImportChanges, ImportOutcome, ImportedMessage, MessageVersion, SOURCE_UID_GAP,
     SourceUids,
 };
-use crate::owner::Owner;
 use crate::snapshot::MessageView;
-use crate::tenure::Volume;
 
 const THERE: u32 = 1_500_000_000;
 
@@ -20,7 +20,7 @@ fn numbers(uid_next: u32) -> Option<SourceUids> {
 
 /// The first UID here of a mailbox with this UIDNEXT there.
 fn own_uid(uid_next: u32) -> u32 {
-    model::numbers::next_own(uid_next + SOURCE_UID_GAP - 1, model::SiteId::new(0).unwrap()).unwrap()
+    model::uid_allocation::next_own(uid_next + SOURCE_UID_GAP - 1, model::SiteId::new(0).unwrap()).unwrap()
 }
 
 fn entry(uid: u32) -> EntryId {

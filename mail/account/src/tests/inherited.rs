@@ -7,10 +7,10 @@ use store::dovecot::Guids;
 
 use super::neighbours::{put, sync_all};
 use super::world::*;
-use crate::door::Request;
-use crate::open::OpenError;
+use crate::api::Request;
+use crate::api::fencing::Volume;
 use crate::owner::Owner;
-use crate::tenure::Volume;
+use crate::owner::open::OpenError;
 
 /// A Maildir that another server had at `~/mail`, with a script beside it.
 fn former_store(world: &World) {
@@ -80,7 +80,7 @@ fn what_a_former_server_made_of_file_names_and_guids_for_pop3_is_kept() {
             ("%v.%u", [None, None, Some("stored")]),
         ] {
             let mut world = World::new(Volume::Private);
-            world.limits.uidl_format = crate::uidl::UidlFormat::read(format);
+            world.limits.uidl_format = crate::snapshot::uidl::UidlFormat::read(format);
             (1..=3).for_each(|at| put(&world, &format!("{maildir}/cur/{at}.M{at}P{at}.h:2,S"), &wire("old")));
             put(&world, &format!("{maildir}/dovecot-uidlist"), list);
             let inbox = world.open().snapshot().by_name(&name("INBOX")).unwrap().view.clone().unwrap();

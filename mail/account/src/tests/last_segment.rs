@@ -2,13 +2,13 @@
 
 use std::path::PathBuf;
 
-use store::healed::DamageKind;
+use store::heal::DamageKind;
 
 use super::world::*;
-use crate::door::Request;
-use crate::open::OpenError;
+use crate::api::Request;
+use crate::api::fencing::Volume;
 use crate::owner::Owner;
-use crate::tenure::Volume;
+use crate::owner::open::OpenError;
 
 /// What is left of a file, if anything.
 type Damage = fn(Vec<u8>) -> Option<Vec<u8>>;

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use nfs_compat::Fs;
 
 use super::world::*;
-use crate::door::{EditFlags, Expunge, FlagEdit, Request};
+use crate::api::fencing::Volume;
+use crate::api::{EditFlags, Expunge, FlagEdit, Request};
 use crate::owner::Owner;
-use crate::tenure::Volume;
 
 const ROOT: &str = "/mail/ada/Maildir";
 

@@ -8,11 +8,11 @@ use nfs_compat::Fs;
 use nfs_compat::sim::{ServerQuirk, Snapshot};
 
 use super::world::*;
-use crate::door::{EditFlags, Expunge, FlagEdit, Request};
-use crate::loss::LossReport;
-use crate::open::OpenError;
+use crate::api::fencing::Volume;
+use crate::api::{EditFlags, Expunge, FlagEdit, Request};
 use crate::owner::Owner;
-use crate::tenure::Volume;
+use crate::owner::open::OpenError;
+use crate::owner::recovery::accept_loss::LossReport;
 
 const VOLUMES: [Volume; 2] = [Volume::Private, Volume::Shared];
 
@@ -266,7 +266,7 @@ fn after_a_backup_of_everything_no_client_takes_a_new_message_for_one_that_it_kn
         world.keeper.put_back(backup.1);
         world.later(60);
         let setup = world.setup().unwrap();
-        let mut owner = crate::loss::open_after_restore(setup, world.now).unwrap();
+        let mut owner = crate::owner::recovery::accept_loss::open_after_restore(setup, world.now).unwrap();
         assert_eq!(picture(&owner).texts("INBOX"), [(1, "one"), (2, "two")]);
         add(&mut world, &mut owner, &["five"]);
         clients.look(&owner, &format!("{volume:?}, put back"));

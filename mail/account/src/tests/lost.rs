@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 use super::neighbours::look;
 use super::sites::{Pair, Place};
 use super::world::*;
-use crate::door::{Reply, Request};
+use crate::api::fencing::Volume;
+use crate::api::{Reply, Request};
 use crate::owner::Owner;
-use crate::restore::{Restore, Restored};
-use crate::tenure::Volume;
-use crate::verify::Problem;
+use crate::owner::admin::restore::{Restore, Restored};
+use crate::owner::admin::verify::Problem;
 
 const ROOT: &str = "/mail/ada/Maildir";
 /// Where files are that somebody moved away.

@@ -4,10 +4,10 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
 use super::world::*;
-use crate::door::{EditFlags, FlagEdit, Refused, Request};
+use crate::api::fencing::Volume;
+use crate::api::{EditFlags, FlagEdit, Refused, Request};
 use crate::owner::Owner;
 use crate::snapshot::MailboxEntry;
-use crate::tenure::Volume;
 
 fn create(text: &str) -> Request {
     Request::Create { name: name(text), special_use: None }

@@ -8,9 +8,9 @@ use nfs_compat::Fs;
 use nfs_compat::sim::{NfsClient, NfsOptions, NfsVersion};
 
 use super::world::*;
-use crate::door::{EditFlags, FlagEdit, Request};
+use crate::api::fencing::Volume;
+use crate::api::{EditFlags, FlagEdit, Request};
 use crate::owner::Owner;
-use crate::tenure::Volume;
 
 const ROOT: &str = "/mail/ada/Maildir";
 
@@ -152,7 +152,7 @@ fn a_message_that_is_restored_from_a_backup_or_copied_by_hand_is_a_message() {
     assert_eq!(picture(&owner).texts("Box"), [(1, "one")]);
     assert_eq!(picture(&owner).texts("INBOX"), [(1, "one")]);
     let inbox = id_of(&owner, "INBOX");
-    let gone = Request::Expunge { mailbox: inbox.into(), which: crate::door::Expunge::Exactly(uids(&[1])) };
+    let gone = Request::Expunge { mailbox: inbox.into(), which: crate::api::Expunge::Exactly(uids(&[1])) };
     world.done(&mut owner, gone);
     look(&mut world, &mut owner);
     put(&world, &format!("cur/{file}:2,"), &wire("one"));

@@ -6,16 +6,16 @@ use model::{Op, SpecialUse};
 
 use super::sites::{Pair, Place};
 use super::world::*;
-use crate::door::{Refused, Request};
-use crate::metadata::{
+use crate::api::fencing::Volume;
+use crate::api::{Refused, Request};
+use crate::owner::Owner;
+use crate::owner::ops::metadata::{
     Annotation, AnnotationRefused, KeyError, METADATA_BYTES_MAX, MetadataKey, VALUE_BYTES_MAX,
 };
-use crate::owner::Owner;
-use crate::scripts::{
+use crate::owner::ops::scripts::{
     EditScript, SCRIPT_BYTES_MAX, SCRIPT_NAME_BYTES_MAX, SCRIPTS_MAX, ScriptName, ScriptNameError,
     ScriptRefused,
 };
-use crate::tenure::Volume;
 
 fn script(name: &str) -> ScriptName {
     ScriptName::new(name).unwrap()
@@ -48,7 +48,7 @@ fn scripts(owner: &Owner) -> Vec<String> {
     shown.collect()
 }
 
-fn refused(answer: Result<crate::door::AccountResponse, Refused>) -> ScriptRefused {
+fn refused(answer: Result<crate::api::AccountResponse, Refused>) -> ScriptRefused {
     let Err(Refused::Script(why)) = answer else { panic!("not refused as a script") };
     why
 }

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use super::sites::Pair;
 use super::world::*;
-use crate::allowance::{MailboxAllowance, Quota, QuotaAmount};
-use crate::door::{Refused, Request};
-use crate::tenure::Volume;
+use crate::api::fencing::Volume;
+use crate::api::{Refused, Request};
+use crate::snapshot::quota::{MailboxAllowance, Quota, QuotaAmount};
 
 fn is_over<T>(answer: &Result<T, Refused>, what: &str) -> bool {
     matches!(answer, Err(Refused::OverQuota { what: of, .. }) if *of == what)

@@ -3,11 +3,11 @@
 use std::path::{Path, PathBuf};
 
 use super::world::*;
-use crate::door::{Expunge, Request};
-use crate::loss::LossReport;
+use crate::api::fencing::Volume;
+use crate::api::{Expunge, Request};
 use crate::owner::Owner;
-use crate::setup::Now;
-use crate::tenure::Volume;
+use crate::owner::recovery::accept_loss::LossReport;
+use crate::owner::setup::Now;
 
 pub(super) fn paths(world: &World, directory: &str) -> Vec<PathBuf> {
     let directory = Path::new("/mail/ada/.roost").join(directory);
@@ -345,10 +345,10 @@ fn others_work_after(world: &mut World, leave: fn(&mut Owner, Now)) {
         let inbox = picture(owner).mailboxes["INBOX"].messages.clone();
         inbox.into_iter().find_map(|(uid, (found, flags))| (found == text).then_some((uid, flags)))
     };
-    let edit = crate::door::EditFlags {
+    let edit = crate::api::EditFlags {
         mailbox: id_of(&owner, "INBOX").into(),
         uids: uids(&[flagged(&owner, "to be read").unwrap().0]),
-        edit: crate::door::FlagEdit::Add,
+        edit: crate::api::FlagEdit::Add,
         flags: vec![model::Flag::parse("\\Flagged").unwrap()],
         unchanged_since: None,
     };

@@ -2,9 +2,9 @@
 
 use super::sites::Pair;
 use super::world::*;
-use crate::door::Request;
-use crate::remembered::{LIST_MAX, SieveHistoryEntry};
-use crate::tenure::Volume;
+use crate::api::Request;
+use crate::api::fencing::Volume;
+use crate::owner::ops::sieve_history::{LIST_MAX, SieveHistoryEntry};
 
 fn memory(list: u8, number: u8, until_s: i64) -> SieveHistoryEntry {
     let mut key = [number; 16];

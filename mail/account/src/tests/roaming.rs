@@ -8,11 +8,11 @@ use model::{EntryId, Keyword, MailboxId, ModSeq, Stamp, SystemFlags, UidValidity
 use super::sites::three::Trio;
 use super::sites::{Pair, Place, edited, flagged, ship, take_state};
 use super::world::*;
-use crate::door::{Expunge, FlagEdit, Reply, Request};
-use crate::image::AccountImage;
-use crate::roaming::OldModSeqMap;
+use crate::api::fencing::Volume;
+use crate::api::{Expunge, FlagEdit, Reply, Request};
+use crate::owner::replica::modseq_map::OldModSeqMap;
+use crate::owner::state::AccountImage;
 use crate::snapshot::{MailboxView, MessageView};
-use crate::tenure::Volume;
 
 /// It knows QRESYNC (RFC 7162 §3.2.5).
 #[derive(Default)]

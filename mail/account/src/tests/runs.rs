@@ -4,9 +4,9 @@ use std::path::PathBuf;
 
 use super::recovery::paths;
 use super::world::*;
-use crate::door::{EditFlags, Expunge, FlagEdit, Request};
+use crate::api::fencing::Volume;
+use crate::api::{EditFlags, Expunge, FlagEdit, Request};
 use crate::owner::Owner;
-use crate::tenure::Volume;
 
 const MESSAGES: u32 = 400;
 

@@ -8,10 +8,10 @@ use nfs_compat::sim::{SimClient, StaleFileView};
 use nfs_compat::{EntryKind, Fs};
 
 use super::world::*;
-use crate::door::Request;
-use crate::open::OpenError;
-use crate::patience::Shortfall;
-use crate::tenure::Volume;
+use crate::api::Request;
+use crate::api::fencing::Volume;
+use crate::api::open_retry::Shortfall;
+use crate::owner::open::OpenError;
 
 const MINUTE: Duration = Duration::from_secs(60);
 

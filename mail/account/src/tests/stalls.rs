@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 use nfs_compat::Fs;
 
 use super::world::*;
-use crate::door::Refused;
-use crate::open::OpenError;
+use crate::api::Refused;
+use crate::api::fencing::Volume;
 use crate::owner::Owner;
-use crate::tenure::Volume;
+use crate::owner::open::OpenError;
 
 /// An account with a message, and the file in which that counts.
 fn written() -> (World, Owner, PathBuf) {

@@ -3,9 +3,9 @@
 use std::path::{Path, PathBuf};
 
 use super::world::*;
-use crate::door::{EditFlags, Expunge, FlagEdit, Request};
+use crate::api::fencing::Volume;
+use crate::api::{EditFlags, Expunge, FlagEdit, Request};
 use crate::owner::Owner;
-use crate::tenure::Volume;
 
 const ROOT: &str = "/mail/ada/Maildir";
 /// What a cut keeps of what was not synced differs by seed.

@@ -7,9 +7,9 @@ use nfs_compat::EntryKind;
 
 use super::changes::store;
 use super::world::*;
-use crate::door::{Expunge, FlagEdit, Request};
-use crate::tenure::Volume;
-use crate::unowned::OfflineAccount;
+use crate::api::fencing::Volume;
+use crate::api::{Expunge, FlagEdit, Request};
+use crate::inspect::offline::OfflineAccount;
 
 fn read(world: &World) -> Option<OfflineAccount> {
     OfflineAccount::read(&world.fs, Path::new("/mail/ada")).unwrap()

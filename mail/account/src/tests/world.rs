@@ -12,16 +12,16 @@ pub(super) use store::dovecot::StoreKind;
 use store::paths::Home;
 use store::spool::{Spool, Spooled};
 
-use crate::allowance::QuotaLimits;
-use crate::configured::ConfiguredMailbox;
-use crate::door::{AccountResponse, Append, NewMessage, Refused, Reply, Request};
-use crate::open::OpenError;
+use crate::api::fencing::{Fencing, Volume, WatchedVolume, Witness, WitnessError, Witnessed};
+use crate::api::{AccountResponse, Append, NewMessage, Refused, Reply, Request};
+use crate::owner::open::OpenError;
+use crate::owner::ops::auto_create::ConfiguredMailbox;
+use crate::owner::replica::rollback::RollbackState;
+use crate::owner::setup::{NoPeerSites, PeerTopology};
+use crate::owner::state::paging::PagingOptions;
 use crate::owner::{Limits, Now, Owner, Setup};
-use crate::past::RollbackState;
-use crate::setup::{NoPeerSites, PeerTopology};
+use crate::snapshot::quota::QuotaLimits;
 use crate::snapshot::{MessageView, Snapshot};
-use crate::spilled::PagingOptions;
-use crate::tenure::{Fencing, Volume, WatchedVolume, Witness, WitnessError, Witnessed};
 
 pub(super) const START_US: u64 = 1_767_225_600_000_000;
 
@@ -375,7 +375,7 @@ impl Picture {
 }
 
 /// Everything that verification finds.
-pub(super) fn verified(owner: &mut Owner, now: Now) -> crate::verify::Verified {
+pub(super) fn verified(owner: &mut Owner, now: Now) -> crate::owner::admin::verify::Verified {
     let mut check = owner.verify(now);
     while check.read(10) {}
     check.finish(&owner.snapshot())

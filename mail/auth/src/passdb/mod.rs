@@ -1,7 +1,7 @@
 //! User databases: the `Passdb` trait and its drivers, one per module.
 
-pub mod exercise;
 mod fixed;
+pub mod fuzz;
 mod name;
 mod net;
 mod passwd_file;

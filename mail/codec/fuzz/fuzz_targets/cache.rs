@@ -2,4 +2,4 @@
 
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| account::field_cache::exercise::cache(data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| account::reader::cache::fuzz::cache(data));

@@ -2,4 +2,4 @@
 
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| journal::exercise::journal(data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| journal::fuzz::journal(data));

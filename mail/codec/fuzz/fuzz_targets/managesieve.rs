@@ -2,4 +2,4 @@
 
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| codec::exercise::managesieve(data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| codec::fuzz::managesieve(data));

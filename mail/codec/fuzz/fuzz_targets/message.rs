@@ -2,4 +2,4 @@
 
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| codec::exercise::message(data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| codec::fuzz::message(data));

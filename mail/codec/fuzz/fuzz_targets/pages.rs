@@ -2,4 +2,4 @@
 
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| account::spilled::exercise::pages(data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| account::owner::state::paging::fuzz::pages(data));

@@ -2,4 +2,4 @@
 
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| codec::exercise::pop3(data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| codec::fuzz::pop3(data));

@@ -6,5 +6,5 @@
 libfuzzer_sys::fuzz_target!(|data: &[u8]| {
     let mut parts = data.splitn(2, |&byte| byte == 0);
     let script = parts.next().unwrap_or_default();
-    sieve::exercise::script(script, parts.next().unwrap_or_default());
+    sieve::fuzz::script(script, parts.next().unwrap_or_default());
 });

@@ -2,4 +2,4 @@
 
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| account::exercise::state(data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| account::owner::fuzz::state(data));

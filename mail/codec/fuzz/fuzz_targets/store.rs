@@ -2,4 +2,4 @@
 
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| store::exercise::store(data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| store::fuzz::store(data));

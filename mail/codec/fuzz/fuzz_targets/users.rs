@@ -2,4 +2,4 @@
 
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| auth::passdb::exercise::passwd_file(data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| auth::passdb::fuzz::passwd_file(data));

@@ -2,4 +2,4 @@
 
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| locking::server::exercise::voter(data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| locking::server::fuzz::voter(data));

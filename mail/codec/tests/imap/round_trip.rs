@@ -1,7 +1,7 @@
 //! Property tests: parsing is the inverse of encoding, however the input is split.
 
 use bytes::BytesMut;
-use codec::exercise;
+use codec::fuzz;
 use codec::imap::command_encode::encode_command;
 use codec::imap::{AppendDecision, Command, Frame, Framer, Limits};
 use proptest::collection::vec;
@@ -72,20 +72,20 @@ proptest! {
 
     #[test]
     fn invariants_hold_for_arbitrary_bytes(bytes in vec(any::<u8>(), 0..200)) {
-        exercise::imap(&bytes);
+        fuzz::imap(&bytes);
     }
 
     #[test]
     fn invariants_hold_for_almost_valid_commands(
         text in "(a )?(LOGIN|SEARCH|FETCH 1|LIST|APPEND|UID|STORE 1|SELECT)( |\\(|\\)|\"|\\{[0-9]{1,2}\\+?\\}\r\n|BODY\\[|\\]|<1.2>|NOT|OR|[a-z0-9*:,]{1,3}|\r\n){0,20}",
     ) {
-        exercise::imap(text.as_bytes());
+        fuzz::imap(text.as_bytes());
     }
 
     #[test]
     fn invariants_hold_for_almost_valid_multiappends(
         text in "a APPEND x( \\{[0-4]\\+?\\}\r\n[a-z ]{0,4}| \\(\\\\Seen\\)| \" 1-Feb-2020 10:00:00 \\+0100\"|\r?\n){1,12}\r\nb NOOP\r\n",
     ) {
-        exercise::imap(text.as_bytes());
+        fuzz::imap(text.as_bytes());
     }
 }

@@ -128,7 +128,7 @@ impl Mailbox {
     pub fn home(&self, uid_validity: UidValidity) -> Option<(SiteId, u32)> {
         let site = self.horizons(uid_validity).map(|horizon| horizon.lineage.1).min()?;
         let least = self.horizons(uid_validity).map(|horizon| horizon.horizon).min()?;
-        Some((site, least.saturating_sub(crate::numbers::STRIPE)))
+        Some((site, least.saturating_sub(crate::uid_allocation::STRIPE)))
     }
 
     /// The horizons for this UIDVALIDITY. There is more than one only while several sites consider themselves

@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use super::entry::{Entry, EntryTag};
 use super::index::EntryIndex;
-use super::parts::{PartialState, Register};
+use super::partial::{PartialState, Register};
 use super::registers;
 use super::{AccountState, Effects, Mailbox, RemovedTag};
 use crate::op::EntryHeader;

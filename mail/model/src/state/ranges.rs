@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use super::AccountState;
 use super::merge::StateMergeError;
-use super::parts::{Digest, ItemIdRange, PartialState, StateItem, coalesce};
+use super::partial::{Digest, ItemIdRange, PartialState, StateItem, coalesce};
 use crate::VersionVector;
 
 /// The number of subranges into which a differing range is split.

@@ -6,13 +6,13 @@
 //!   does not learn that it exists (RFC 4314 §6).
 
 use account::Request;
-use account::access::{Grant, RightsUpdate};
+use account::owner::ops::acl::{Grant, RightsUpdate};
 use codec::imap::access::{AclEntry, SetAcl};
 use codec::imap::{Code, Encoder, Tag, WireMailbox};
 use model::rights::{AclSubject, Identifier, Right, Rights};
 use model::{MailboxId, MailboxName};
 
-use super::sync::UpdateMode;
+use super::updates::UpdateMode;
 use super::{Imap, OnReply, StartResult, TaggedReply, bad, no, ok};
 use crate::BackendRequest;
 

@@ -16,7 +16,7 @@
 use std::sync::Arc;
 
 use account::Request;
-use account::door::{self, MailboxRef, NewMessage, Reply};
+use account::api::{self, MailboxRef, NewMessage, Reply};
 use codec::imap::command::{AppendCommand, AppendLiteral, AppendMessage, BadCommand, ReplaceCommand};
 use codec::imap::{AppendDecision, Body, Code, Command, Frame, SequenceSet, Status, Tag, WireMailbox};
 use model::rights::Right;
@@ -26,7 +26,7 @@ use store::spool::Spooled;
 use super::copy::sync_mode;
 use super::dispatch::name_of;
 use super::selected::{ranks, uids};
-use super::sync::UpdateMode;
+use super::updates::UpdateMode;
 use super::{CloseReason, CommandState, Imap, OnReply, TaggedReply, bad, no, ok};
 use crate::refused::NO_SPACE;
 use crate::{BackendReply, BackendRequest, SpoolFailed, Ticket};
@@ -285,7 +285,7 @@ impl Imap {
                     return self.append_message(tag, name, to, whole, next);
                 }
                 let (Target { mailbox, replaced }, messages) = (to, whole.messages);
-                let append = door::Append { mailbox, create: false, messages, delivery: None };
+                let append = api::Append { mailbox, create: false, messages, delivery: None };
                 let (request, then) = match replaced {
                     None => (Request::Append(append), OnReply::Append),
                     Some(Replaced { from, uid, by_uid }) => {

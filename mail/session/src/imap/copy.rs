@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use account::Request;
-use account::door::{Expunge, Reply};
+use account::api::{Expunge, Reply};
 use codec::imap::{Code, SequenceSet, Status, Tag, WireMailbox};
 use model::Uid;
 
 use super::selected::{ranks, uids};
-use super::sync::UpdateMode;
+use super::updates::UpdateMode;
 use super::{Imap, OnReply, StartResult, bad, no, ok};
 
 /// The updates allowed when these commands complete. Unlike FETCH, they may report expunges (RFC 3501

@@ -1,13 +1,13 @@
 //! Converts IMAP search keys (RFC 3501 §6.4.4) to an account query, for SEARCH and for operator commands.
 
 use account::MailboxView;
-use account::search::Query;
+use account::reader::query::Query;
 use codec::imap::date::Date;
 use codec::imap::{SearchKey, SequenceSet};
 use model::{Flag, MessageId, SiteId, SystemFlag, Uid};
 
+use super::modseq::{ClientModSeq, TranslatedModSeq};
 use super::selected::existing_ranks;
-use super::since::{ClientModSeq, TranslatedModSeq};
 
 const DAY_S: i64 = 86_400;
 

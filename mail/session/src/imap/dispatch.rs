@@ -3,7 +3,7 @@
 use codec::imap::Body;
 
 use super::quota::set_quota;
-use super::sync::UpdateMode;
+use super::updates::UpdateMode;
 use super::{Imap, StartResult, bad, client_bug, ok};
 
 impl Imap {

@@ -14,8 +14,9 @@ use model::{MailboxName, ModSeq, Uid};
 use super::idle::Idle;
 use super::selected::{Recent, Selected};
 use super::{CommandState, Imap, Options, User, login};
-use crate::blob::{Protocol, Reader, ResumeError, SessionExport, UNREAD_BYTES_MAX, Writer};
-use crate::{Connection, LoggedIn, picture};
+use crate::export::mailbox;
+use crate::export::{Protocol, Reader, ResumeError, SessionExport, UNREAD_BYTES_MAX, Writer};
+use crate::{Connection, LoggedIn};
 
 /// The name that `dispatch` gives to IDLE.
 const IDLE_NAME: &str = "idle";
@@ -71,7 +72,7 @@ impl Imap {
         if let Some(selected) = selected {
             out.text(selected.name.as_str());
             let latest = selected.find(&user.snapshot).map(|(_, view)| &**view);
-            picture::write(&mut out, &selected.held, latest);
+            mailbox::write(&mut out, &selected.held, latest);
             selected.write(&mut out);
         }
         out.bytes(self.framer.buffered());
@@ -127,7 +128,7 @@ impl Selected {
     fn write(&self, out: &mut Writer) {
         let runs: Vec<(u32, u32)> =
             self.recent.runs().map(|(first, last)| (first.get(), last.get())).collect();
-        picture::write_runs(out, &runs);
+        mailbox::write_runs(out, &runs);
         // The held view already covers flags reported up to its highest mod-sequence.
         let told: Vec<(Uid, ModSeq)> = self.reported_since(self.held.highest_modseq).collect();
         out.count(told.len());
@@ -143,16 +144,16 @@ impl Selected {
         let name = MailboxName::new(from.text()?);
         let name = name.map_err(|_| ResumeError::Garbled("invalid mailbox name"))?;
         let find = |id| user.snapshot.by_id(id).and_then(|(_, entry)| entry.view.clone());
-        let picture = picture::read(from, find)?;
+        let picture = mailbox::read(from, find)?;
         // Only the flags of these expunged messages are known. An idling client learns of the expunges
         // immediately, but any other client could still fetch the messages.
         if picture.unknown > 0 && !idling {
             return Err(ResumeError::Changed("messages were expunged during the move"));
         }
-        let recent = Recent::from_runs(picture::read_runs(from)?);
+        let recent = Recent::from_runs(mailbox::read_runs(from)?);
         let recent = recent.ok_or(ResumeError::Garbled("too many ranges of recent messages"))?;
-        let told = from.list(|from| Ok((picture::read_uid(from)?, ModSeq(from.number()?))))?;
-        let keywords = from.list(picture::read_keyword)?;
+        let told = from.list(|from| Ok((mailbox::read_uid(from)?, ModSeq(from.number()?))))?;
+        let keywords = from.list(mailbox::read_keyword)?;
         if !read_only {
             // This session already claimed the `\Recent` messages on the previous node.
             picture.view.claim_recent();

@@ -17,7 +17,7 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
 
-use account::door::{EditFlags, FlagEdit};
+use account::api::{EditFlags, FlagEdit};
 use account::{Fields, MailboxView, MessageView, Request};
 use bytes::{Bytes, BytesMut};
 use codec::imap::command::FetchCommand;
@@ -25,11 +25,11 @@ use codec::imap::{Code, FetchItem, Tag};
 use model::rights::Right;
 use model::{Flag, ModSeq, SystemFlag, Uid};
 
-use super::ahead;
 use super::fetch_line::{FetchLine, FetchNeed, FetchPlan};
+use super::modseq::ClientModSeq;
+use super::prefetch;
 use super::selected::{Selected, ranks};
-use super::since::ClientModSeq;
-use super::sync::UpdateMode;
+use super::updates::UpdateMode;
 use super::{CloseReason, CommandState, Imap, StartResult, TaggedReply, bad, no, ok};
 use crate::{BackendReply, BackendRequest, Description, Read, ReadFailed};
 
@@ -215,7 +215,7 @@ impl Imap {
             if let Some(line) = fetch.line.take() {
                 self.write_line(&mut fetch, *line);
             } else if fetch.shape.sends_whole()
-                && let Some(messages) = ahead::next(&fetch.batch)
+                && let Some(messages) = prefetch::next(&fetch.batch)
             {
                 fetch.asked = FetchWait::Ahead(messages.len());
                 self.request(BackendRequest::Read(Read::Whole { mailbox: fetch.held.id, messages }));
@@ -397,7 +397,7 @@ impl Imap {
                 }
             }
             (FetchWait::Ahead(count), BackendReply::Octets(octets)) => {
-                ahead::distribute(&mut fetch.batch, count, octets.unwrap_or_default());
+                prefetch::distribute(&mut fetch.batch, count, octets.unwrap_or_default());
             }
             (FetchWait::Octets, BackendReply::Octets(result)) => {
                 return self.on_fetch_octets(tag, name, fetch, result);

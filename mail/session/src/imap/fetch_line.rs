@@ -9,7 +9,7 @@ use message::{SectionKind, Span, section};
 
 use super::fetch::Message;
 use super::fetch_marks::MarksPlan;
-use super::sync::flag_names;
+use super::updates::flag_names;
 
 /// Maximum bytes of an uncached header to read for HEADER.FIELDS and HEADER.FIELDS.NOT. The rest is ignored.
 const FILTERED_HEADER_MAX: u64 = 4 << 20;

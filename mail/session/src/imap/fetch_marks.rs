@@ -7,7 +7,7 @@ use account::MessageFlags;
 use bytes::BytesMut;
 use codec::imap::{FetchItem, FetchWriter};
 
-use super::sync::flag_names;
+use super::updates::flag_names;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Item {

@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use codec::imap::{Code, Frame, Status, Tag};
 
-use super::sync::UpdateMode;
+use super::updates::UpdateMode;
 use super::{CloseReason, CommandState, Imap, KEEPALIVE, StartResult, bad, ok};
 
 /// An IDLE that waits for DONE.

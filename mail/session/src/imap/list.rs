@@ -12,9 +12,9 @@ use model::MailboxName;
 use model::name::{NAME_BYTES_MAX, SEPARATOR, composed};
 use model::rights::{Right, Rights};
 
-use super::abroad::SharedAccount;
 use super::mailbox::status_values;
 use super::metadata::write_listed;
+use super::shared::SharedAccount;
 use super::{Imap, OnReply, StartResult, User, no, ok};
 
 /// Maximum patterns in one LIST.

@@ -11,7 +11,7 @@ use codec::imap::command::{Authenticate, Login};
 use codec::imap::framer::Limits;
 use codec::imap::{Code, Frame, Status, Tag};
 
-use super::sync::UpdateMode;
+use super::updates::UpdateMode;
 use super::{AfterReply, CommandState, Imap, StartResult, TaggedReply, User, bad, no, ok};
 use crate::{
     AuthSuccess, BackendReply, BackendRequest, CloseReason, HandOver, LoggedIn, LoginFailed, Password,

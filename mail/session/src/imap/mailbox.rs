@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use account::door::Reply;
+use account::api::Reply;
 use account::{MailboxView, Request};
 use codec::imap::command::StatusItem;
 use codec::imap::response::{Namespace, StatusValue};
@@ -11,7 +11,7 @@ use model::name::SEPARATOR;
 use model::{MailboxId, MailboxName, SpecialUse};
 
 use super::quota::storage_units;
-use super::sync::UpdateMode;
+use super::updates::UpdateMode;
 use super::{Imap, OnReply, Options, Sharing, StartResult, TaggedReply, no, ok};
 
 /// A STATUS that is waiting for a fresh snapshot.

@@ -7,13 +7,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
-use account::metadata::{Annotation, KeyError, MetadataKey, VALUE_BYTES_MAX};
+use account::owner::ops::metadata::{Annotation, KeyError, MetadataKey, VALUE_BYTES_MAX};
 use account::{Request, Snapshot};
 use codec::imap::metadata::{Depth, GetMetadata, MetadataValue, SetMetadata};
 use codec::imap::{Code, Encoder, Tag, WireMailbox};
 use model::{MailboxName, SpecialUse};
 
-use super::sync::UpdateMode;
+use super::updates::UpdateMode;
 use super::{Imap, OnReply, StartResult, TaggedReply, bad, no, ok};
 
 const SPECIAL_USE: &str = "/private/specialuse";

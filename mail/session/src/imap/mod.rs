@@ -12,38 +12,35 @@
 //! If the selected mailbox is deleted or gets a new UIDVALIDITY, the session ends with BYE (RFC 2180 §3.3).
 //! The session's own DELETE is an exception.
 
-mod abroad;
 mod access;
-mod ahead;
-mod answered;
 mod append;
-mod arrange;
 pub mod boundary;
+mod completion;
 mod copy;
 pub mod criteria;
 mod dispatch;
-mod ending;
 mod export;
 mod fetch;
 mod fetch_line;
 mod fetch_marks;
-mod guest;
 mod idle;
 mod list;
 mod login;
 mod mailbox;
 mod metadata;
+mod modseq;
 mod out;
+mod prefetch;
 mod progress;
 mod quota;
-mod relayed;
 mod search;
 mod select;
 mod selected;
-mod since;
+mod shared;
+mod sort;
 mod store;
-mod sync;
-mod transfer;
+mod tagged;
+mod updates;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -55,20 +52,20 @@ use codec::imap::{Body, Code, Command, Encoder, Frame, Framer, MailboxNaming, St
 use model::rights::Identifier;
 use model::{MailboxName, SiteId};
 
-use abroad::SharedSelection;
-pub use abroad::Sharing;
-use ending::{AfterReply, TaggedReply, bad, client_bug, no, ok, result_of};
-use guest::Guest;
+use shared::SharedSelection;
+pub use shared::Sharing;
+use shared::guest::Guest;
+use tagged::{AfterReply, TaggedReply, bad, client_bug, no, ok, result_of};
 
-use crate::blob::SessionExport;
+use crate::export::SessionExport;
 use crate::{
     BackendRequest, CloseReason, CommandTally, Connection, FinishedCommand, GuestLogin, Input, LoggedIn,
     Output, Session, SessionActivity, Ticket, Timeouts,
 };
+use modseq::TranslatedModSeq;
 use out::OutputQueue;
 use selected::Selected;
-use since::TranslatedModSeq;
-use sync::UpdateMode;
+use updates::UpdateMode;
 
 /// Reading pauses when this many input bytes are buffered. Larger than the default line limit.
 const INPUT_HIGH: usize = 128 * 1024;
@@ -198,10 +195,10 @@ enum CommandState {
     Idle(idle::Idle),
     Fetch(Box<fetch::Fetch>),
     Search(Box<search::Search>),
-    Arrange(Box<arrange::SortState>),
+    Arrange(Box<sort::SortState>),
     /// The command was forwarded to a shared-mailbox session.
-    Errand(Box<abroad::ForwardedCommand>),
-    Transfer(Box<transfer::SharedCopy>),
+    Errand(Box<shared::ForwardedCommand>),
+    Transfer(Box<shared::copy::SharedCopy>),
 }
 
 /// How to continue a command when the account replies.

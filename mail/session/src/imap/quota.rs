@@ -10,7 +10,7 @@ use codec::imap::quota::QuotaResource;
 use codec::imap::{Code, Tag, WireMailbox};
 use model::MailboxName;
 
-use super::sync::UpdateMode;
+use super::updates::UpdateMode;
 use super::{Imap, OnReply, StartResult, TaggedReply, no, ok};
 
 /// The usual root name in Dovecot configurations, which clients already know.

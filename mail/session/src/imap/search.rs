@@ -7,8 +7,8 @@
 use std::sync::Arc;
 
 use account::MailboxView;
-use account::arrange::SortSpec;
-use account::search::Query;
+use account::reader::query::Query;
+use account::reader::sort::SortSpec;
 use codec::imap::command::{SearchCommand, SearchReturn};
 use codec::imap::encode::number;
 use codec::imap::response::SearchResult;
@@ -16,11 +16,11 @@ use codec::imap::{Code, SearchKey, Tag};
 use message::decode;
 use model::{ModSeq, Uid};
 
-use super::arrange::begin_sort;
 use super::criteria::{Criteria, CriteriaError};
 use super::out::STEP;
 use super::progress::Progress;
-use super::sync::{UpdateMode, put};
+use super::sort::begin_sort;
+use super::updates::{UpdateMode, put};
 use super::{CommandState, Imap, StartResult, TaggedReply, no, ok};
 use crate::{BackendRequest, Read, ReadFailed};
 

@@ -2,17 +2,17 @@
 
 use std::sync::Arc;
 
-use account::door::{Expunge, Reply};
+use account::api::{Expunge, Reply};
 use account::{MailboxView, Request};
 use codec::imap::command::{QresyncParameters, Select, SelectParameters};
 use codec::imap::{Code, Status, Tag};
-use model::numbers::peer_uid_bound;
 use model::rights::Right;
+use model::uid_allocation::peer_uid_bound;
 use model::{MailboxName, ModSeq, Uid};
 
+use super::modseq::ClientModSeq;
 use super::selected::Selected;
-use super::since::ClientModSeq;
-use super::sync::{FetchForm, UpdateMode, absent};
+use super::updates::{FetchForm, UpdateMode, absent};
 use super::{Imap, OnReply, StartResult, bad, no, ok};
 
 /// Maximum pairs of sequence match data to examine (RFC 7162 §3.2.5.2).

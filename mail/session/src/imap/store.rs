@@ -6,14 +6,14 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use account::door::{EditFlags, FlagEdit, Reply};
+use account::api::{EditFlags, FlagEdit, Reply};
 use account::{MessageView, Request};
 use codec::imap::command::{StoreAction, StoreCommand};
 use codec::imap::{Code, Tag};
 use model::{Flag, ModSeq, Uid};
 
 use super::selected::{ranks, uids};
-use super::sync::{FetchForm, UpdateMode, flags_of};
+use super::updates::{FetchForm, UpdateMode, flags_of};
 use super::{Imap, OnReply, StartResult, bad, no, ok};
 
 /// A STORE that waits for the account.

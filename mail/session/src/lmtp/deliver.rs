@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use account::door;
+use account::api;
 use codec::lmtp::{Address, Reply};
 use model::{DeliveryKey, MailboxName};
 use store::spool::Spooled;
@@ -121,8 +121,8 @@ impl Delivering {
         let address = address.to_string();
         let key = self.queue_id.as_ref().map(|id| DeliveryKey::derive(id, &address.to_lowercase()));
         let message =
-            door::NewMessage { body: Arc::clone(&self.body), flags: Vec::new(), internal_date: None };
-        let append = door::Append {
+            api::NewMessage { body: Arc::clone(&self.body), flags: Vec::new(), internal_date: None };
+        let append = api::Append {
             mailbox: MailboxName::inbox(),
             create: true,
             messages: vec![message],

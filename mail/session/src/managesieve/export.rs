@@ -3,11 +3,11 @@
 
 use std::time::{Duration, Instant};
 
-use account::scripts::SCRIPT_BYTES_MAX;
+use account::owner::ops::scripts::SCRIPT_BYTES_MAX;
 use codec::managesieve::Limits;
 
 use super::{ManageSieve, Options, State, User};
-use crate::blob::{Protocol, ResumeError, SessionExport, UNREAD_BYTES_MAX, Writer};
+use crate::export::{Protocol, ResumeError, SessionExport, UNREAD_BYTES_MAX, Writer};
 use crate::{Connection, LoggedIn};
 
 impl ManageSieve {

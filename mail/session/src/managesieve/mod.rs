@@ -14,10 +14,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use account::Snapshot;
-use account::scripts::SCRIPT_BYTES_MAX;
+use account::owner::ops::scripts::SCRIPT_BYTES_MAX;
 use codec::managesieve::{Code, Command, Frame, Framer, Limits, Status, parse_response};
 
-use crate::blob::SessionExport;
+use crate::export::SessionExport;
 use crate::outbox::Outbox;
 use crate::{
     BackendReply, CloseReason, CommandTally, Connection, FinishedCommand, Input, LoggedIn, Output, Session,

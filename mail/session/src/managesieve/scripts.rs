@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use account::metadata::Annotation;
-use account::scripts::{EditScript, SCRIPT_BYTES_MAX, ScriptName, ScriptRefused, Scripts};
-use account::{Refused, Request, Snapshot, door};
+use account::owner::ops::metadata::Annotation;
+use account::owner::ops::scripts::{EditScript, SCRIPT_BYTES_MAX, ScriptName, ScriptRefused, Scripts};
+use account::{Refused, Request, Snapshot, api};
 use codec::managesieve::{Code, Command, bare_string, script_line};
 
 use super::{ManageSieve, State};
@@ -137,7 +137,7 @@ impl ManageSieve {
     pub(super) fn account_answered(
         &mut self,
         then: OnScriptReply,
-        outcome: Result<door::AccountResponse, Refused>,
+        outcome: Result<api::AccountResponse, Refused>,
     ) {
         match outcome {
             Ok(done) => self.update_snapshot(done.snapshot),

@@ -10,8 +10,9 @@ use model::MailboxName;
 
 use super::maildrop::Maildrop;
 use super::{Options, Pop3, State};
-use crate::blob::{Protocol, ResumeError, SessionExport, UNREAD_BYTES_MAX, Writer};
-use crate::{Connection, LoggedIn, picture};
+use crate::export::mailbox;
+use crate::export::{Protocol, ResumeError, SessionExport, UNREAD_BYTES_MAX, Writer};
+use crate::{Connection, LoggedIn};
 
 const HUNG_UP: u8 = 1;
 const MAILDROP: u8 = 2;
@@ -46,8 +47,8 @@ impl Pop3 {
             let latest = self.latest.as_ref().and_then(|snapshot| snapshot.by_id(view.id));
             // The session cannot be resumed if its INBOX no longer exists.
             let latest = latest.and_then(|(_, entry)| entry.view.as_deref())?;
-            picture::write(&mut out, view, Some(latest));
-            picture::write_runs(&mut out, &self.maildrop.deleted_runs());
+            mailbox::write(&mut out, view, Some(latest));
+            mailbox::write_runs(&mut out, &self.maildrop.deleted_runs());
         }
         out.bytes(self.lines.unread());
         out.finish()
@@ -81,12 +82,12 @@ impl Pop3 {
             let inbox =
                 logged_in.snapshot.by_name(&MailboxName::inbox()).and_then(|entry| entry.view.clone());
             let known = inbox.as_ref().map(|view| view.id);
-            let picture = picture::read(&mut from, |id| inbox.filter(|view| view.id == id))?;
+            let picture = mailbox::read(&mut from, |id| inbox.filter(|view| view.id == id))?;
             if Some(picture.view.id) != known || picture.unknown > 0 {
                 return Err(ResumeError::Changed("the maildrop has changed"));
             }
             let mut maildrop = Maildrop::new(Some(picture.view), &logged_in.snapshot.metadata.former);
-            for (first, last) in picture::read_runs(&mut from)? {
+            for (first, last) in mailbox::read_runs(&mut from)? {
                 for number in first..=last {
                     maildrop.delete(number).map_err(|_| ResumeError::Garbled("invalid message number"))?;
                 }

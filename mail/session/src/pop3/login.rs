@@ -5,7 +5,7 @@
 //! - Input buffered before the TLS handshake is discarded (RFC 2595 §4).
 //! - A failed login never reveals whether the user exists.
 
-use account::door;
+use account::api;
 use bytes::Bytes;
 use codec::line::Line;
 use codec::pop3::{Auth, Code, Command, continuation};
@@ -254,12 +254,12 @@ impl Pop3 {
         let LoggedIn { user, snapshot, final_data: _ } = logged_in;
         self.user = Some(user);
         let inbox = snapshot.by_name(&MailboxName::inbox()).and_then(|entry| entry.view.as_ref());
-        let request = door::Request::Observe { mailbox: inbox.map(|view| view.id) };
+        let request = api::Request::Observe { mailbox: inbox.map(|view| view.id) };
         let ticket = self.out.request(BackendRequest::Account(request));
         self.state = State::Observing(ticket);
     }
 
-    pub(super) fn opened(&mut self, outcome: Result<door::AccountResponse, door::Refused>) {
+    pub(super) fn opened(&mut self, outcome: Result<api::AccountResponse, api::Refused>) {
         let snapshot = match outcome {
             Ok(done) => done.snapshot,
             Err(refused) => {

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use account::former::LegacyMetadata;
+use account::owner::migrate::legacy_metadata::LegacyMetadata;
 use account::{MailboxView, MessageView};
 use model::{EntryId, MailboxId};
 

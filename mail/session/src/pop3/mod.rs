@@ -16,12 +16,12 @@ mod transfer;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use account::uidl::UidlFormat;
-use account::{Snapshot, door};
+use account::snapshot::uidl::UidlFormat;
+use account::{Snapshot, api};
 use codec::line::{Line, LineReader};
 use codec::pop3::{COMMAND_BYTES_MAX, Code, Command, Status};
 
-use crate::blob::SessionExport;
+use crate::export::SessionExport;
 use crate::outbox::Outbox;
 use crate::{
     AuthSuccess, BackendReply, BackendRequest, CloseReason, CommandTally, Connection, FinishedCommand, Input,
@@ -321,13 +321,13 @@ impl Pop3 {
             self.ok_marked("Bye".to_owned());
             return self.close(CloseReason::LoggedOut);
         };
-        let which = door::Expunge::These(marked);
-        let expunge = door::Request::Expunge { mailbox: mailbox.into(), which };
+        let which = api::Expunge::These(marked);
+        let expunge = api::Request::Expunge { mailbox: mailbox.into(), which };
         let ticket = self.out.request(BackendRequest::Account(expunge));
         self.state = State::Updating(ticket);
     }
 
-    fn updated(&mut self, outcome: Result<door::AccountResponse, door::Refused>) {
+    fn updated(&mut self, outcome: Result<api::AccountResponse, api::Refused>) {
         let refused = match outcome {
             Ok(_) => {
                 self.ok("Bye, messages deleted");

@@ -1,7 +1,7 @@
 //! Visibility and permissions for a guest in another user's account (RFC 4314).
 
-use account::allowance::Quota;
-use account::door::FlagEdit;
+use account::api::FlagEdit;
+use account::snapshot::quota::Quota;
 
 use crate::script::check_in;
 use crate::world::World;

@@ -3,14 +3,11 @@
 #![expect(clippy::unwrap_used, reason = "a panic fails the test")]
 #![expect(clippy::wildcard_enum_match_arm, reason = "the fake backend panics on unexpected requests")]
 
-mod abroad;
 mod access;
 mod append;
-mod arrange;
 mod chunks;
 mod copy;
 mod fetch;
-mod frozen;
 mod guest;
 mod handover;
 mod idle;
@@ -21,11 +18,14 @@ mod mailbox;
 mod metadata;
 mod moves;
 mod qresync;
+mod quorum_loss;
 mod quota;
 mod random;
 mod script;
 mod search;
 mod select;
+mod shared;
+mod sort;
 mod store;
 mod world;
 

@@ -2,9 +2,9 @@
 //!
 //! Most coverage comes from `moved.rs`, which reruns the other transcripts with a move at every opportunity.
 
-use account::door::FlagEdit;
+use account::api::FlagEdit;
 use proptest::prelude::*;
-use session::blob::SessionExport;
+use session::export::SessionExport;
 use session::imap::Imap;
 use session::{Input, LoggedIn, Session};
 
@@ -26,7 +26,7 @@ fn export(world: &mut World) -> Option<SessionExport> {
     world.clients[0].session.export(world.now)
 }
 
-fn resume(world: &World, blob: &SessionExport) -> Result<Imap, session::blob::ResumeError> {
+fn resume(world: &World, blob: &SessionExport) -> Result<Imap, session::export::ResumeError> {
     let logged_in = LoggedIn { user: "ada@example.org".into(), snapshot: world.snapshot(), final_data: None };
     Imap::resumed(connection(), options(), world.now, NOW_UNIX_S, logged_in, blob)
 }

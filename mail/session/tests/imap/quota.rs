@@ -1,7 +1,7 @@
 //! GETQUOTA, GETQUOTAROOT, SETQUOTA and STATUS's DELETED-STORAGE.
 
 use account::Refused;
-use account::allowance::Quota;
+use account::snapshot::quota::Quota;
 
 use crate::script::check_in;
 use crate::world::World;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use account::door::FlagEdit;
+use account::api::FlagEdit;
 use proptest::prelude::*;
 
 use crate::select::select;

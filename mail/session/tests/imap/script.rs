@@ -11,7 +11,7 @@
 
 use std::time::Duration;
 
-use account::door::{FlagEdit, Refused};
+use account::api::{FlagEdit, Refused};
 use model::{MailboxName, ModSeq, Uid, UidValidity};
 use session::Input;
 

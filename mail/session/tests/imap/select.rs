@@ -125,7 +125,7 @@ fn close_expunges_silently_and_unselect_does_not() {
     select(&mut world, "SELECT INBOX");
     check_in(&mut world, "C: c CLOSE\nS: c OK Close completed\nC: d CHECK\nS: d BAD [CLIENTBUG] ...");
     assert_eq!(world.mailbox("INBOX").messages.len(), 1);
-    world.edit_flags("INBOX", 2, account::door::FlagEdit::Add, &["\\Deleted"]);
+    world.edit_flags("INBOX", 2, account::api::FlagEdit::Add, &["\\Deleted"]);
     world.publish();
     select(&mut world, "EXAMINE INBOX");
     check_in(&mut world, "C: e CLOSE\nS: e OK Close completed");

@@ -39,7 +39,7 @@ fn store_returns_the_new_flags_unless_silent() {
 #[test]
 fn silent_store_still_reports_concurrent_flag_changes() {
     let mut world = three();
-    world.edit_flags("INBOX", 1, account::door::FlagEdit::Add, &["\\Answered"]);
+    world.edit_flags("INBOX", 1, account::api::FlagEdit::Add, &["\\Answered"]);
     check_in(
         &mut world,
         "

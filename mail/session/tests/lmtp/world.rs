@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use account::Snapshot;
-use account::door::{AccountResponse, Refused, Reply};
+use account::api::{AccountResponse, Refused, Reply};
 use model::{AccountId, DeliveryKey, MailboxId, MailboxName, UidValidity};
 use nfs_compat::{Fs, SimFs};
 use session::lmtp::{Lmtp, Options, TraceFields};
@@ -271,7 +271,7 @@ impl World {
     fn deliver(
         &mut self,
         recipient: RecipientId,
-        append: account::door::Append,
+        append: account::api::Append,
     ) -> Result<AccountResponse, Refused> {
         let user = self.found[recipient.0 as usize].clone();
         assert_eq!((append.mailbox, append.create, append.messages.len()), (MailboxName::inbox(), true, 1));

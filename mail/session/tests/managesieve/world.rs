@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use account::Snapshot;
-use account::door::{AccountResponse, Refused, Reply, Request};
-use account::scripts::{EditScript, ScriptRefused, Scripts, ShownScript};
+use account::api::{AccountResponse, Refused, Reply, Request};
+use account::owner::ops::scripts::{EditScript, ScriptRefused, Scripts, ShownScript};
 use model::{AccountId, Stamp};
 use session::managesieve::{ManageSieve, Options};
 use session::{

@@ -4,9 +4,9 @@
 #![expect(clippy::wildcard_enum_match_arm, reason = "the fake backend panics on unexpected requests")]
 
 mod failures;
-mod frozen;
 mod handover;
 mod login;
 mod moves;
+mod quorum_loss;
 mod transaction;
 mod world;

@@ -1,6 +1,6 @@
 //! Moving a POP3 session to another node (L-CN3).
 
-use session::blob::SessionExport;
+use session::export::SessionExport;
 use session::pop3::Pop3;
 use session::{Input, LoggedIn, Session};
 

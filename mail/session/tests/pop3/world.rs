@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use account::door::{AccountResponse, Expunge, Refused, Reply, Request};
+use account::api::{AccountResponse, Expunge, Refused, Reply, Request};
 use account::snapshot::MailboxEntry;
 use account::{MailboxView, MessageView, Snapshot};
 use model::{

@@ -1,12 +1,12 @@
 //! Tests the crate's public API by running scripts on messages and checking the actions. Many examples come
 //! from the RFCs.
 
+mod compile_errors;
 mod core;
 mod editheader;
 mod extensions;
 mod limits;
 mod mime;
-mod mistakes;
 mod random;
 mod vacation;
 

@@ -1,7 +1,7 @@
 //! Property tests: random bytes, shuffled tokens and mutated scripts never cause a panic.
 
 use proptest::prelude::*;
-use sieve::exercise;
+use sieve::fuzz;
 
 const WORDS: &[&str] = &[
     "if",
@@ -125,20 +125,20 @@ fn all_extensions() -> String {
 proptest! {
     #[test]
     fn random_octets_never_panic(text in proptest::collection::vec(any::<u8>(), 0..200), mail in proptest::collection::vec(any::<u8>(), 0..200)) {
-        exercise::script(&text, &mail);
+        fuzz::script(&text, &mail);
     }
 
     #[test]
     fn random_tokens_never_panic(words in proptest::collection::vec(proptest::sample::select(WORDS), 0..40)) {
-        exercise::script((all_extensions() + &words.join(" ")).as_bytes(), MAIL);
+        fuzz::script((all_extensions() + &words.join(" ")).as_bytes(), MAIL);
     }
 
     #[test]
     fn any_commands_run(commands in proptest::collection::vec(proptest::sample::select(COMMANDS), 0..12), mail in proptest::collection::vec(any::<u8>(), 0..100)) {
         let script = all_extensions() + &commands.join("\r\n");
         prop_assert!(sieve::check(script.as_bytes()).is_ok());
-        exercise::script(script.as_bytes(), MAIL);
-        exercise::script(script.as_bytes(), &[MAIL.get(..40).unwrap(), &mail].concat());
+        fuzz::script(script.as_bytes(), MAIL);
+        fuzz::script(script.as_bytes(), &[MAIL.get(..40).unwrap(), &mail].concat());
     }
 
     #[test]
@@ -146,7 +146,7 @@ proptest! {
         let mut script = (all_extensions() + &commands.join("\r\n")).into_bytes();
         let at = at.index(script.len());
         script[at] = octet;
-        exercise::script(&script, MAIL);
+        fuzz::script(&script, MAIL);
     }
 }
 
@@ -160,6 +160,6 @@ fn the_fuzzers_seeds_are_scripts_that_run() {
     for seed in seeds {
         let (script, mail) = seed.split_at(seed.iter().position(|byte| *byte == 0).unwrap());
         assert!(sieve::check(script).is_ok());
-        exercise::script(script, &mail[1..]);
+        fuzz::script(script, &mail[1..]);
     }
 }

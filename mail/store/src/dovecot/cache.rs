@@ -20,8 +20,8 @@ use nfs_compat::{Fs, Result, SimFs};
 
 use super::dbox::window::Window;
 use super::fields::{padded, u32_at};
-use super::former::{DamagedMessage, LegacyMessage};
 use super::index::{Index, KnownExtension, read_size};
+use super::legacy::{DamagedMessage, LegacyMessage};
 
 /// The major version and the size of a file offset in bytes.
 const VERSION: [u8; 2] = [1, 8];

@@ -16,7 +16,7 @@ use std::path::Path;
 use model::{ContentId, MessageId};
 use nfs_compat::{Fs, Result, publish};
 
-use super::former::names;
+use super::legacy::names;
 use crate::paths::Home;
 
 /// Enough for ten million messages. A larger file is corrupt.

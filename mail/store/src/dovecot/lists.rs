@@ -6,7 +6,7 @@ use model::MailboxName;
 use nfs_compat::{Fs, Result};
 
 use super::damage::DamageLog;
-use super::former::{Layout, Location, StoreKind};
+use super::legacy::{Layout, Location, StoreKind};
 use super::tree::Directory;
 use super::{index, maildir};
 use crate::format::maildir::filename::{self, ParsedFileName};

@@ -13,13 +13,13 @@ use std::sync::Arc;
 use model::{Keyword, SystemFlags, Uid};
 use nfs_compat::{EntryKind, ErrorKind, Fs, Metadata, Result};
 
-use super::access;
+use super::acl;
 use super::cache::apply_save_dates;
 use super::damage::DamageLog;
-use super::former::{LegacyMailbox, LegacyMessage, Location};
+use super::extent::BodyExtent;
 use super::index::{self, DIRTY, Index, IndexRow, PendingChange};
-use super::marks::{self, Keywords, PendingExpunges};
-use super::place::BodyExtent;
+use super::index_flags::{self, Keywords, PendingExpunges};
+use super::legacy::{LegacyMailbox, LegacyMessage, Location};
 use super::tree::{self, Directory};
 use crate::courier;
 use crate::format::maildir::filename::{self, ParsedFileName};
@@ -68,7 +68,7 @@ pub(super) fn mailbox(
     damage: &mut DamageLog,
 ) -> Result<LegacyMailbox> {
     let (mut mailbox, lists) = without_messages(fs, at, directory, damage)?;
-    mailbox.access = access::of_mailbox(fs, at, directory, damage)?;
+    mailbox.access = acl::of_mailbox(fs, at, directory, damage)?;
     lists.fill(fs, at, directory, &mut mailbox)?;
     Ok(mailbox)
 }
@@ -245,7 +245,8 @@ impl MaildirMetadata {
             let file = &files[*base];
             let known = message.wire_size().zip(filename::sizes(base).1);
             let (flags, _) = self.effective_flags(file, Some(*message));
-            known.is_none_or(|(indexed, named)| indexed == named) && flags == marks::flags(message.flags())
+            known.is_none_or(|(indexed, named)| indexed == named)
+                && flags == index_flags::flags(message.flags())
         };
         let is_certain = !self.uidlist.lines.is_empty()
             && lost.len() == unlisted.len()
@@ -277,7 +278,11 @@ impl MaildirMetadata {
                 keywords = courier.get(*base).cloned().unwrap_or_default();
             }
             let known = self.indexed.as_ref().zip(message).map(|(indexed, message)| {
-                (marks::flags(message.flags()), indexed.keywords.of_message(message), message.own_modseq())
+                (
+                    index_flags::flags(message.flags()),
+                    indexed.keywords.of_message(message),
+                    message.own_modseq(),
+                )
             });
             let modseq = match known {
                 Some((known, named, modseq)) if known == flags && named == keywords => modseq,
@@ -319,7 +324,7 @@ impl MaildirMetadata {
         let (Some(indexed), Some(message)) = (&self.indexed, message) else { return (flags, keywords) };
         let known = indexed.keywords.of_message(message);
         if message.flags() & DIRTY != 0 {
-            return (marks::flags(message.flags()), known);
+            return (index_flags::flags(message.flags()), known);
         }
         let is_named = |letter: char| !letter.is_ascii_lowercase() || self.letters.meaning(letter).is_some();
         if filename::letters(&file.suffix).chars().all(is_named) {
@@ -329,7 +334,7 @@ impl MaildirMetadata {
             keywords = known;
         }
         for request in &indexed.pending {
-            marks::apply_pending(request, message.uid(), &mut flags, &mut keywords);
+            index_flags::apply_pending(request, message.uid(), &mut flags, &mut keywords);
         }
         keywords.sort();
         keywords.dedup();

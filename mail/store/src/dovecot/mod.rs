@@ -13,36 +13,36 @@
 
 use nfs_compat::{Fs, Result};
 
-mod access;
+mod acl;
 pub(crate) mod cache;
 mod damage;
 pub(crate) mod dbox;
+mod decode;
+mod extent;
 mod fields;
-mod former;
 mod guids;
 mod index;
-mod listed;
+mod index_flags;
+mod legacy;
+mod list_index;
 pub(crate) mod lists;
 mod maildir;
 mod maildirsize;
-mod marks;
 mod mbox;
 mod mdbox;
-mod place;
-mod plain;
 pub mod release;
 mod scripts;
 mod sdbox;
 mod tree;
 
-pub use access::LegacyAcl;
-pub(crate) use former::names;
-pub use former::{DamagedMessage, Layout, LegacyMailbox, LegacyMessage, LegacyStore, Location, StoreKind};
+pub use acl::LegacyAcl;
+pub use decode::{DecodedFile, DecodedMessage};
+pub use extent::{Attachment, Base64Lines, BodyExtent};
 pub use guids::Guids;
+pub(crate) use legacy::names;
+pub use legacy::{DamagedMessage, Layout, LegacyMailbox, LegacyMessage, LegacyStore, Location, StoreKind};
 pub use maildirsize::MaildirQuota;
 pub use mbox::{MboxMessage, Zone, read_mbox};
-pub use place::{Attachment, Base64Lines, BodyExtent};
-pub use plain::{DecodedFile, DecodedMessage};
 pub use scripts::{LegacyScripts, legacy_scripts};
 
 use crate::format::maildir::lists::read_subscriptions;

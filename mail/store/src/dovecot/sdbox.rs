@@ -11,15 +11,15 @@ use std::sync::Arc;
 use model::{MailboxId, Uid};
 use nfs_compat::{Fs, Result};
 
-use super::access;
+use super::acl;
 use super::cache::{apply_save_dates, describe_missing};
 use super::damage::DamageLog;
 use super::dbox::scan::scan;
 use super::dbox::window::Window;
 use super::dbox::{self, IndexContext, SourceFile};
-use super::former::{LegacyMailbox, LegacyMessage, Location, names};
 use super::index::{self, LoadedIndex};
-use super::marks::PendingExpunges;
+use super::index_flags::PendingExpunges;
+use super::legacy::{LegacyMailbox, LegacyMessage, Location, names};
 use super::tree::{self, Directory};
 use crate::format::maildir::unix_seconds;
 
@@ -41,7 +41,7 @@ fn mailbox(
     }
     let files = files(fs, at, directory)?;
     let mut mailbox = dbox::mailbox(fs, &at.root, directory, read.as_ref())?;
-    mailbox.access = access::of_mailbox(fs, at, directory, damage)?;
+    mailbox.access = acl::of_mailbox(fs, at, directory, damage)?;
     let marks = IndexContext::of(read.as_ref(), directory, damage);
     let expunged = PendingExpunges::of(read.as_ref().map_or(&[], |read| &read.pending));
     let mut lost = Vec::new();

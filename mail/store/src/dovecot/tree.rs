@@ -12,9 +12,9 @@ use model::{ContentId, MailboxId, MailboxName};
 use nfs_compat::{Fs, Result};
 
 use super::damage::DamageLog;
-use super::former::{Layout, Location, StoreKind};
 use super::index::{self, KnownExtension};
-use super::listed::{self, ListIndexEntry};
+use super::legacy::{Layout, Location, StoreKind};
+use super::list_index::{self, ListIndexEntry};
 use crate::format::maildir::layout;
 
 /// The subdirectory that marks a dbox mailbox when directories are named after mailboxes.
@@ -65,7 +65,7 @@ fn by_names(
     (top, mark): (&str, &str),
     damage: &mut DamageLog,
 ) -> Result<Vec<Directory>> {
-    let list = listed::read(fs, root, damage)?;
+    let list = list_index::read(fs, root, damage)?;
     let list: HashMap<_, _> = list.iter().rev().map(|listed| (&listed.levels[..], listed)).collect();
     let mut names = NameAllocator::default();
     let mut found = Vec::new();
@@ -95,7 +95,7 @@ fn by_names(
 
 /// Finds mailboxes when directories are named by GUID. The names come from the mailbox list index.
 fn by_guids(fs: &dyn Fs, root: &Path, top: &str, damage: &mut DamageLog) -> Result<Vec<Directory>> {
-    let list = listed::read(fs, root, damage)?;
+    let list = list_index::read(fs, root, damage)?;
     let list: HashMap<_, _> = list.iter().rev().map(|listed| (listed.guid, listed)).collect();
     let mut names = NameAllocator::default();
     let mut found = Vec::new();

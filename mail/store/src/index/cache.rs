@@ -22,7 +22,7 @@ use foldhash::HashMap;
 use model::EntryId;
 use nfs_compat::{File, Fs, Result};
 
-use crate::healed::{DamageKind, Healed};
+use crate::heal::{DamageKind, Healed};
 
 /// Maximum size of the cache file.
 pub const FILE_BYTES_MAX: u64 = 1 << 30;

@@ -14,7 +14,7 @@ use super::file::NfsFile;
 use super::handles::{Attributes, NameInDir, ROOT_HANDLE, SetAttributes};
 use crate::disk::{STALE_TRIES, is_silly};
 use crate::sim::world::FilePermissions;
-use crate::{DirEntry, Error, ErrorKind, File, Fs, Metadata, Result, Space, replay};
+use crate::{DirEntry, Error, ErrorKind, File, Fs, Metadata, Result, Space, retransmit};
 
 const FILE: FilePermissions = FilePermissions { mode: 0o600, uid: 0, gid: 0 };
 const DIRECTORY: FilePermissions = FilePermissions { mode: 0o700, uid: 0, gid: 0 };
@@ -115,18 +115,20 @@ impl Fs for NfsClient {
 
     fn link(&self, from: &Path, to: &Path) -> Result<()> {
         let linked = retry_stale(|| self.link_file(self.handle_of(from)?, self.name(to)?));
-        replay::linked(linked, || self.handle_of(from).is_ok_and(|file| self.fresh_handle(to) == Some(file)))
+        retransmit::linked(linked, || {
+            self.handle_of(from).is_ok_and(|file| self.fresh_handle(to) == Some(file))
+        })
     }
 
     fn rename(&self, from: &Path, to: &Path) -> Result<()> {
         let before = self.handle_of(from).ok();
         let renamed = retry_stale(|| self.rename_name(self.name(from)?, self.name(to)?));
-        replay::renamed(renamed, before, || self.fresh_handle(to))
+        retransmit::renamed(renamed, before, || self.fresh_handle(to))
     }
 
     fn unlink(&self, path: &Path) -> Result<()> {
         let was_there = self.handle_of(path).is_ok();
-        replay::removed(retry_stale(|| self.remove_name(self.name(path)?, false)), was_there)
+        retransmit::removed(retry_stale(|| self.remove_name(self.name(path)?, false)), was_there)
     }
 
     fn create_dir(&self, path: &Path) -> Result<()> {
@@ -135,7 +137,7 @@ impl Fs for NfsClient {
 
     fn remove_dir(&self, path: &Path) -> Result<()> {
         let was_there = self.handle_of(path).is_ok();
-        replay::removed(retry_stale(|| self.remove_name(self.name(path)?, true)), was_there)
+        retransmit::removed(retry_stale(|| self.remove_name(self.name(path)?, true)), was_there)
     }
 
     fn read_dir(&self, path: &Path) -> Result<Vec<DirEntry>> {

@@ -3,8 +3,8 @@
 use model::SpecialUse;
 
 use super::*;
-use crate::configured::ConfiguredMailbox;
-use crate::metadata::Annotation;
+use crate::owner::ops::auto_create::ConfiguredMailbox;
+use crate::owner::ops::metadata::Annotation;
 
 /// Row 20 of the conflict table.
 #[test]

@@ -1,7 +1,7 @@
 //! A site whose version vector claims more than its state holds (R-L3G).
 
 use super::*;
-use crate::doubts::BlockedRemoval;
+use crate::owner::replica::removal_guard::BlockedRemoval;
 
 /// A site that was never heard of has seen all that site a has, and forgotten what these operations did.
 fn liar(pair: &mut Pair, forgets: impl Fn(&Op) -> bool) -> AccountState {

@@ -4,7 +4,7 @@ use model::{EntryId, MailboxName};
 
 use super::early::{bring, late_site};
 use super::*;
-use crate::explain::{ExplainTarget, Explanation, MessageVisibility as Why};
+use crate::owner::admin::explain::{ExplainTarget, Explanation, MessageVisibility as Why};
 
 fn explain(place: &mut Place, entry: EntryId) -> Why {
     let Reply::Explained(found) = place.done(Request::Explain(ExplainTarget::Id(*entry.as_bytes()))) else {

@@ -58,7 +58,7 @@ fn a_home_that_moves_while_the_link_is_cut_has_no_number_given_twice() {
     }
     let first = |picture: &Picture| picture.texts("INBOX")[1].0;
     let [at_a, at_b] = pair.look();
-    assert!(first(&at_a) > model::numbers::STRIPE && first(&at_b) > model::numbers::STRIPE);
+    assert!(first(&at_a) > model::uid_allocation::STRIPE && first(&at_b) > model::uid_allocation::STRIPE);
     pair.link(true);
     assert_eq!(pair.agree().texts("INBOX").len(), 3);
 }
@@ -109,7 +109,8 @@ fn of_two_sites_that_are_left_one_numbers_for_both() {
         trio.ship(2, 1, usize::MAX);
         trio.ship(1, 2, usize::MAX);
     }
-    let own = model::numbers::next_own(2 * model::numbers::STRIPE, trio.places[1].world.site).unwrap();
+    let own = model::uid_allocation::next_own(2 * model::uid_allocation::STRIPE, trio.places[1].world.site)
+        .unwrap();
     let [_, b, c] = trio.look();
     let uids: Vec<_> = b.texts("INBOX").into_iter().map(|(uid, _)| uid).collect();
     assert_eq!(uids, [1, own, own + 1, own + 2, own + 3], "above all that the lost site can have given");

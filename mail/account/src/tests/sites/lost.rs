@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use super::*;
-use crate::join::BlockedMerge;
-use crate::past::RollbackState;
+use crate::owner::replica::inbound::BlockedMerge;
+use crate::owner::replica::rollback::RollbackState;
 use crate::tests::recovery::paths;
 
 #[test]
@@ -259,7 +259,7 @@ fn a_site_that_is_not_heard_leaps_once_and_counts_on_where_it_was_when_it_is() {
     (pair.a.owner, pair.a.world.past) = (None, Arc::default());
     pair.link(false);
     let first = delivered(&mut pair.a, "INBOX");
-    assert!(first > model::numbers::STRIPE);
+    assert!(first > model::uid_allocation::STRIPE);
     assert_eq!(delivered(&mut pair.a, "INBOX"), first + 1);
     pair.a.done(Request::Create { name: name("New"), special_use: None });
     assert_eq!(delivered(&mut pair.a, "New"), 1);
@@ -285,7 +285,7 @@ fn a_home_that_was_restarted_counts_on_though_the_other_site_sends_mail_before_i
     let now = pair.a.world.now;
     assert!(pair.a.owner().wants_tick().is_some_and(|due| due <= now.unix_us));
     pair.a.owner().tick(now);
-    assert!(picture(pair.a.owner()).texts("INBOX")[1].0 > model::numbers::STRIPE);
+    assert!(picture(pair.a.owner()).texts("INBOX")[1].0 > model::uid_allocation::STRIPE);
 }
 
 /// A site forgets: its journal, or all that came after a backup. The other one had everything, and cannot be reached for a while.

@@ -1,10 +1,10 @@
 //! Whatever changes an account, here or at another site, is in the next run of its checkpoint.
 
 use super::*;
-use crate::image::AccountImage;
-use crate::open::LoadedAccount;
-use crate::spilled::PagingOptions;
-use crate::tenure::Witnessed;
+use crate::api::fencing::Witnessed;
+use crate::owner::open::LoadedAccount;
+use crate::owner::state::AccountImage;
+use crate::owner::state::paging::PagingOptions;
 use crate::{Owner, Setup};
 use nfs_compat::{Fs, SimFs};
 

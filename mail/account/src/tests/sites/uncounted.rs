@@ -7,7 +7,7 @@ use super::twins::remove_all;
 use super::*;
 
 /// Octets and record of a delivery are on the volume, and its sender hears nothing. Returns what the witness would have said.
-fn killed_in_a_delivery(place: &mut Place) -> Option<crate::tenure::Witnessed> {
+fn killed_in_a_delivery(place: &mut Place) -> Option<crate::api::fencing::Witnessed> {
     let before = place.world.keeper.last();
     let sent = place.world.deliver("once", 7);
     place.done(sent);
@@ -110,7 +110,7 @@ fn mail_is_found_that_an_owner_took_whose_epoch_is_below_that_of_the_note() {
     pair.a.owner();
     // The coordination service is put back, the volume is not; and the site goes on alone.
     (pair.a.owner, pair.a.world.epoch, pair.a.world.sites) =
-        (None, epoch, Arc::new(crate::setup::NoPeerSites));
+        (None, epoch, Arc::new(crate::owner::setup::NoPeerSites));
     pair.a.world.keeper.put_back(witness);
     delivered(&mut pair.a, "second", 2);
     pair.a.world.epoch += 20;

@@ -2,7 +2,7 @@
 
 use super::stores::release;
 use super::*;
-use crate::loss::LossReport;
+use crate::owner::recovery::accept_loss::LossReport;
 use crate::tests::neighbours::sync_all;
 
 const BOXES: [StoreKind; 2] = [StoreKind::Mdbox, StoreKind::Sdbox];
@@ -233,7 +233,7 @@ fn whoever_goes_on_with_a_takeover_that_was_interrupted_after_a_loss_gives_no_ui
 }
 
 /// With the operator's word, where that is needed.
-fn open_despite_loss(world: &mut World) -> Result<Owner, crate::open::OpenError> {
+fn open_despite_loss(world: &mut World) -> Result<Owner, crate::owner::open::OpenError> {
     let setup = world.setup()?;
     match LossReport::assess(&setup)? {
         Some(missing) => missing.accept(setup, world.now),

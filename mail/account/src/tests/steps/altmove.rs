@@ -8,8 +8,8 @@ use store::format::dbox::altmove::{AltMove, AltMoveDirection, AltMoveProgress, r
 
 use super::*;
 use crate::ReadError;
-use crate::restore::Restore;
-use crate::setup::PeerTopology;
+use crate::owner::admin::restore::Restore;
+use crate::owner::setup::PeerTopology;
 
 const ALTERNATIVE: &str = "/alt/ada";
 
@@ -19,7 +19,7 @@ fn out(world: &World) -> AltMoveDirection {
 
 fn plan(world: &mut World, owner: &Owner, way: &AltMoveDirection) -> nfs_compat::Result<AltMove> {
     world.now.unix_us += 1;
-    Ok(crate::altmove::plan(&owner.snapshot(), &owner.reader(), way, world.now)?.unwrap())
+    Ok(crate::inspect::altmove::plan(&owner.snapshot(), &owner.reader(), way, world.now)?.unwrap())
 }
 
 fn finish(mut moving: AltMove) -> nfs_compat::Result<AltMoveProgress> {

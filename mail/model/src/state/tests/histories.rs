@@ -232,7 +232,7 @@ fn replicate(sites: &mut [Site], here: usize, there: usize, most: usize) -> Resu
 fn merge(sites: &mut [Site], here: usize, there: usize) -> Result<(), String> {
     let from = sites[here].clone();
     let to = &mut sites[there];
-    super::parts::check_partial_merge(&from.state, &to.earlier, &to.state)?;
+    super::reconciliation::check_partial_merge(&from.state, &to.earlier, &to.state)?;
     let before = shown(&to.state);
     let effects = to.merge(&from);
     check_effects(&before, &shown(&to.state), &effects, &"a merge")?;

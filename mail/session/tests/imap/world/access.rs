@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use account::MessageView;
-use account::access::{AccessLists, Grant, RightsUpdate};
-use account::door::{Expunge, MailboxRef, Refused, Reply};
-use account::metadata::Annotation;
+use account::api::{Expunge, MailboxRef, Refused, Reply};
+use account::owner::ops::acl::{AccessLists, Grant, RightsUpdate};
+use account::owner::ops::metadata::Annotation;
 use model::Uid;
 use model::rights::{AccessList, Rights};
 use model::{MailboxId, MailboxName};

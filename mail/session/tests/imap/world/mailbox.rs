@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
 
-use account::door::FlagEdit;
+use account::api::FlagEdit;
 use account::snapshot::{MailboxView, MessageView};
 use model::rights::{Right, Rights};
 use model::{Flag, Keyword, MailboxId, ModSeq, SpecialUse, SystemFlag, SystemFlags, Uid, UidValidity};

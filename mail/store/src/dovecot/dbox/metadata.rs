@@ -6,7 +6,7 @@ use std::sync::Arc;
 use model::{MailboxId, MailboxName};
 use sha1::{Digest, Sha1};
 
-use crate::dovecot::place::Attachment;
+use crate::dovecot::extent::Attachment;
 use crate::dovecot::tree;
 
 /// Separates the body from the metadata.

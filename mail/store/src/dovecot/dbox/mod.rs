@@ -8,12 +8,12 @@ use model::{SystemFlags, Uid};
 use nfs_compat::{Error, File, Fs, Result};
 
 use super::damage::DamageLog;
+use super::extent::BodyExtent;
 use super::fields::{array_at, u32_at};
-use super::former::{DamagedMessage, LegacyMailbox, LegacyMessage};
 use super::index::{IndexRow, KnownExtension, LoadedIndex};
-use super::listed::ListIndexEntry;
-use super::marks::{self, Keywords, Pop3};
-use super::place::BodyExtent;
+use super::index_flags::{self, Keywords, Pop3};
+use super::legacy::{DamagedMessage, LegacyMailbox, LegacyMessage};
+use super::list_index::ListIndexEntry;
 use super::tree::Directory;
 
 pub(crate) mod metadata;
@@ -193,7 +193,7 @@ fn is_generated_guid(guid: &[u8; 16]) -> bool {
 
 /// Applies the flags, keywords, modseq and POP3 settings from the mailbox index to `message`.
 pub(super) fn apply_index(message: &mut LegacyMessage, indexed: IndexRow<'_>, marks: &IndexContext) {
-    message.flags = marks::flags(indexed.flags());
+    message.flags = index_flags::flags(indexed.flags());
     message.keywords = marks.keywords.of_message(indexed);
     message.modseq = indexed.modseq();
     if !marks.pop3.has_uidl(indexed.uid()) {

@@ -13,10 +13,10 @@ use model::{MailboxName, Uid};
 use nfs_compat::{EntryKind, Error, File, Fs, Result};
 
 use super::damage::DamageLog;
-use super::former::{LegacyMailbox, LegacyMessage, LegacyStore};
+use super::extent::BodyExtent;
 use super::index::{self, DIRTY, Index};
-use super::marks::{self, Keywords};
-use super::place::BodyExtent;
+use super::index_flags::{self, Keywords};
+use super::legacy::{LegacyMailbox, LegacyMessage, LegacyStore};
 use super::tree::NameAllocator;
 use crate::format::maildir::lists::parse_subscriptions;
 
@@ -197,7 +197,7 @@ impl MboxReader<'_> {
         let keywords = Keywords::of(&read.index, &called, self.damage);
         let dirty = |index: &Index, uid: Uid| {
             let message = index.message(uid.get()).filter(|message| message.flags() & DIRTY != 0)?;
-            Some((marks::flags(message.flags()), keywords.of_message(message)))
+            Some((index_flags::flags(message.flags()), keywords.of_message(message)))
         };
         for message in &mut mailbox.messages {
             if let Some(marks) = dirty(&read.index, message.uid) {

@@ -11,19 +11,19 @@ use std::collections::BTreeMap;
 use model::Uid;
 use nfs_compat::{Fs, Result};
 
-use super::access;
+use super::acl;
 use super::cache::describe_missing;
 use super::damage::DamageLog;
 use super::dbox::{self, IndexContext};
 use super::fields::u32_at;
-use super::former::{LegacyMailbox, Location};
 use super::index::{self, IndexRow, KnownExtension, LoadedIndex};
-use super::marks::PendingExpunges;
+use super::index_flags::PendingExpunges;
+use super::legacy::{LegacyMailbox, Location};
 use super::tree::{self, Directory};
 
 mod map;
+mod orphans;
 mod storage;
-mod strays;
 
 use map::Map;
 use storage::{Storage, StorageSlot};
@@ -77,7 +77,7 @@ pub(super) fn read(fs: &dyn Fs, at: &Location, damage: &mut DamageLog) -> Result
     let lost = opened
         .iter()
         .filter_map(|opened| Some((opened.directory.name.clone(), IncompleteIndex::of(opened)?)));
-    strays::recover(&mut mailboxes, &map, &storage, &lost.collect(), damage);
+    orphans::recover(&mut mailboxes, &map, &storage, &lost.collect(), damage);
     Ok(mailboxes)
 }
 
@@ -91,7 +91,7 @@ fn mailbox(
 ) -> Result<LegacyMailbox> {
     let IndexedMailbox { directory, read } = opened;
     let mut mailbox = dbox::mailbox(fs, &at.root, directory, read.as_ref())?;
-    mailbox.access = access::of_mailbox(fs, at, directory, damage)?;
+    mailbox.access = acl::of_mailbox(fs, at, directory, damage)?;
     let (Some(read), Some(marks)) = (read, IndexContext::of(read.as_ref(), directory, damage)) else {
         return Ok(mailbox);
     };

@@ -9,7 +9,7 @@ use crate::dovecot::damage::DamageLog;
 use crate::dovecot::dbox::SourceFile;
 use crate::dovecot::dbox::scan::{DboxRecord, scan};
 use crate::dovecot::dbox::window::Window;
-use crate::dovecot::former::{Location, names};
+use crate::dovecot::legacy::{Location, names};
 
 /// Identifies a message by the index of its file in `files` and its index within that file.
 pub(super) type StorageSlot = (usize, usize);

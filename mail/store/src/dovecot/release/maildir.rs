@@ -14,7 +14,7 @@ use model::{MailboxName, MessageId};
 use nfs_compat::{Fs, Result};
 
 use super::cache::SaveDates;
-use super::marks::MailboxIndexWriter;
+use super::mailbox_index::MailboxIndexWriter;
 use super::mdbox::ENTRY_BYTES_MAX;
 use super::{Mailbox, Message, SCRIPTS, UNFINISHED, copy, put};
 use crate::body::Body;

@@ -14,7 +14,7 @@ use model::{MailboxName, MessageId};
 use nfs_compat::{Error, File, Fs, Result};
 
 use super::index::{Encoder, Extension, IndexHeader};
-use super::marks::MailboxIndexWriter;
+use super::mailbox_index::MailboxIndexWriter;
 use super::{Mailbox, Message, copy, put};
 use crate::body::Body;
 use crate::dovecot::dbox::metadata::{DboxMetadata, short_guid};

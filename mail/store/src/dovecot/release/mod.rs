@@ -16,15 +16,15 @@ use model::rights::AccessList;
 use model::{Keyword, MailboxId, MailboxName, MessageId, SystemFlags, Uid, UidValidity};
 use nfs_compat::{File, Fs, Result};
 
-use super::former::{Layout, names};
+use super::legacy::{Layout, names};
 use super::maildirsize::{self, MaildirQuota};
 use crate::body::Body;
 use crate::format::maildir::lists::write_subscriptions;
 
 mod cache;
 mod index;
+mod mailbox_index;
 mod maildir;
-mod marks;
 mod mdbox;
 mod sdbox;
 

@@ -9,7 +9,7 @@ use nfs_compat::{Error, Fs, Result};
 
 use super::cache::SaveDates;
 use super::index::Extension;
-use super::marks::MailboxIndexWriter;
+use super::mailbox_index::MailboxIndexWriter;
 use super::mdbox::{MAILS, file_header, mailbox_header, metadata};
 use super::{Mailbox, Message, copy};
 use crate::body::Body;

@@ -12,7 +12,7 @@ use super::*;
 mod damaged;
 mod dump;
 mod garbled;
-mod sound;
+mod intact;
 
 use dump::{Difference, differences, dump};
 
@@ -30,7 +30,7 @@ fn samples() -> PathBuf {
 
 /// Lists the available samples.
 fn names() -> Vec<String> {
-    let mut names = former::names(&DiskFs::new(), &samples()).unwrap();
+    let mut names = legacy::names(&DiskFs::new(), &samples()).unwrap();
     names.retain(|name| name.ends_with(".tar.gz"));
     names.sort();
     if names.is_empty() {

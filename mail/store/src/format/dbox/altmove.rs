@@ -2,7 +2,7 @@
 //! account's owner.
 //!
 //! Invariants:
-//! - A file is removed from a tier ([`super::shelves`]) only after a copy on a higher tier is durable and has
+//! - A file is removed from a tier ([`super::tiers`]) only after a copy on a higher tier is durable and has
 //!   been read back. Moving back also targets a higher tier and never reuses the old name (L-UN). Even a
 //!   delayed move therefore never removes the last copy.
 //! - In `storage`, an empty file replaces a moved one, so its number stays reserved regardless of the clock.
@@ -18,7 +18,7 @@ use std::sync::Arc;
 use model::ContentId;
 use nfs_compat::{Error, File, Fs, Result, publish, publish_new};
 
-use super::shelves::{ALTERNATIVE_FILE, NOTE_BYTES_MAX, StorageTier};
+use super::tiers::{ALTERNATIVE_FILE, NOTE_BYTES_MAX, StorageTier};
 use super::writer::temporary_name;
 use super::{BaseTarget, Dbox};
 use crate::dovecot::dbox::read_at;

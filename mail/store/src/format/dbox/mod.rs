@@ -2,7 +2,7 @@
 //! mdbox puts many messages in each `storage/m.N`, and sdbox puts one in each `storage/u.N`. Flags and UIDs
 //! are only in the journal.
 //!
-//! A base encodes the body's position, as it does for adopted messages ([`super::inherited`]), so there is no
+//! A base encodes the body's position, as it does for adopted messages ([`super::adopted`]), so there is no
 //! map to maintain, sync or look up. A body that arrives after its journal record goes into a standalone
 //! file, `alone-ENTRY`.
 //!
@@ -11,7 +11,7 @@
 //!
 //! Invariants:
 //! - A body keeps its offset as long as a message references it. [`purge`] replaces other bodies with holes.
-//! - A base names the file's original path. [`shelves`] finds its current tier.
+//! - A base names the file's original path. [`tiers`] finds its current tier.
 //! - Copies share a body. Its metadata describes the first message.
 //! - A restored message gets a standalone file, because a stale owner may still be purging the original
 //!   ([`Format::restore_body`]). Copies of it do not share its body.
@@ -27,8 +27,8 @@ use model::utf7::encode_utf7;
 use model::{Epoch, Keyword, MailboxId, MailboxName, NameError};
 use nfs_compat::{ErrorKind, File, Fs, Result};
 
+use super::adopted::{AdoptedStore, HOME_PREFIX, Reference};
 use super::hold::Hold;
-use super::inherited::{AdoptedStore, HOME_PREFIX, Reference};
 use super::maildir::{lists, unix_seconds, unix_time};
 use super::{
     Examined, Flags, Format, FoundMailbox, LegacyLists, MailboxLists, NewBody, Observed, OwnFlagsCheck,
@@ -41,21 +41,21 @@ use crate::dovecot::{BodyExtent, DecodedFile, DecodedMessage, LegacyStore, Maild
 use crate::paths::Home;
 
 pub mod altmove;
-mod counted;
-mod former;
-mod found;
+mod commit_marker;
 mod purge;
+mod purge_adopted;
+mod rescan;
 mod salvage;
-mod shelves;
+mod tiers;
 mod writer;
 
-pub use counted::CommittedOps;
-use former::LegacyRemovals;
-use found::RescanState;
+pub use commit_marker::CommittedOps;
 pub use purge::Freed;
 use purge::PurgeTracker;
-use shelves::StorageTiers;
-pub use shelves::is_unmounted;
+use purge_adopted::LegacyRemovals;
+use rescan::RescanState;
+use tiers::StorageTiers;
+pub use tiers::is_unmounted;
 use writer::{AppendSource, Writer};
 
 /// The directory of message files in the store's root.
@@ -299,7 +299,7 @@ impl Dbox {
 
     fn copy_standalone(&self, body: &Body, base: &str) -> Result<()> {
         let (temporary, file) = lock(&self.writer).create(&self.root.join(STORAGE))?;
-        let copied = super::inherited::copy(body, &*file);
+        let copied = super::adopted::copy(body, &*file);
         drop(file);
         let linked = copied.and_then(|()| self.link_standalone(&temporary, base));
         // The temporary name is no longer needed, whether or not the link succeeded.

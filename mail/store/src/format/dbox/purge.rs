@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use nfs_compat::{Error, File, Result};
 
-use super::shelves::StorageTier;
+use super::tiers::StorageTier;
 use super::writer::{FileHeader, temporary_epoch};
 use super::{BaseTarget, Dbox, DboxKind, FILE_BYTES_MAX, METADATA_BYTES, STANDALONE_PREFIX, STORAGE};
 use crate::dovecot::BodyExtent;

@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - `files` reflects the last scan plus Roost's own changes. For a large mailbox it may be partial
-//!   ([`super::unlisted`]). Other programs can rename files at any time, so callers try the cached name and
+//!   ([`super::name_lookup`]). Other programs can rename files at any time, so callers try the cached name and
 //!   rescan if it is missing.
 //! - A directory is listed when its mtime differs from the one left by the last listing or by Roost's last
 //!   change.
@@ -28,7 +28,7 @@ use serde::{Deserialize, Serialize};
 use super::filename::{self, ParsedFileName};
 use super::keywords::Keywords;
 use super::layout;
-use super::unlisted::{EXTERNAL_NAMES_TTL, NAMES_TTL, NameSummary};
+use super::name_lookup::{EXTERNAL_NAMES_TTL, NAMES_TTL, NameSummary};
 
 /// Two changes this close together may leave the same directory mtime.
 const SAME_TICK: Duration = Duration::from_secs(2);

@@ -27,19 +27,19 @@ use crate::dovecot::{self, DecodedFile, DecodedMessage, LegacyAcl};
 use crate::paths::Home;
 use crate::spool::Spooled;
 
-mod arrange;
+mod directories;
 pub(crate) mod filename;
 pub(crate) mod keywords;
 pub(crate) mod layout;
 pub(crate) mod lists;
 mod mailbox;
-mod mend;
-mod unlisted;
+mod name_lookup;
+mod repair;
 
 pub use filename::{arrival_order, base_epoch, named_size};
 pub use layout::path as directory_of;
 pub use lists::UidlistLine;
-pub use unlisted::DirectoryTimes;
+pub use name_lookup::DirectoryTimes;
 
 use mailbox::{Mailbox, MaildirEntry, MtimeWatch};
 
@@ -540,7 +540,7 @@ impl Format for Maildir {
         let mut mailbox = lock(&mailbox);
         let now = SystemTime::UNIX_EPOCH + Duration::from_micros(now_unix_us);
         let Some(trouble) = mailbox.scan(&*self.fs, now, thorough)? else { return Ok(None) };
-        let healed = mend::repair_names(&*self.fs, &self.hold, &mut mailbox, trouble, now_unix_us);
+        let healed = repair::repair_names(&*self.fs, &self.hold, &mut mailbox, trouble, now_unix_us);
         // On failure the results go unreported, so force another scan.
         let healed = healed.inspect_err(|_| mailbox.scanned = None)?;
         mailbox.keywords.assign_in_order(&lock(&self.keywords));

@@ -2,11 +2,11 @@
 //! set has them all.
 
 use super::clients::ExposedUids;
-use super::judged::{ModelUnderTest, UNMUTATED};
-use crate::numbers::{self, UidAuthority};
+use super::under_test::{ModelUnderTest, UNMUTATED};
 use crate::op::{MailboxPath, QualifiedUid};
 use crate::state::tests::sites::{Site, real_apply};
 use crate::state::{AccountState, Mailbox};
+use crate::uid_allocation::{self, UidAuthority};
 use crate::{EntryId, MailboxId, Op, SiteId, SpecialUse, Uid};
 
 /// The initial state of a history, and the actions that are possible in it.
@@ -271,7 +271,7 @@ fn a_mailbox_with_uids() -> (Site, InitialIds) {
     site.assign_uid(base.in_p, INITIAL_UID);
     let uid_validity = site.state.mailbox(base.p).and_then(Mailbox::uid_validity).unwrap();
     let home = SiteId::new(NUMBERS.slots[0]).unwrap();
-    let horizon = numbers::horizon_above(INITIAL_UID);
+    let horizon = uid_allocation::horizon_above(INITIAL_UID);
     site.issue(Op::Horizon { mailbox: base.p, uid_validity, horizon, lineage: (0, home) });
     (site, base)
 }

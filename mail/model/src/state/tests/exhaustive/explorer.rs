@@ -4,7 +4,7 @@ use std::fmt;
 
 use super::alphabets::ModelScenario;
 use super::history::{History, OpSet};
-use super::judged::ModelUnderTest;
+use super::under_test::ModelUnderTest;
 use crate::state::AccountState;
 use crate::state::digest::CanonicalHasher;
 use crate::state::tests::invariants;

@@ -12,7 +12,7 @@ use std::fmt;
 use super::super::sites::{Site, content_digest};
 use super::alphabets::{Action, ActionContext, InitialIds, ModelScenario};
 use super::clients::ExposedUids;
-use super::judged::ModelUnderTest;
+use super::under_test::ModelUnderTest;
 use crate::op::QualifiedUid;
 use crate::state::AccountState;
 use crate::view::{self, ShownMailbox};

@@ -7,9 +7,9 @@ use proptest::test_runner::TestRunner;
 
 use super::alphabets::{EVERYTHING, MAILBOXES, MESSAGES, ModelScenario, NAMES, NUMBERS, RIGHTS};
 use super::explorer::{Explorer, SearchBounds};
-use super::judged::{ModelUnderTest, UNMUTATED, greatest_validity, merge_whole};
-use crate::numbers::{UidAuthority, next_own};
+use super::under_test::{ModelUnderTest, UNMUTATED, greatest_validity, merge_whole};
 use crate::state::{AccountState, Applied};
+use crate::uid_allocation::{UidAuthority, next_own};
 use crate::version::Head;
 use crate::{Op, Record, UidValidity, VersionVector};
 

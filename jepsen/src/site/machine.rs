@@ -1,0 +1,225 @@
+//! The machine that a node runs on: a host made of namespaces, or a guest that mounts its mail over NFS.
+
+use std::fs::{self, OpenOptions};
+use std::net::Ipv4Addr;
+use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, ExitStatus};
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+
+use super::layout::chown_to_server;
+use crate::external::{ProgramOutput, run_with};
+use crate::hosts::{self, HostNumber, disk::Disk};
+use crate::lab::{DISK, GuestProcess, Lab, MOUNT_POINT};
+use crate::server::roost_binary;
+use crate::wait;
+
+/// Candidate paths of libfaketime. It fakes only the wall clock, so leases still use the kernel's clocks.
+const FAKETIME: [&str; 3] = [
+    "/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1",
+    "/usr/lib/aarch64-linux-gnu/faketime/libfaketimeMT.so.1",
+    "/usr/lib64/faketime/libfaketimeMT.so.1",
+];
+/// Environment variable that enables a seeded bug in the server ([`crate::workload::bugs`]).
+const SEEDED: &str = "ROOST_SEEDED_BUG";
+/// The size of a node's state disk.
+pub(super) const DISK_BYTES: u64 = 192 << 20;
+/// A killed process that is blocked on NFS may not exit until the server responds or the kernel gives up.
+const KILL_TIMEOUT: Duration = Duration::from_secs(150);
+
+/// Returns the path of libfaketime, if it is installed.
+pub fn faketime() -> Option<&'static Path> {
+    FAKETIME.iter().map(Path::new).find(|path| path.exists())
+}
+
+#[derive(Debug)]
+pub(super) enum NodeMachine {
+    Host(Host),
+    Guest(HostNumber, Arc<Lab>),
+}
+
+#[derive(Debug)]
+pub(super) struct Host {
+    number: HostNumber,
+    dir: PathBuf,
+    /// The `roost` binary that this host runs.
+    pub(super) roost: PathBuf,
+    pub(super) disk: Disk,
+    /// The offset of the host's monotonic clocks, which simulates different boot times.
+    pub(super) clock_ahead_s: u64,
+}
+
+impl Host {
+    pub(super) fn make(
+        number: HostNumber,
+        dir: &Path,
+        run: &str,
+        clock_ahead_s: u64,
+        disk_bytes: u64,
+    ) -> anyhow::Result<Self> {
+        let disk = Disk::make(&dir.join("disk.img"), &dir.join("disk"), disk_bytes)?;
+        let disk = disk.with_cgroup(&format!("{run}-{number}"));
+        let host = Self { number, dir: dir.to_owned(), roost: roost_binary()?, disk, clock_ahead_s };
+        let state = host.dir.join("disk").join("state");
+        fs::create_dir(&state)?;
+        fs::write(host.clock(), "+0s\n")?;
+        for path in [state, host.clock()] {
+            chown_to_server(&path)?;
+        }
+        Ok(host)
+    }
+
+    pub(super) fn clock(&self) -> PathBuf {
+        self.dir.join("clock")
+    }
+
+    fn start(&self, words: &[String], log: &Path) -> anyhow::Result<Child> {
+        let log = OpenOptions::new().create(true).append(true).open(log)?;
+        let mut command = hosts::command(self.number, self.clock_ahead_s, &self.roost);
+        command.args(words).stdout(log.try_clone()?).stderr(log).process_group(0).current_dir(&self.dir);
+        if let Some(library) = faketime() {
+            command.env("LD_PRELOAD", library).env("FAKETIME_TIMESTAMP_FILE", self.clock());
+            command.env("FAKETIME_CACHE_DURATION", "1");
+            command.env("FAKETIME_DONT_FAKE_MONOTONIC", "1").env("DONT_FAKE_MONOTONIC", "1");
+        }
+        let child = command.spawn().context("cannot start the node")?;
+        self.disk.add_process(child.id())?;
+        Ok(child)
+    }
+}
+
+/// The process of a node.
+#[derive(Debug)]
+pub(super) enum Process {
+    Here(Child),
+    InGuest(GuestProcess),
+}
+
+impl NodeMachine {
+    pub(super) fn address(&self, number: HostNumber) -> Ipv4Addr {
+        match self {
+            Self::Host(_) => hosts::address(number),
+            Self::Guest(guest, lab) => {
+                lab.client(*guest).map_or(Ipv4Addr::UNSPECIFIED, crate::lab::Guest::address)
+            }
+        }
+    }
+
+    /// The path of `state_dir`, as the node sees it.
+    pub(super) fn state(&self) -> PathBuf {
+        match self {
+            Self::Host(host) => host.dir.join("disk").join("state"),
+            Self::Guest(..) => Path::new(DISK).join("state"),
+        }
+    }
+
+    pub(super) fn socket(&self) -> PathBuf {
+        match self {
+            Self::Host(host) => host.dir.join("admin.sock"),
+            Self::Guest(..) => "/run/admin.sock".into(),
+        }
+    }
+
+    /// The mail root, as the node sees it. `shared` is the root for nodes that do not run in guests.
+    pub(super) fn mail(&self, shared: &Path) -> PathBuf {
+        match self {
+            Self::Host(_) => shared.to_owned(),
+            Self::Guest(..) => Path::new(MOUNT_POINT).join("mail"),
+        }
+    }
+
+    pub(super) fn log(&self) -> PathBuf {
+        match self {
+            Self::Host(host) => host.dir.join("log"),
+            Self::Guest(guest, lab) => lab.shared(&log_of(*guest)),
+        }
+    }
+
+    /// Starts `roost WORDS` without waiting for it.
+    pub(super) fn start(&self, words: &[String]) -> anyhow::Result<Process> {
+        match self {
+            Self::Host(host) => Ok(Process::Here(host.start(words, &self.log())?)),
+            Self::Guest(number, lab) => {
+                // A guest does not inherit the harness's environment.
+                let planted = std::env::var(SEEDED).ok().map(|bug| format!("{SEEDED}={bug}"));
+                let program = [Some("env".to_owned()), planted, Some(roost_binary()?.display().to_string())];
+                let words: Vec<String> = program.into_iter().flatten().chain(words.iter().cloned()).collect();
+                let running = lab.client(*number)?.start(&words, Path::new("/run"), &log_of(*number));
+                Ok(Process::InGuest(running.context("cannot start the node")?))
+            }
+        }
+    }
+
+    pub(super) fn admin_cli(&self) -> NodeAdminCli {
+        match self {
+            Self::Host(host) => NodeAdminCli::Here(host.roost.clone()),
+            Self::Guest(number, lab) => NodeAdminCli::InGuest(*number, Arc::clone(lab)),
+        }
+    }
+
+    pub(super) fn signal(&self, process: &Process, signal: Signal) {
+        match (self, process) {
+            (_, Process::Here(child)) => {
+                let process = i32::try_from(child.id()).ok();
+                let _gone = process.map(|process| kill(Pid::from_raw(process), signal));
+            }
+            (Self::Guest(number, lab), Process::InGuest(running)) => {
+                let line = format!("kill -{} -{}", signal as i32, running.pid());
+                // The process or its guest may already be gone.
+                let _gone = lab.client(*number).and_then(|guest| guest.run(&["sh", "-c", &line]));
+            }
+            (Self::Host(_), Process::InGuest(_)) => {}
+        }
+    }
+}
+
+/// Runs admin commands on the machine that has the node's admin socket.
+#[derive(Debug)]
+pub(super) enum NodeAdminCli {
+    /// Runs the node's own binary on this machine.
+    Here(PathBuf),
+    InGuest(HostNumber, Arc<Lab>),
+}
+
+impl NodeAdminCli {
+    /// Runs `roost WORDS` to completion.
+    pub(super) fn run(&self, words: &[&str], patience: Duration) -> anyhow::Result<ProgramOutput> {
+        match self {
+            Self::Here(roost) => run_with(Command::new(roost).args(words), b"", patience),
+            Self::InGuest(number, lab) => {
+                let roost = roost_binary()?.display().to_string();
+                let words: Vec<&str> = std::iter::once(roost.as_str()).chain(words.iter().copied()).collect();
+                lab.client(*number)?.run_with(&words, "", patience)
+            }
+        }
+    }
+}
+
+fn log_of(guest: HostNumber) -> String {
+    format!("a{guest}.log")
+}
+
+impl Process {
+    pub(super) fn poll_exit(&mut self) -> anyhow::Result<Option<ExitStatus>> {
+        match self {
+            Self::Here(child) => Ok(child.try_wait()?),
+            Self::InGuest(running) => Ok(running.exit_status()),
+        }
+    }
+
+    /// Waits for the process to exit after SIGKILL.
+    pub(super) fn reap(mut self) {
+        let gone = wait::until(KILL_TIMEOUT, || match self.poll_exit() {
+            Ok(ended) => ended,
+            Err(_) => Some(ExitStatus::from_raw(0)),
+        });
+        if gone.is_none() {
+            eprintln!("a process is still running {KILL_TIMEOUT:?} after SIGKILL");
+        }
+    }
+}

@@ -1,0 +1,76 @@
+//! Keeps the node's `LeaseState` current: polls the lease and, after it expires, probes the peers for a leader.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use tokio::sync::watch;
+
+use super::{Inner, Locking, lock};
+use crate::clock::boottime;
+use crate::lease_state::{LeaseState, ROUND_EVERY, ROUND_MAX};
+
+/// Interval between checks of the lease.
+const POLL_EVERY: Duration = Duration::from_millis(50);
+
+impl Locking {
+    /// The current lease state, which determines what this node may serve.
+    pub fn lease_state(&self) -> LeaseState {
+        self.0.refresh_lease_state()
+    }
+
+    /// Signals changes of the lease state. Use [`Self::lease_state`] to get the current value.
+    pub fn lease_state_changes(&self) -> watch::Receiver<LeaseState> {
+        self.0.standings.subscribe()
+    }
+}
+
+impl Inner {
+    /// Advances the lease state to the current time. A single node has no peers to probe, so it always
+    /// reports `Held` and relies on the lease checks alone.
+    pub(super) fn refresh_lease_state(&self) -> LeaseState {
+        let Some(standing) = &self.standing else { return LeaseState::Held };
+        // Fast path: every client session calls this, and the lease is almost always valid.
+        if *self.standings.borrow() == LeaseState::Held && lock(&self.tenure).lease.may_read(boottime()) {
+            return LeaseState::Held;
+        }
+        let mut standing = lock(standing);
+        // Read the lease under the lock. A stale value would cause a spurious expiry.
+        let valid_until = lock(&self.tenure).lease.valid_until();
+        let now = standing.poll(boottime(), valid_until);
+        // Publish under the lock, so that an older state cannot overwrite a newer one.
+        self.standings.send_if_modified(|told| std::mem::replace(told, now) != now);
+        now
+    }
+
+    fn record_probe(&self, began: Duration, leader: bool) {
+        if let Some(standing) = &self.standing {
+            lock(standing).record_probe(began, boottime(), leader);
+        }
+        self.refresh_lease_state();
+    }
+
+    /// Runs one round of probing for a leader. Abandons it if the state becomes `Held` or `Over`.
+    async fn probe_round(&self) {
+        let began = boottime();
+        let mut round = std::pin::pin!(self.voter.probe_for_leader(ROUND_MAX));
+        while self.refresh_lease_state().keeps_sessions() {
+            if let Ok(leader) = tokio::time::timeout(POLL_EVERY, &mut round).await {
+                return self.record_probe(began, leader);
+            }
+        }
+    }
+}
+
+/// Monitors the lease until the service is dropped.
+pub(super) async fn run(inner: Weak<Inner>) {
+    loop {
+        let Some(strong): Option<Arc<Inner>> = inner.upgrade() else { return };
+        let mut pause = POLL_EVERY;
+        if strong.refresh_lease_state().keeps_sessions() {
+            strong.probe_round().await;
+            pause = ROUND_EVERY;
+        }
+        drop(strong);
+        tokio::time::sleep(pause).await;
+    }
+}

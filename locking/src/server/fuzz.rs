@@ -1,0 +1,67 @@
+//! Checks that a voter can safely read arbitrary file contents. Shared by the fuzzer and the tests.
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+use nfs_compat::{Fs, SimFs};
+
+use super::bootstrap::Identity;
+use super::identity::MarkFile;
+use super::rebuild::rebuilt_at;
+use crate::client::local_witness::LocalWitnesses;
+use crate::command::Record;
+use crate::raft::frame::{Header, encode_frame};
+use crate::raft::log::LogOptions;
+use crate::raft::snapshot::{self, Snapshots};
+use crate::raft::store::LogStore;
+use crate::raft::{coding, sled_cache};
+use crate::state::Shard;
+
+/// Parses `data` as a log segment, a snapshot and each small state file. Also parses it, past the checksums,
+/// as a frame body, each snapshot section and each sled cache value.
+///
+/// # Panics
+/// If a parser panics, or if opening the same log twice gives different results.
+pub fn voter(data: &[u8]) {
+    let header = Header { segment: 1, first_frame: 1, store: 7 }.encode();
+    check_log(data);
+    check_log(&[&header[..], &encode_frame(1, 1, data).unwrap_or_default()].concat());
+    for file in snapshot::wrap_in_all_formats(data).chain([data.to_vec()]) {
+        drop(read_snapshot(&file));
+    }
+    drop((coding::decode::<Shard>(data), Identity::decode(data)));
+    sled_cache::fuzz_values(data);
+    assert!(LocalWitnesses::open(&disk_with("/raft/noted", data), Path::new("/")).is_ok());
+    drop(coding::decode::<Record>(data));
+    drop(rebuilt_at(&*disk_with("/raft/rebuilt", data), Path::new("/")));
+    if let Ok(life) = MarkFile::open(&disk_with("/raft/marks", data), Path::new("/")) {
+        life.generate().unwrap_or_else(|error| panic!("{error}"));
+    }
+}
+
+fn check_log(segment: &[u8]) {
+    let fs = disk_with("/log/0000000000000001.seg", segment);
+    let open = || {
+        let options = LogOptions { ahead_bytes: 0, ..LogOptions::default() };
+        let (store, writer) = LogStore::open(Arc::clone(&fs), Path::new("/log"), options, 7).ok()?;
+        let log = store.reader();
+        drop(store);
+        assert!(writer.join().is_ok());
+        Some((log.is_blank(), log.last_index(), log.bytes()))
+    };
+    assert_eq!(open(), open());
+}
+
+fn read_snapshot(file: &[u8]) -> io::Result<()> {
+    let snapshots =
+        Snapshots::open(disk_with("/snapshot/0000000000000001.snap", file), Path::new("/snapshot"));
+    snapshots.map_err(io::Error::other)?.newest()?.map_or(Ok(()), |(_, file)| file.state().map(drop))
+}
+
+fn disk_with(path: &str, data: &[u8]) -> Arc<dyn Fs> {
+    let (fs, path) = (SimFs::new(1), Path::new(path));
+    let put = path.parent().map_or(Ok(()), |parent| fs.create_dir_all(parent));
+    put.and_then(|()| fs.create(path)?.write_at(data, 0)).unwrap_or_else(|error| panic!("{error}"));
+    Arc::new(fs)
+}

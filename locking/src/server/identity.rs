@@ -1,0 +1,230 @@
+//! Detects a store that was restored from an older copy or cloned (L-RS2).
+//!
+//! Before an existing member rejoins, it asks a majority for their records of its store: the last mark and,
+//! from the leader, the last acknowledged log index. Starting nodes also answer this query, so a whole site
+//! can start at once without deadlock. The site then records the member's new mark. A voter stops if the
+//! recorded mark of its store is one that it did not generate.
+//!
+//! Invariants:
+//! - A mark is durable locally before it is sent to any other node.
+//! - A crash never causes a voter to be refused, because it has generated every mark recorded for it.
+
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::time::Duration;
+
+use nfs_compat::Fs;
+use tokio::time::Instant;
+
+use super::core::VoterCore;
+use super::{GroupStorage, NoAnswer, StartError, VoterOptions};
+use crate::command::{Answer, Command, NodeId, Refusal, Request, RequestId};
+use crate::marks::{Mark, Marks};
+use crate::peer::message::{Hello, HelloReply, Kind, KnownStore, decode};
+use crate::peer::{GroupEndpoint, Peers};
+use crate::raft::{coding, run_to_completion};
+use crate::state::State;
+
+const BYTES_MAX: u64 = 64 << 10;
+const HELLO_TIMEOUT: Duration = Duration::from_secs(1);
+const POLL_EVERY: Duration = Duration::from_millis(100);
+/// How long a starting voter waits for a majority to reply. It could not serve without one anyway. The wait
+/// is bounded because the site may now have fewer members than the configuration lists.
+const VERIFY_TIMEOUT: Duration = Duration::from_secs(10);
+/// Interval between new marks. A restored copy older than this is detected.
+const NEW_MARK_EVERY: Duration = Duration::from_secs(60);
+
+/// The operator message for a restored or cloned store.
+pub(super) fn stale_store_message(node: u8) -> String {
+    format!(
+        "the state_dir of node {node} is an older copy, or a second process runs with a copy of \
+         it: the site has seen newer state from this node, so this copy must not vote. If another \
+         process of node {node} runs, stop this one. Otherwise run `roost cluster remove {node}` \
+         on another node, empty this state_dir, start it again, and run `roost cluster add {node}`"
+    )
+}
+
+/// The operator message for two processes with the same node id.
+pub(super) fn duplicate_node_message(node: u8) -> String {
+    format!(
+        "another process of node {node} answers at the address of node {node}: two nodes with one node.id, or two \
+         processes of one node. Stop one of them, or give this one a node.id of its own"
+    )
+}
+
+/// The marks of a store, in `raft/marks`.
+pub(super) struct MarkFile {
+    fs: Arc<dyn Fs>,
+    path: PathBuf,
+    marks: Mutex<Marks>,
+}
+
+impl MarkFile {
+    /// Loads the stored marks. Blocking.
+    pub(super) fn open(fs: &Arc<dyn Fs>, state_dir: &Path) -> Result<Self, StartError> {
+        let path = state_dir.join("raft").join("marks");
+        let marks = match fs.read(&path, BYTES_MAX) {
+            Ok(bytes) => coding::decode(&bytes)
+                .map_err(|error| StartError::Raft(format!("cannot decode {}: {error}", path.display())))?,
+            Err(error) if error.is_not_found() => Marks::default(),
+            Err(error) => return Err(error.into()),
+        };
+        Ok(Self { fs: Arc::clone(fs), path, marks: Mutex::new(marks) })
+    }
+
+    pub(super) fn marks(&self) -> Marks {
+        self.marks.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Generates a new mark and makes it durable. Blocking.
+    pub(super) fn generate(&self) -> std::io::Result<Marks> {
+        let mut marks = self.marks.lock().unwrap_or_else(PoisonError::into_inner);
+        let more = marks.with(rand::random());
+        let bytes = coding::encode(&more)?;
+        super::bootstrap::write_atomic(&*self.fs, &self.path, &bytes).map_err(std::io::Error::other)?;
+        marks.clone_from(&more);
+        Ok(more)
+    }
+}
+
+/// Checks this store against the peers' records of it before the voter rejoins.
+pub(super) async fn verify_with_peers(
+    options: &VoterOptions,
+    opened: &GroupStorage,
+    peers: &Arc<dyn Peers>,
+) -> Result<(), StartError> {
+    let Some(site) = &options.peers else { return Ok(()) };
+    let (node, store, voters) = (options.node_id, opened.store.store(), options.voters());
+    let log = opened.store.reader();
+    let last = log.last_index().max(*opened.machine.reader().applied().borrow());
+    let last = last.max(opened.snapshot).unwrap_or(0);
+    let marks = opened.life.marks();
+    let phase = super::core::phase(Some(last), opened.rebuilt_at);
+    let remembers = opened.machine.reader().read(|state| super::core::known_stores(state, &log, |_| None));
+    let here = HelloReply {
+        store,
+        phase,
+        voters: voters.clone(),
+        site: options.site,
+        mark: marks.last(),
+        remembers,
+        there: None,
+    };
+    site.door.register(0, GroupEndpoint::Waiting(here));
+    let hello = Hello { site: options.site, voters: voters.clone(), look: true };
+    let payload = bytes::Bytes::from(coding::encode(&hello).map_err(super::failed)?);
+    let others: Vec<u8> = voters.iter().copied().filter(|other| *other != node).collect();
+    let until = Instant::now() + VERIFY_TIMEOUT;
+    loop {
+        let calls =
+            others.iter().map(|other| peers.call(*other, 0, Kind::Hello, payload.clone(), HELLO_TIMEOUT));
+        let answers = futures::future::join_all(calls).await;
+        let heard: Vec<HelloReply> =
+            answers.into_iter().filter_map(|answer| decode(Kind::Hello, &answer.ok()?).ok()).collect();
+        let stranger = |here: &HelloReply| here.there.is_some_and(|there| there != (store, marks.last()));
+        if heard.iter().any(stranger) {
+            return Err(StartError::Elsewhere(duplicate_node_message(node)));
+        }
+        for told in heard.iter().flat_map(|here: &HelloReply| &here.remembers) {
+            if told.node == NodeId(node) && told.store == store && !matches_store(told, &marks, last) {
+                return Err(StartError::PutBack(stale_store_message(node)));
+            }
+        }
+        if (heard.len() + 1) * 2 > voters.len() {
+            return Ok(());
+        }
+        if Instant::now() >= until {
+            tracing::warn!(
+                answered = heard.len(),
+                "too few of the other voters answer; starting without them"
+            );
+            return Ok(());
+        }
+        tokio::time::sleep(POLL_EVERY).await;
+    }
+}
+
+fn matches_store(told: &KnownStore, marks: &Marks, last: u64) -> bool {
+    told.mark.is_none_or(|mark| marks.may_have_generated(mark))
+        && told.reached.is_none_or(|reached| reached <= last)
+}
+
+/// Whether the site accepted a new mark.
+pub(super) enum MarkVerdict {
+    Remembered,
+    NotOurs,
+}
+
+impl VoterCore {
+    /// Generates a mark and records it in the replicated state.
+    pub(super) async fn renew_mark(self: &Arc<Self>) -> Result<MarkVerdict, NoAnswer> {
+        let life = Arc::clone(&self.life);
+        let drawn = tokio::task::spawn_blocking(move || life.generate()).await;
+        let drawn = drawn.map_err(|error| NoAnswer(error.to_string()))?;
+        let marks = drawn.map_err(|error| NoAnswer(error.to_string()))?;
+        self.publish_mark(marks).await
+    }
+
+    /// Records the newest of `marks` in the replicated state.
+    pub(super) async fn publish_mark(self: &Arc<Self>, marks: Marks) -> Result<MarkVerdict, NoAnswer> {
+        let command = Command::Mark { node: NodeId(self.node), store: self.store, marks };
+        let seq = self.seq.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+        let request = Arc::new(Request { id: RequestId { client: self.client, seq }, command });
+        match self.propose(&request).await? {
+            Answer::Done => Ok(MarkVerdict::Remembered),
+            Answer::Refused(Refusal::OtherLife) => Ok(MarkVerdict::NotOurs),
+            other @ (Answer::Nothing
+            | Answer::Opened(_)
+            | Answer::Granted(_)
+            | Answer::Witnessed { .. }
+            | Answer::Refused(_)) => Err(NoAnswer(format!("unexpected reply to a new mark: {other:?}"))),
+        }
+    }
+
+    /// The mark recorded for this store in the applied state, if this process cannot have generated it.
+    fn foreign_mark(&self) -> Option<Mark> {
+        let node = NodeId(self.node);
+        let known = |state: &State| Some((state.members.get(&node)?.store, *state.marks.get(&node)?));
+        let (_, mark) = self.reader.read(known).filter(|(store, _)| *store == self.store)?;
+        (!self.life.marks().may_have_generated(mark)).then_some(mark)
+    }
+
+    /// Stops this voter permanently and records the reason.
+    pub(super) async fn stop_with(&self, why: String) {
+        tracing::error!(%why, "this voter stops");
+        self.ended.send_replace(Some(why));
+        let raft = self.raft.clone();
+        if let Some(Err(error)) = run_to_completion(async move { raft.shutdown().await }).await {
+            tracing::warn!(%error, "the coordination service did not stop cleanly");
+        }
+    }
+}
+
+/// Generates marks periodically, and stops the voter if it sees a foreign mark. Runs as long as the voter.
+pub(super) async fn maintain_marks(core: Weak<VoterCore>) {
+    let Some(mut map) = core.upgrade().map(|core| core.reader.map()) else { return };
+    let mut draw_at = Instant::now() + NEW_MARK_EVERY;
+    loop {
+        let changed = tokio::time::timeout_at(draw_at, map.changed()).await;
+        let Some(core) = core.upgrade() else { return };
+        let mut foreign = core.foreign_mark().is_some();
+        match changed {
+            Ok(Ok(())) => {}
+            Ok(Err(_)) => return,
+            Err(_) => {
+                draw_at = Instant::now() + NEW_MARK_EVERY;
+                match core.renew_mark().await {
+                    Ok(MarkVerdict::Remembered) => {}
+                    Ok(MarkVerdict::NotOurs) => foreign = true,
+                    Err(error) => {
+                        tracing::debug!(%error, "cannot publish a new mark; retrying at the next interval")
+                    }
+                }
+            }
+        }
+        if foreign {
+            core.stop_with(stale_store_message(core.node)).await;
+            return;
+        }
+    }
+}

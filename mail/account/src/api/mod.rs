@@ -1,0 +1,319 @@
+//! The owner's API. Requests, replies and errors are plain values, so the API could be a process boundary.
+//!
+//! A session names messages by the UIDs that its client has seen. The owner resolves them in its current
+//! state and skips any that no longer exist.
+
+pub mod fencing;
+pub(crate) mod high_water;
+pub mod open_retry;
+
+use std::sync::Arc;
+
+use model::rights::Rights;
+use model::{
+    DeliveryKey, EntryId, Flag, MailboxId, MailboxName, ModSeq, NameError, SiteId, SpecialUse, Uid,
+    UidValidity,
+};
+use store::format::dbox::Freed;
+use store::spool::Spooled;
+
+use crate::owner::admin::explain::{ExplainTarget, Explanation};
+use crate::owner::admin::restore::{Restore, Restored};
+use crate::owner::migrate::import::{Import, ImportOutcome};
+use crate::owner::ops::acl::{Grant, GrantRefused};
+use crate::owner::ops::metadata::{Annotation, AnnotationRefused};
+use crate::owner::ops::scripts::{EditScript, ScriptRefused};
+use crate::owner::ops::sieve_history::SieveHistoryEntry;
+use crate::owner::replica::{SyncReply, SyncRequest};
+use crate::snapshot::{MailboxView, Snapshot};
+
+/// Matches a reply to its request within one session.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Ticket(pub u64);
+
+/// A change, query or maintenance task for an account's owner.
+#[derive(Debug)]
+pub enum Request {
+    /// Adds messages to a mailbox atomically: delivery, APPEND, `roost save`.
+    Append(Append),
+    /// Adds a message and removes `uid`, atomically (RFC 8508).
+    Replace {
+        from: MailboxRef,
+        uid: Uid,
+        append: Append,
+    },
+    /// Copies all the messages, or none (RFC 3501 §6.4.7).
+    Copy {
+        from: MailboxRef,
+        uids: Vec<Uid>,
+        to: MailboxName,
+    },
+    /// RFC 6851.
+    Move {
+        from: MailboxRef,
+        uids: Vec<Uid>,
+        to: MailboxName,
+    },
+    EditFlags(EditFlags),
+    Expunge {
+        mailbox: MailboxRef,
+        which: Expunge,
+    },
+    Create {
+        name: MailboxName,
+        special_use: Option<SpecialUse>,
+    },
+    Delete {
+        name: MailboxName,
+    },
+    /// RFC 3501 §6.3.5. Renaming INBOX moves its messages (conflict table row 41).
+    Rename {
+        from: MailboxName,
+        to: MailboxName,
+    },
+    /// Subscribes or unsubscribes. The mailbox need not exist (RFC 3501 §6.3.6).
+    Subscribe {
+        name: MailboxName,
+        on: bool,
+    },
+    /// Changes the metadata of a mailbox or of the account, atomically.
+    Annotate {
+        mailbox: Option<MailboxName>,
+        changes: Vec<Annotation>,
+    },
+    /// Changes a mailbox's ACL atomically.
+    Grant {
+        mailbox: MailboxName,
+        grants: Vec<Grant>,
+    },
+    Script(EditScript),
+    /// Records Sieve actions for later script runs.
+    Remember(Vec<SieveHistoryEntry>),
+    /// Scans for mailboxes that other programs created, without rescanning known ones.
+    Discover,
+    /// Scans one mailbox, or all, for files that other programs delivered or renamed.
+    Observe {
+        mailbox: Option<MailboxId>,
+    },
+    /// Flushes pending write-back and writes a checkpoint now.
+    Settle,
+    /// A replication request.
+    Exchange(SyncRequest),
+    /// A step in migrating mail from another server.
+    Import(Import),
+    /// Explains why a message is visible or hidden. Read-only.
+    Explain(ExplainTarget),
+    /// Translates a mod-sequence that a client got from a peer site. `opens` is true if the client is
+    /// selecting the mailbox, and so must get a higher one.
+    Translate {
+        mailbox: MailboxId,
+        told: ModSeq,
+        opens: bool,
+    },
+    /// Assigns UIDs that clients are waiting for, as a fallback if the mailbox's home site does not answer.
+    Number,
+    /// Makes `to` the home of the mailboxes whose home is this site.
+    MoveHomes {
+        to: SiteId,
+    },
+    /// Rebuilds the derived files of the store and the index from the journal and the messages.
+    RebuildIndex,
+    /// Reclaims the space of removed messages in shared files, a few files at a time.
+    Purge,
+    /// An operator's request about lost or deleted mail.
+    Restore(Restore),
+}
+
+impl Request {
+    /// The messages that the request adds, if any.
+    pub fn added(&self) -> Option<&Append> {
+        if let Self::Append(append) | Self::Replace { append, .. } = self { Some(append) } else { None }
+    }
+}
+
+#[derive(Clone, Debug)]
+pub struct Append {
+    pub mailbox: MailboxName,
+    /// Create the mailbox if there is none, instead of refusing.
+    pub create: bool,
+    pub messages: Vec<NewMessage>,
+    /// A retry with the same key is acknowledged but not stored again (L-CM2).
+    pub delivery: Option<DeliveryKey>,
+}
+
+#[derive(Clone, Debug)]
+pub struct NewMessage {
+    pub body: Arc<Spooled>,
+    pub flags: Vec<Flag>,
+    /// UNIX seconds. Defaults to the current time.
+    pub internal_date: Option<i64>,
+}
+
+/// A mailbox and the UIDVALIDITY under which the caller read its UIDs. Merging two sites' mailboxes can
+/// change the UIDVALIDITY. The UIDs then name other messages, so the request is refused.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct MailboxRef {
+    pub mailbox: MailboxId,
+    /// `None` accepts the current UIDVALIDITY.
+    pub uid_validity: Option<UidValidity>,
+}
+
+impl From<MailboxId> for MailboxRef {
+    fn from(mailbox: MailboxId) -> Self {
+        Self { mailbox, uid_validity: None }
+    }
+}
+
+impl From<&MailboxView> for MailboxRef {
+    fn from(view: &MailboxView) -> Self {
+        Self { mailbox: view.id, uid_validity: Some(view.uid_validity) }
+    }
+}
+
+#[derive(Clone, Debug)]
+pub struct EditFlags {
+    pub mailbox: MailboxRef,
+    pub uids: Vec<Uid>,
+    pub edit: FlagEdit,
+    pub flags: Vec<Flag>,
+    /// RFC 7162 §3.1.3: messages changed since are left alone and named in the reply.
+    pub unchanged_since: Option<ModSeq>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FlagEdit {
+    Replace,
+    Add,
+    Remove,
+    /// Replaces only the flags that these rights allow the user to change.
+    ReplaceWithin(Rights),
+}
+
+#[derive(Clone, Debug)]
+pub enum Expunge {
+    /// All messages flagged `\Deleted`.
+    Deleted,
+    /// The listed messages that are flagged `\Deleted` (UID EXPUNGE, RFC 4315).
+    DeletedAmong(Vec<Uid>),
+    /// The listed messages, regardless of flags.
+    Exactly(Vec<Uid>),
+    /// The listed entries, regardless of their current UIDs. POP3 removes messages long after the client
+    /// marked them.
+    These(Vec<EntryId>),
+}
+
+/// The result of a request. The change is durable, witnessed and visible in the accompanying snapshot.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Reply {
+    Appended {
+        mailbox: MailboxId,
+        uid_validity: UidValidity,
+        /// Empty if the UIDs have yet to be assigned.
+        uids: Vec<Uid>,
+        /// For a repeated delivery, this omits messages that have since been removed.
+        entries: Vec<EntryId>,
+    },
+    /// The result of COPY or MOVE: the old and new UID of each message that has a new one, in request order.
+    Copied {
+        uid_validity: UidValidity,
+        uids: Vec<(Uid, Uid)>,
+        /// The entries of the copies.
+        entries: Vec<EntryId>,
+    },
+    /// `modified` lists the messages that failed the `unchanged_since` test (MODIFIED).
+    FlagsEdited {
+        modified: Vec<Uid>,
+    },
+    Expunged {
+        uids: Vec<Uid>,
+    },
+    Created {
+        mailbox: MailboxId,
+    },
+    Exchanged(SyncReply),
+    Imported(ImportOutcome),
+    Explained(Vec<Explanation>),
+    /// How many mailboxes have a new home, and how many must wait until all sites agree on their current
+    /// home.
+    HomesMoved {
+        moved: usize,
+        staying: usize,
+    },
+    Restored(Restored),
+    Purged(Freed),
+    /// The client has seen every local change up to `known_to`. `None` means that it needs a full
+    /// resynchronization.
+    Translated {
+        known_to: Option<ModSeq>,
+    },
+    Done,
+}
+
+/// A reply and a snapshot that includes its change.
+#[derive(Debug)]
+pub struct AccountResponse {
+    pub reply: Reply,
+    pub snapshot: Arc<Snapshot>,
+}
+
+/// Why a request failed. `session::refused` maps each variant to a reply in each protocol.
+#[derive(Debug, thiserror::Error)]
+pub enum Refused {
+    /// The client may create the mailbox and try again.
+    #[error("no mailbox {0}")]
+    NoMailbox(MailboxName),
+    /// The mailbox was deleted, or its UIDVALIDITY changed.
+    #[error("the mailbox was deleted")]
+    MailboxGone,
+    #[error("mailbox {0} exists already")]
+    MailboxExists(MailboxName),
+    /// The operation is invalid for this mailbox, such as deleting INBOX or a mere parent, or renaming a
+    /// mailbox below itself.
+    #[error("mailbox {name}: {why}")]
+    CannotDo { name: MailboxName, why: &'static str },
+    #[error(transparent)]
+    BadName(#[from] NameError),
+    #[error(transparent)]
+    Script(ScriptRefused),
+    #[error(transparent)]
+    Annotation(AnnotationRefused),
+    #[error(transparent)]
+    Access(GrantRefused),
+    /// The request would exceed a limit of the account.
+    #[error("limit reached: {what} (at most {limit})")]
+    Limit { what: &'static str, limit: u64 },
+    /// The user must delete mail, or the operator must raise the quota.
+    #[error("over quota: {used} of {limit} {what} used, and {more} to be added")]
+    OverQuota { what: &'static str, used: u64, limit: u64, more: u64 },
+    /// The volume is full. Nothing was done.
+    #[error("no space left for mail: {0}")]
+    NoSpace(String),
+    /// This node lost ownership before the request started. Nothing was done.
+    #[error("this node no longer owns the account")]
+    Deposed,
+    /// The site has no Raft quorum, so it cannot commit. Nothing was done.
+    #[error("the site has no majority")]
+    NoMajority,
+    /// Storage failed before the witness was requested. Nothing was done.
+    #[error("not stored: {0}")]
+    NotStored(String),
+    /// The change was written and may or may not be committed. Close the connection; never answer NO (L-CM2).
+    #[error("whether the change was made is not known")]
+    Unknown,
+    /// The node is stopping, or the account is closed for repair. Nothing was done.
+    #[error("account is not available: {0}")]
+    Unavailable(String),
+}
+
+impl Refused {
+    /// Whether a retry may soon succeed without action by the user or operator.
+    pub fn is_retryable(&self) -> bool {
+        match self {
+            Self::Deposed | Self::NoMajority | Self::Unknown => true,
+            Self::NoMailbox(_) | Self::MailboxGone | Self::MailboxExists(_) | Self::CannotDo { .. } => false,
+            Self::Script(_) | Self::Annotation(_) | Self::Access(_) => false,
+            Self::BadName(_) | Self::Limit { .. } | Self::OverQuota { .. } | Self::NoSpace(_) => false,
+            Self::NotStored(_) | Self::Unavailable(_) => false,
+        }
+    }
+}

@@ -1,0 +1,28 @@
+//! Selects the messages that `roost altmove` moves to or from alternative storage.
+//!
+//! Invariants:
+//! - No base name changes, so neither the journal nor the owner is involved.
+
+use store::format::dbox::altmove::{AltMove, AltMoveDirection, Message};
+
+use crate::owner::setup::Now;
+use crate::reader::Reader;
+use crate::snapshot::Snapshot;
+
+/// Plans the move. Blocks on disk I/O. `reader` must not come from an earlier owner than `snapshot`.
+///
+/// Returns `None` for a Maildir, whose files must stay where other programs expect them.
+pub fn plan(
+    snapshot: &Snapshot,
+    reader: &Reader,
+    way: &AltMoveDirection,
+    now: Now,
+) -> nfs_compat::Result<Option<AltMove>> {
+    let views = snapshot.mailboxes.values().filter_map(|entry| entry.view.as_ref());
+    let messages = views.flat_map(|view| view.iter()).map(|message| Message {
+        base: message.base.shared(),
+        content: message.content.id(),
+        save_date: message.save_date,
+    });
+    reader.format().into_dbox().map(|dbox| AltMove::plan(dbox, way, messages, now.unix_us)).transpose()
+}

@@ -1,0 +1,5 @@
+//! Tools that work on an account without being its owner, and write no journal record.
+
+pub mod altmove;
+pub mod dump;
+pub mod offline;

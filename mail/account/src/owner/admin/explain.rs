@@ -1,0 +1,98 @@
+//! Explains to an operator why a message is visible or hidden.
+
+use model::state::{Entry, EntryExplanation};
+use model::{EntryId, MailboxId, MailboxName, MessageId, ModSeq, Uid};
+
+use crate::api::Reply;
+use crate::owner::Owner;
+
+/// Selects the messages to explain.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ExplainTarget {
+    Number {
+        mailbox: MailboxName,
+        uid: Uid,
+    },
+    /// An entry id, or a message id, which selects all copies.
+    Id([u8; 16]),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Explanation {
+    pub entry: EntryId,
+    pub state: EntryExplanation,
+    /// The names of the existing mailboxes that the entry's tags refer to.
+    pub names: Vec<(MailboxId, MailboxName)>,
+    pub has_bytes: bool,
+    pub shown: MessageVisibility,
+}
+
+/// Where a message is visible, or the first reason why it is not.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum MessageVisibility {
+    Yes {
+        mailbox: MailboxId,
+        uid: Uid,
+        modseq: ModSeq,
+    },
+    Removed,
+    MailboxDeleted,
+    /// The given duplicate of the same delivery is visible instead (V7).
+    Twin(EntryId),
+    /// The body has not arrived.
+    Hollow,
+    /// The message waits for the bodies of messages with lower UIDs.
+    Early,
+    /// The message has no usable UID.
+    Unnumbered,
+}
+
+impl Owner {
+    pub(crate) fn explain(&mut self, wanted: &ExplainTarget) -> Reply {
+        let entries = match wanted {
+            ExplainTarget::Number { mailbox, uid } => self.entries_with_uid(mailbox, *uid),
+            ExplainTarget::Id(id) => {
+                let (entry, message) = (EntryId::from_bytes(*id), MessageId::from_bytes(*id));
+                let state = &self.image.state;
+                let is_it = |id: &EntryId, known: &Entry| *id == entry || known.header().message == message;
+                state.entries().filter(|(id, known)| is_it(id, known)).map(|(id, _)| id).collect()
+            }
+        };
+        Reply::Explained(entries.into_iter().filter_map(|entry| self.explain_one(entry)).collect())
+    }
+
+    /// The visible entry with this UID, or else the hidden entries that have it.
+    fn entries_with_uid(&mut self, mailbox: &MailboxName, uid: Uid) -> Vec<EntryId> {
+        let Some(id) = self.image.building.named(&self.image.state, mailbox).map(|named| named.id) else {
+            return Vec::new();
+        };
+        match self.image.building.message(id, uid) {
+            Some(message) => vec![message.entry],
+            None => self.image.state.entries_with_uid(id, uid),
+        }
+    }
+
+    fn explain_one(&mut self, entry: EntryId) -> Option<Explanation> {
+        let state = self.image.state.explain(entry)?;
+        let mailboxes: Vec<_> = state.tags.iter().map(|tag| tag.mailbox).collect();
+        let mut names = Vec::new();
+        for id in mailboxes {
+            names.extend(self.image.building.name_of(&self.image.state, id).map(|name| (id, name)));
+        }
+        let has_bytes = self.image.building.awaited.has_body(entry);
+        let shown = match self.image.visible(entry) {
+            Some((mailbox, message)) => {
+                MessageVisibility::Yes { mailbox, uid: message.uid, modseq: message.modseq }
+            }
+            None if state.tags.is_empty() => MessageVisibility::Removed,
+            None if state.tags.iter().all(|tag| tag.hidden) => MessageVisibility::MailboxDeleted,
+            None => match self.image.state.shown_duplicate(entry) {
+                Some(twin) => MessageVisibility::Twin(twin),
+                None if !has_bytes => MessageVisibility::Hollow,
+                None if self.image.building.awaited.early.contains(&entry) => MessageVisibility::Early,
+                None => MessageVisibility::Unnumbered,
+            },
+        };
+        Some(Explanation { entry, state, names, has_bytes, shown })
+    }
+}

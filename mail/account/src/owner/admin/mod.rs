@@ -1,0 +1,7 @@
+//! Operator requests that need the owner: verify, explain, purge and restore.
+
+pub mod explain;
+pub(crate) mod purge;
+pub mod restore;
+pub mod verify;
+pub mod verify_progress;

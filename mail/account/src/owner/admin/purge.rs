@@ -1,0 +1,41 @@
+//! Reclaims the space of removed messages on request, for `roost purge`.
+//!
+//! Invariants:
+//! - Like an automatic purge, it keeps bodies that a reader may still use (L-UN) and those that can be
+//!   restored.
+
+use std::sync::Arc;
+
+use model::Stamp;
+use store::format::dbox::Freed;
+
+use crate::api::{Refused, Reply};
+use crate::owner::Owner;
+use crate::owner::persist::commit::CommitFailure;
+use crate::owner::persist::writeback::hold_cutoff;
+use crate::owner::setup::Now;
+
+impl Owner {
+    pub(crate) fn purge(&mut self, now: Now) -> Result<Reply, Refused> {
+        // A Maildir has no shared files to purge.
+        let Some(dbox) = Arc::clone(&self.setup.format).into_dbox() else {
+            return Ok(Reply::Purged(Freed::default()));
+        };
+        // Use the time of the last change before opening. Otherwise an account opened just for the purge
+        // would always have to wait.
+        let changed_ms = Stamp::from_u64(self.inherited.modseq).unix_ms();
+        let quiet = Now { unix_us: changed_ms.saturating_mul(1000) };
+        let (before, quiet, all) = (hold_cutoff(now), quiet.unix_s(), || self.needed_bases(now));
+        let former =
+            if self.setup.limits.purge_adopted { dbox.purge_legacy_now(before, quiet, &all) } else { Ok(0) };
+        let freed = former.and_then(|former| {
+            dbox.purge_now(before, quiet, &all).map(|ours| Freed { octets: ours.octets + former, ..ours })
+        });
+        freed.map(Reply::Purged).map_err(|error| CommitFailure::not_stored(&error).refused())
+    }
+
+    /// The base names of all live and retained messages.
+    pub(crate) fn needed_bases(&self, now: Now) -> Vec<Arc<str>> {
+        self.image.state.placed_bases().chain(self.retained_messages(now).into_values()).collect()
+    }
+}

@@ -1,0 +1,319 @@
+//! In-place adoption of Dovecot's mdbox and sdbox stores.
+//!
+//! Invariants:
+//! - Adoption preserves UIDVALIDITY, UIDs, UIDNEXT, flags, keywords, dates, GUIDs, POP3 UIDLs, subscriptions,
+//!   mailbox names, the metadata in [`crate::owner::migrate::legacy_metadata`], and [mod-sequences](crate::owner::migrate::legacy_modseq).
+//! - The account is not served until the whole store is in the journal. An interrupted adoption resumes.
+//! - After a journal loss the store is adopted again. Mail added since the first adoption appears once, and
+//!   no UID assigned since is reused.
+//! - An unreadable message is reported, and is either listed without a body or skipped ([`crate::owner::migrate::legacy_damage`]).
+//!   An unresponsive volume never has that effect.
+//! - If a mailbox's highest UID is unknown, new UIDs start far above all known ones.
+
+use std::collections::HashSet;
+use std::io::ErrorKind;
+use std::sync::Arc;
+
+use model::op::{Append, EntryHeader};
+use model::{ContentId, EntryId, Flag, MailboxId, MessageId, Op, Stamp, UidValidity};
+use store::dovecot::{DamagedMessage, LegacyMailbox, LegacyMessage};
+use store::format::adopted::AdoptedStore;
+use store::format::{Examined, FoundMailbox, LegacyStatus};
+
+use crate::api::Refused;
+use crate::owner::Owner;
+use crate::owner::migrate::import::{SOURCE_UID_GAP, SourceUids};
+use crate::owner::ops::append::refused_by_disk;
+use crate::owner::persist::rescan::imported_message;
+use crate::owner::recovery::journal_loss::is_unrecorded;
+use crate::owner::setup::Now;
+
+/// Account metadata key that is set until the legacy store is fully in the journal.
+const ADOPTING_STORE: &str = "/private/vendor/roost/inheriting";
+/// The value of that key if the account had a journal before.
+const AFTER_LOSS: &[u8] = b"after a loss";
+/// Messages adopted in one commit.
+const BATCH_MESSAGES: usize = 500;
+
+impl Owner {
+    /// Adopts the legacy data in the account's home, if the account is new or its adoption was interrupted.
+    pub(crate) fn adopt_store(&mut self, now: Now, is_new: bool) -> Result<(), Refused> {
+        let begun = self
+            .image
+            .state
+            .metadata()
+            .find(|(key, _)| *key == ADOPTING_STORE)
+            .map(|(_, why)| why == AFTER_LOSS);
+        if !is_new && begun.is_none() {
+            return Ok(());
+        }
+        self.lost_state |= begun == Some(true);
+        let store = self.setup.format.legacy_store().map_err(|error| refused_by_disk(&error))?;
+        // This must be the first record. After a crash, an account with only other records would seem to have
+        // no legacy store.
+        if store.is_some() || self.has_legacy_maildir(now) {
+            self.set_adopting_store(now, true);
+            self.commit_now(now)?;
+        }
+        self.record_legacy_quota(now)?;
+        // After a journal loss the legacy scripts are outdated: the current ones were in the journal.
+        if !self.lost_state {
+            self.adopt_scripts(now)?;
+        }
+        let Some(store) = store else { return Ok(()) };
+        self.report_legacy_damage(&store.root, &store.damage);
+        for mailbox in &store.mailboxes {
+            let gone = mailbox.spoilt.iter().filter(|spoilt| !spoilt.is_cut).count();
+            let is_last = mailbox.is_whole && mailbox.has_last_modseqs;
+            let messages = is_last.then_some(mailbox.messages.len() + gone);
+            let status = Some(LegacyStatus { highest_modseq: mailbox.highest_modseq, messages });
+            let inherit = |owner: &mut Self| owner.adopt_dbox_mailbox(now, &store.root, mailbox);
+            self.with_legacy_modseqs(now, &mailbox.name, status, inherit)?;
+        }
+        for name in &store.subscriptions {
+            self.subscribe(now, name, true)?;
+        }
+        self.recover_later_mail(now)?;
+        self.setup.format.mark_adopted().map_err(|error| refused_by_disk(&error))
+    }
+
+    /// Whether the legacy store is being adopted and no client has been served yet.
+    pub(crate) fn is_adopting_store(&self) -> bool {
+        self.image.state.metadata().any(|(key, _)| key == ADOPTING_STORE)
+    }
+
+    /// Marks the adoption as complete, so that the account can be served. Maildir folders that are unreadable
+    /// now may remain unadopted.
+    pub(crate) fn finish_store_adoption(&mut self, now: Now) {
+        if self.is_adopting_store() {
+            self.set_adopting_store(now, false);
+        }
+    }
+
+    /// Whether there is a legacy Maildir whose [mod-sequences](crate::owner::migrate::legacy_modseq) can be preserved.
+    fn has_legacy_maildir(&self, now: Now) -> bool {
+        let has_mailboxes = || self.setup.format.mailboxes(now.unix_us).is_ok_and(|found| !found.is_empty());
+        !self.lost_state && self.setup.sites.count() == 0 && has_mailboxes()
+    }
+
+    /// Restarts adoption after a journal loss. If `nothing_is_left`, the legacy store is adopted as for a new
+    /// account. If the journal now ends during adoption, the lost part may have recorded that clients were
+    /// served.
+    pub(crate) fn readopt_store(&mut self, now: Now, nothing_is_left: bool) -> nfs_compat::Result<()> {
+        if self.is_adopting_store() || nothing_is_left && self.setup.format.legacy_store()?.is_some() {
+            self.set_adopting_store(now, true);
+        }
+        Ok(())
+    }
+
+    /// Recovers mail that was added before the journal was lost, and skips the UIDs that it may have had.
+    fn recover_later_mail(&mut self, now: Now) -> Result<(), Refused> {
+        let (format, refused) = (Arc::clone(&self.setup.format), |error| refused_by_disk(&error));
+        if !self.lost_state {
+            return Ok(());
+        }
+        if !format.is_search_pending().map_err(refused)? {
+            // A Maildir's UID list has the UIDs that clients know.
+            for (id, _) in self.existing_mailboxes() {
+                self.rescan_mailbox(now, id, true)?;
+                self.skip_uids(now, id);
+            }
+            return self.commit_now(now);
+        }
+        // An adopted message may also have a file written by Roost.
+        format.search(&|base| is_unrecorded(&self.image.state, base)).map_err(refused)?;
+        let wanted = self.existing_mailboxes();
+        // Register all mailboxes first: a message is matched by mailbox name only if no mailbox has its id.
+        format.reconcile_mailboxes(&wanted, &|_| false, now.unix_s()).map_err(refused)?;
+        for (id, name) in wanted {
+            self.skip_uids(now, id);
+            format.adopt(&name, id).map_err(refused)?;
+            self.rescan_mailbox(now, id, true)?;
+        }
+        self.commit_now(now)
+    }
+
+    fn set_adopting_store(&mut self, now: Now, on: bool) {
+        let stamp = self.stamp(now);
+        let (key, value) = (
+            ADOPTING_STORE.to_owned(),
+            on.then(|| if self.lost_state { AFTER_LOSS.to_vec() } else { Vec::new() }),
+        );
+        self.issue(stamp, Op::Metadata { mailbox: None, key, value });
+    }
+
+    fn commit_now(&mut self, now: Now) -> Result<(), Refused> {
+        self.finish_batch(now, Vec::new());
+        self.check_healthy()
+    }
+
+    fn adopt_dbox_mailbox(
+        &mut self,
+        now: Now,
+        root: &std::path::Path,
+        former: &LegacyMailbox,
+    ) -> Result<(), Refused> {
+        let found = FoundMailbox { name: former.name.clone(), id: None };
+        // Messages missing from the index get UIDs by their order in the files, which a purge changes.
+        let may_differ = self.lost_state && !former.is_whole && self.may_be_purged()?;
+        let uid_validity = former.uid_validity.and_then(UidValidity::new).filter(|_| !may_differ);
+        let id = self.claim_found(now, &found, uid_validity)?;
+        self.commit_now(now)?;
+        if !self.is_adopting(id) {
+            return Ok(());
+        }
+        self.adopt_access(now, id, &former.access);
+        self.record_guid(now, id, former.guid)?;
+        if former.was_marked {
+            self.record_marked(now, id)?;
+        }
+        let orders = former.messages.iter().filter_map(|message| Some((message.uid, message.pop3_order?)));
+        self.record_pop3_orders(now, id, &orders.collect::<Vec<_>>())?;
+        let spoilt = self.adopt_dbox_messages(now, id, former)?;
+        self.record_legacy_damage(now, id, root, &spoilt)?;
+        self.raise_uid_next(now, id, former.uid_next);
+        if former.may_have_higher_uids() {
+            self.skip_legacy_uids(now, id, former)?;
+        }
+        self.clear_recent_up_to(id, former.first_recent.saturating_sub(1));
+        self.finish_adoption(now, id);
+        self.commit_now(now)
+    }
+
+    /// Whether the legacy files may have been purged. Earlier builds did not record purges, so the setting is
+    /// checked too.
+    fn may_be_purged(&self) -> Result<bool, Refused> {
+        let noted =
+            Arc::clone(&self.setup.format).into_dbox().map_or(Ok(false), |dbox| dbox.was_legacy_purged());
+        Ok(self.setup.limits.purge_adopted || noted.map_err(|error| refused_by_disk(&error))?)
+    }
+
+    /// Assigns new UIDs above any that the legacy server may have used, while UIDNEXT stays as clients know
+    /// it.
+    fn skip_legacy_uids(&mut self, now: Now, id: MailboxId, former: &LegacyMailbox) -> Result<(), Refused> {
+        let numbers = SourceUids { uid_validity: self.uid_validity(id)?, uid_next: former.uid_next };
+        self.reserve_source_uids(now, id, numbers);
+        // The start of that range was already used before the journal was lost.
+        if self.lost_state {
+            self.raise_uid_next(now, id, former.uid_next.saturating_add(SOURCE_UID_GAP));
+            self.skip_uids(now, id);
+        }
+        self.report_unknown_uid_next(&former.name);
+        Ok(())
+    }
+
+    /// Adopts a mailbox's messages. Returns those that were skipped or are truncated.
+    fn adopt_dbox_messages(
+        &mut self,
+        now: Now,
+        id: MailboxId,
+        former: &LegacyMailbox,
+    ) -> Result<Vec<DamagedMessage>, Refused> {
+        // An outdated index lists messages that were removed since. So does any index after Roost has purged.
+        let is_sure = former.is_whole && !(self.lost_state && self.may_be_purged()?);
+        // Without its GUID, the message would get a different entry than it has at a peer site under the same
+        // UID.
+        let is_one = |message: &LegacyMessage| message.guid.is_some() || self.setup.sites.count() == 0;
+        let stays = |spoilt: &DamagedMessage| is_sure && spoilt.indexed.as_ref().is_some_and(is_one);
+        let (gone, mut spoilt): (Vec<_>, Vec<_>) = former.spoilt.iter().cloned().partition(stays);
+        let cut: HashSet<_> = spoilt.iter().filter(|spoilt| spoilt.is_cut).map(|spoilt| spoilt.uid).collect();
+        let text = |message: &LegacyMessage| {
+            if cut.contains(&message.uid) { LegacyBodyState::Cut } else { LegacyBodyState::Whole }
+        };
+        let mut all: Vec<_> = former.messages.iter().map(|message| (message, text(message))).collect();
+        all.extend(gone.iter().filter_map(|gone| Some((gone.indexed.as_ref()?, LegacyBodyState::Gone))));
+        all.sort_by_key(|(message, _)| message.uid);
+        for messages in all.chunks(BATCH_MESSAGES) {
+            let mut guids = Vec::new();
+            for (message, text) in messages {
+                let taken = self.adopt_dbox_message(now, id, (message, *text), &mut spoilt)?;
+                guids.extend(taken.zip(message.guid.as_deref()));
+            }
+            self.save_guids(guids)?;
+            self.commit_now(now)?;
+        }
+        Ok(spoilt)
+    }
+
+    /// Adopts one message. Returns its id, or `None` if it is already adopted or is skipped.
+    fn adopt_dbox_message(
+        &mut self,
+        now: Now,
+        id: MailboxId,
+        (message, text): (&LegacyMessage, LegacyBodyState),
+        spoilt: &mut Vec<DamagedMessage>,
+    ) -> Result<Option<MessageId>, Refused> {
+        let uid_validity = self.uid_validity(id)?;
+        let guid = message.guid.as_deref().unwrap_or_default();
+        let entry = self.imported_entry(id, (uid_validity.get(), message.uid), guid.as_bytes())?;
+        if self.image.state.has_entry(entry) {
+            return Ok(None);
+        }
+        let unread = AdoptedStore::base_of(entry, message, message.wire_size.unwrap_or(0));
+        let examined = match text {
+            LegacyBodyState::Whole | LegacyBodyState::Cut => self.setup.format.examine(id, &unread),
+            LegacyBodyState::Gone => Ok(placeholder_body(entry, message)),
+        };
+        let examined = match examined {
+            Ok(examined) => examined,
+            Err(error) if is_damage(&error) => {
+                let lost = self.describe_uids(id, [message.uid].into_iter());
+                self.report_skipped(
+                    &error.path,
+                    format!("a message cannot be read: {}", error.source),
+                    &lost,
+                );
+                let file = Arc::clone(&message.place.file);
+                spoilt.push(DamagedMessage { uid: message.uid, file, is_cut: false, indexed: None });
+                return Ok(None);
+            }
+            Err(error) => return Err(refused_by_disk(&error)),
+        };
+        let message_id = imported_message(guid, examined.content);
+        let base = AdoptedStore::base_of(entry, message, examined.wire_size);
+        let header = EntryHeader {
+            message: message_id,
+            content: examined.content,
+            size: examined.size,
+            wire_size: examined.wire_size,
+            internal_date: message.internal_date,
+            save_date: message.save_date.unwrap_or(message.internal_date),
+            base: Arc::clone(&base),
+            delivery: None,
+            uidl: self.setup.limits.uidl_format.legacy_uidl(uid_validity, message),
+        };
+        let keywords = message.keywords.iter().cloned().map(Flag::Keyword);
+        let flags = message.flags.iter().map(Flag::System).chain(keywords).collect();
+        let uid = Some((uid_validity, message.uid));
+        let stamp = self.stamp(now);
+        let modseq = self.adopted_modseq(Some(message.modseq), stamp.into());
+        // Stamp zero lets a site that has the complete message win, whichever site adopted it first.
+        let stamp = if text == LegacyBodyState::Whole { stamp } else { Stamp::ZERO };
+        self.issue_at(stamp, modseq, Op::Append(Append { entry, mailbox: id, header, flags, uid }));
+        if text == LegacyBodyState::Gone {
+            self.record_missing_bodies(now, vec![(entry, base)]);
+        }
+        // The body stays in the legacy file.
+        self.image.dues.place.remove(&entry);
+        Ok(Some(message_id))
+    }
+}
+
+/// How much of a message's body the legacy store has.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum LegacyBodyState {
+    Whole,
+    Cut,
+    Gone,
+}
+
+/// Placeholder values for a message without a body. No real body has this content id.
+fn placeholder_body(entry: EntryId, message: &LegacyMessage) -> Examined {
+    let content = ContentId::from_bytes(blake3::derive_key("roost 2026 unknown content", entry.as_bytes()));
+    Examined { content, size: message.size, wire_size: message.size, internal_date: message.internal_date }
+}
+
+/// Whether the error means that the file is corrupt or missing, rather than temporarily unreachable.
+pub(crate) fn is_damage(error: &nfs_compat::Error) -> bool {
+    error.is_not_found() || matches!(error.source.kind(), ErrorKind::InvalidData | ErrorKind::UnexpectedEof)
+}

@@ -1,0 +1,8 @@
+//! Mail from other servers: adoption of Dovecot's stores in place, and import by dsync.
+
+pub(crate) mod adopt_dbox;
+pub(crate) mod adopt_maildir;
+pub mod import;
+pub(crate) mod legacy_damage;
+pub mod legacy_metadata;
+pub(crate) mod legacy_modseq;

@@ -1,0 +1,467 @@
+//! The single writer of an account. It commits a batch of requests before it answers any of them.
+//!
+//! [`Owner::commit`] runs these steps in order:
+//! 1. Turn each request into operations, and apply them to the unpublished state in memory.
+//! 2. Append the records to the journal and sync it.
+//! 3. Have the commit point witnessed.
+//! 4. Publish the snapshot.
+//! 5. Move staged bodies into their mailboxes.
+//! 6. Answer the requests.
+//!
+//! Invariants:
+//! - A refused request has no effect.
+//! - A failed commit stops the owner, and its uncommitted state is never published (L-CM1). The registry
+//!   drops it and reopens the account from the journal.
+//! - A body is staged durably before its record is written, and enters its mailbox only after the commit.
+
+pub mod admin;
+pub mod fuzz;
+pub mod migrate;
+pub mod open;
+pub mod ops;
+pub(crate) mod persist;
+pub mod recovery;
+pub mod replica;
+pub mod setup;
+pub mod state;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use model::{
+    BodyLocation, Dot, EntryId, MailboxId, ModSeq, Op, Record, ReplicaId, SiteId, Stamp, VersionVector,
+};
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+use store::heal::Healed;
+
+use crate::api::high_water::HighWaterMarks;
+use crate::api::{AccountResponse, Refused, Reply, Request};
+use crate::owner::migrate::legacy_modseq::LegacyModSeqs;
+use crate::owner::ops::retained_messages::RemovalBurst;
+use crate::owner::ops::uid::Renumbered;
+use crate::owner::persist::commit::{CommitFailure, CommitLog};
+use crate::owner::persist::writeback::Timers;
+use crate::owner::recovery::missing_bodies::VanishedFiles;
+use crate::owner::recovery::read_failures::SuspectBodies;
+use crate::owner::recovery::uncommitted::UncommittedTail;
+use crate::owner::replica::conflicts::Conflicts;
+use crate::owner::replica::first_use::CreationTiming;
+use crate::owner::replica::inbound::BlockedMerge;
+use crate::owner::replica::modseq_map::TranslationCounts;
+use crate::owner::replica::outbound::OutboundBuffer;
+use crate::owner::replica::removal_guard::RemovalGuard;
+use crate::owner::replica::uid_home::SiteActivity;
+pub use crate::owner::setup::{Limits, Now, Setup};
+use crate::owner::state::AccountImage;
+use crate::snapshot::{Snapshot, VisibleVersion};
+
+/// Maximum entries in one operation. Larger requests are split.
+pub(crate) const OP_ENTRIES_MAX: usize = 1000;
+
+/// The owner of one account.
+pub struct Owner {
+    pub(crate) setup: Setup,
+    pub(crate) image: AccountImage,
+    pub(crate) log: CommitLog,
+    pub(crate) replica: ReplicaId,
+    pub(crate) random: StdRng,
+    pub(crate) turn: CommitBatch,
+    pub(crate) snapshot: Arc<Snapshot>,
+    pub(crate) timers: Timers,
+    /// Messages whose files were not found, with their mailbox and the time of the first miss
+    /// ([`crate::owner::persist::stale_renames`]).
+    pub(crate) missed: BTreeMap<EntryId, (MailboxId, u64)>,
+    /// Mailboxes whose last listing still differs from the journal.
+    pub(crate) unmatched: BTreeSet<MailboxId>,
+    pub(crate) vanished: VanishedFiles,
+    pub(crate) burst: RemovalBurst,
+    /// The number of keywords last passed to the store.
+    pub(crate) keywords_told: usize,
+    /// The high-water marks when this owner started.
+    pub(crate) inherited: HighWaterMarks,
+    pub(crate) uncounted: UncommittedTail,
+    /// Recent records to send to peer sites.
+    pub(crate) feed: OutboundBuffer,
+    /// The last known version vector of each peer site.
+    pub(crate) heard: BTreeMap<SiteId, VersionVector>,
+    /// A peer's latest report of what its clients can see. It is processed when the current batch commits.
+    pub(crate) shown_elsewhere: Option<(SiteId, VisibleVersion)>,
+    /// When this owner started.
+    pub(crate) began: Now,
+    /// True if peers may have operations of this replica that a rollback lost here ([`crate::owner::replica::rollback`]).
+    pub(crate) doubts_past: bool,
+    /// True once a peer has returned operations that this site had lost.
+    pub(crate) learns_own_past: bool,
+    /// How long to wait for the bodies of merged messages, as a deadline in UNIX milliseconds
+    /// ([`Owner::awaits_bodies`]).
+    pub(crate) filling_until_ms: u64,
+    /// True during recovery from a journal loss, when clients may know the files under other UIDs.
+    pub(crate) lost_state: bool,
+    pub(crate) carried_over: Option<LegacyModSeqs>,
+    /// True if the current scan found that another program removed or moved messages.
+    pub(crate) others_removed: bool,
+    /// True if a scan found message files that could not be read.
+    pub(crate) has_unread: bool,
+    /// True if the previous server's subscription list could not be read during adoption.
+    pub(crate) lacks_subscriptions: bool,
+    /// Damage reports that have not been collected yet.
+    pub(crate) healed: Vec<Healed>,
+    pub(crate) suspects: SuspectBodies,
+    pub(crate) conflicts: Conflicts,
+    pub(crate) doubts: RemovalGuard,
+    pub(crate) renumbered: Renumbered,
+    pub(crate) roamed: TranslationCounts,
+    pub(crate) guarded: Option<BlockedMerge>,
+    pub(crate) activity: SiteActivity,
+    pub(crate) creation: CreationTiming,
+    broken: Option<&'static str>,
+}
+
+/// The uncommitted records and staged bodies of the current batch.
+#[derive(Default)]
+pub(crate) struct CommitBatch {
+    records: Vec<Record>,
+    staged: Vec<(MailboxId, Arc<str>)>,
+    /// New mailboxes, whose directories are created only after the commit.
+    created: BTreeSet<MailboxId>,
+    failed: Option<String>,
+}
+
+impl Owner {
+    pub(crate) fn assemble(
+        setup: Setup,
+        image: AccountImage,
+        log: CommitLog,
+        (replica, inherited): (ReplicaId, HighWaterMarks),
+        now: Now,
+    ) -> Self {
+        let random = StdRng::seed_from_u64(seed(&setup, now));
+        let snapshot = Snapshot::empty(setup.account);
+        let feed = OutboundBuffer::after(image.state.version());
+        let doubts_past = setup.sites.count() > 0 && image.state.version().seq(replica) > 0;
+        Self {
+            creation: CreationTiming::at_opening(&setup),
+            setup,
+            image,
+            log,
+            replica,
+            random,
+            turn: CommitBatch::default(),
+            snapshot,
+            timers: Timers::default(),
+            missed: BTreeMap::new(),
+            unmatched: BTreeSet::new(),
+            vanished: VanishedFiles::default(),
+            burst: RemovalBurst::default(),
+            keywords_told: 0,
+            inherited,
+            uncounted: UncommittedTail::default(),
+            feed,
+            heard: BTreeMap::new(),
+            shown_elsewhere: None,
+            began: now,
+            doubts_past,
+            learns_own_past: false,
+            filling_until_ms: 0,
+            lost_state: false,
+            carried_over: None,
+            has_unread: false,
+            lacks_subscriptions: false,
+            others_removed: false,
+            healed: Vec::new(),
+            suspects: SuspectBodies::default(),
+            conflicts: Conflicts::default(),
+            doubts: RemovalGuard::default(),
+            renumbered: Renumbered::default(),
+            roamed: TranslationCounts::default(),
+            guarded: None,
+            activity: SiteActivity::default(),
+            broken: None,
+        }
+    }
+
+    /// Executes and commits requests in order. Returns one result for each.
+    pub fn commit(&mut self, now: Now, batch: Vec<Request>) -> Vec<Result<AccountResponse, Refused>> {
+        self.prepare_for(now, &batch);
+        let mut answers = Vec::with_capacity(batch.len());
+        let mut decided = Vec::new();
+        for request in batch {
+            // Bodies are staged in mailbox directories, so a new mailbox must be committed before it receives
+            // mail.
+            if self.needs_commit_before(&request) {
+                answers.extend(self.finish_batch(now, std::mem::take(&mut decided)));
+            }
+            if let Some(refused) = self.create_for(now, &request) {
+                answers.push(Err(refused));
+                continue;
+            }
+            decided.push(self.dispatch(now, request));
+        }
+        answers.extend(self.finish_batch(now, decided));
+        answers
+    }
+
+    /// Closes the files that are kept open for the next commit, to save descriptors. Call it between commits.
+    pub fn close_files(&mut self) {
+        self.log.close_segment();
+        self.setup.format.close_files();
+    }
+
+    /// The newest snapshot.
+    pub fn snapshot(&self) -> Arc<Snapshot> {
+        Arc::clone(&self.snapshot)
+    }
+
+    /// Whether the owner can continue. If not, drop it and reopen the account.
+    pub fn is_healthy(&self) -> bool {
+        self.broken.is_none()
+    }
+
+    pub(crate) fn check_healthy(&self) -> Result<(), Refused> {
+        self.broken.map_or(Ok(()), |broken| Err(Refused::Unavailable(broken.to_owned())))
+    }
+
+    /// Returns the damage reports since the last call. They have already been logged.
+    pub fn take_healed(&mut self) -> Vec<Healed> {
+        std::mem::take(&mut self.healed)
+    }
+
+    fn needs_commit_before(&mut self, request: &Request) -> bool {
+        let to = match request {
+            Request::Append(append) | Request::Replace { append, .. } => &append.mailbox,
+            Request::Copy { to, .. } | Request::Move { to, .. } => to,
+            // These examine the disk, which must reflect all earlier requests.
+            Request::Discover
+            | Request::Observe { .. }
+            | Request::Settle
+            | Request::RebuildIndex
+            | Request::Purge
+            | Request::Restore(_) => return true,
+            // Replication and import also need all earlier requests committed.
+            Request::Exchange(_) | Request::Import(_) => return true,
+            Request::EditFlags(_)
+            | Request::Expunge { .. }
+            | Request::Create { .. }
+            | Request::Delete { .. }
+            | Request::Rename { .. }
+            | Request::Subscribe { .. }
+            | Request::Annotate { .. }
+            | Request::Grant { .. }
+            | Request::Script(_)
+            | Request::Remember(_)
+            | Request::Explain(_)
+            | Request::Translate { .. }
+            | Request::Number
+            | Request::MoveHomes { .. } => return false,
+        };
+        let named = self.image.building.named(&self.image.state, to);
+        named.is_none_or(|named| !named.exists || self.turn.created.contains(&named.id))
+    }
+
+    /// Creates an append's mailbox if the append asks for that. Returns the error on failure.
+    fn create_for(&mut self, now: Now, request: &Request) -> Option<Refused> {
+        let Request::Append(append) = request else { return None };
+        let known = self.image.building.named(&self.image.state, &append.mailbox);
+        if !append.create || known.is_some_and(|named| named.exists) {
+            return None;
+        }
+        let create = Request::Create { name: append.mailbox.clone(), special_use: None };
+        let decided = self.dispatch(now, create);
+        self.finish_batch(now, vec![decided]).into_iter().find_map(Result::err)
+    }
+
+    fn dispatch(&mut self, now: Now, request: Request) -> Result<Reply, Refused> {
+        self.check_healthy()?;
+        match request {
+            Request::Append(append) => self.append(now, append),
+            Request::Replace { from, uid, append } => self.replace(now, from, uid, append),
+            Request::Copy { from, uids, to } => self.copy(now, from, &uids, &to),
+            Request::Move { from, uids, to } => self.move_messages(now, from, &uids, &to),
+            Request::EditFlags(edit) => self.edit_flags(now, &edit),
+            Request::Expunge { mailbox, which } => self.expunge(now, mailbox, which),
+            Request::Create { name, special_use } => self.create(now, &name, special_use),
+            Request::Delete { name } => self.delete(now, &name),
+            Request::Rename { from, to } => self.rename(now, &from, &to),
+            Request::Subscribe { name, on } => self.subscribe(now, &name, on),
+            Request::Annotate { mailbox, changes } => self.annotate(now, mailbox.as_ref(), changes),
+            Request::Grant { mailbox, grants } => self.grant(now, &mailbox, &grants),
+            Request::Script(edit) => self.edit_script(now, edit),
+            Request::Remember(memories) => self.record_sieve_history(now, memories),
+            Request::Discover => self.scan_for_mailboxes(now),
+            Request::Observe { mailbox } => self.rescan(now, mailbox),
+            Request::Settle => self.flush(now),
+            Request::Exchange(ask) => self.handle_sync(now, ask),
+            Request::Import(import) => self.import(now, import),
+            Request::Explain(wanted) => Ok(self.explain(&wanted)),
+            Request::Translate { mailbox, told, opens } => self.translate(now, mailbox, told, opens),
+            Request::Number => self.assign_pending_uids(now, true),
+            Request::MoveHomes { to } => Ok(self.move_homes(now, to)),
+            Request::RebuildIndex => self.rebuild_index(now),
+            Request::Purge => self.purge(now),
+            Request::Restore(wanted) => self.restore(now, wanted),
+        }
+    }
+
+    /// Commits the batch, publishes it, and returns the results of its requests.
+    pub(crate) fn finish_batch(
+        &mut self,
+        now: Now,
+        decided: Vec<Result<Reply, Refused>>,
+    ) -> Vec<Result<AccountResponse, Refused>> {
+        if !self.turn.records.is_empty() {
+            self.skip_uncommitted(now);
+        }
+        let turn = std::mem::take(&mut self.turn);
+        if let Err(failure) = self.commit_batch(&turn) {
+            tracing::error!(account = %self.setup.account, user = self.setup.user, %failure, "commit failed; the account will be reopened from its journal");
+            if matches!(failure, CommitFailure::NotStored { .. }) {
+                turn.staged.iter().for_each(|(mailbox, base)| self.setup.format.unstage(*mailbox, base));
+            }
+            self.mark_failed(&failure);
+            let refused =
+                |answer: Result<Reply, Refused>| Err(answer.err().unwrap_or_else(|| failure.refused()));
+            return decided.into_iter().map(refused).collect();
+        }
+        if !turn.records.is_empty() {
+            self.offer_committed(&turn.records);
+            self.note_incarnation_committed(&turn.records);
+            self.publish();
+            self.apply_writeback(now);
+        }
+        self.update_modseq_map();
+        let snapshot = &self.snapshot;
+        let done = |reply| AccountResponse { reply, snapshot: Arc::clone(snapshot) };
+        decided.into_iter().map(|answer| answer.map(done)).collect()
+    }
+
+    /// Syncs the staged bodies, then journals and witnesses the records. Nothing is published until this
+    /// succeeds (L-CM1).
+    fn commit_batch(&mut self, turn: &CommitBatch) -> Result<(), CommitFailure> {
+        if let Some(what) = &turn.failed {
+            return Err(CommitFailure::NotStored { full: false, what: what.clone() });
+        }
+        if turn.records.is_empty() {
+            return Ok(());
+        }
+        let staged: BTreeSet<_> = turn.staged.iter().map(|(mailbox, _)| *mailbox).collect();
+        if !staged.is_empty() {
+            let staged: Vec<_> = staged.into_iter().collect();
+            let synced = self.setup.format.sync_staged(&staged);
+            synced.map_err(|error| CommitFailure::not_stored(&error))?;
+        }
+        self.log.commit(&turn.records)
+    }
+
+    pub(crate) fn publish(&mut self) {
+        self.sync_keywords();
+        let at = (self.setup.tenure.epoch, self.log.lsn());
+        self.snapshot = self.image.building.snapshot(&self.image.state, at, self.log.modseq());
+        self.setup.messages.store(self.snapshot.messages, std::sync::atomic::Ordering::Relaxed);
+    }
+
+    pub(crate) fn mark_failed(&mut self, failure: &CommitFailure) {
+        self.broken = Some(match failure {
+            CommitFailure::NotStored { .. } => "a change could not be stored",
+            CommitFailure::Unknown(_) => "whether a change was stored is not known",
+            CommitFailure::Deposed => "another node owns the account",
+        });
+    }
+
+    /// Whether the current batch has uncommitted records or has failed.
+    pub(crate) fn has_pending(&self) -> bool {
+        !self.turn.records.is_empty() || self.turn.failed.is_some()
+    }
+}
+
+/// The owner's random seed. Two owners can issue the same dot if the first did not commit it, and their entry
+/// ids must still differ. Any two owners differ in epoch or start time.
+pub(crate) fn seed(setup: &Setup, now: Now) -> u64 {
+    let mut hasher = blake3::Hasher::new_derive_key("roost 2026 entry ids");
+    hasher.update(setup.account.as_bytes());
+    hasher.update(&setup.tenure.epoch.get().to_le_bytes());
+    hasher.update(&[setup.node]);
+    hasher.update(&now.unix_us.to_le_bytes());
+    let mut bytes = [0; 8];
+    bytes.copy_from_slice(&hasher.finalize().as_bytes()[..8]);
+    u64::from_le_bytes(bytes)
+}
+
+/// Issuing records.
+impl Owner {
+    /// The dot of the operation `ahead` places after the next one. Entry ids are derived from it.
+    pub(crate) fn next_dot(&self, ahead: u64) -> Option<Dot> {
+        Dot::new(self.replica, self.image.state.version().seq(self.replica) + 1 + ahead)
+    }
+
+    pub(crate) fn new_entry(&mut self, ahead: u64) -> Result<EntryId, Refused> {
+        self.ensure_safe_incarnation();
+        let limit = Refused::Limit { what: "operations of one replica", limit: model::version::SEQ_MAX };
+        Ok(EntryId::new(self.next_dot(ahead).ok_or(limit)?, self.random.random()))
+    }
+
+    /// Applies a new operation to the state and adds its record to the batch.
+    pub(crate) fn issue(&mut self, stamp: Stamp, op: Op) {
+        self.issue_at(stamp, stamp.into(), op);
+    }
+
+    /// Like [`issue`](Self::issue), with the local location of the operation's bodies.
+    pub(crate) fn issue_with_bodies(&mut self, stamp: Stamp, op: Op, kept: BodyLocation) {
+        self.issue_record(stamp, stamp.into(), op, Some(kept));
+    }
+
+    /// Like [`issue`](Self::issue), for an operation whose stamp is not the time at which it becomes visible
+    /// (R-ID2).
+    pub(crate) fn issue_at(&mut self, stamp: Stamp, modseq: ModSeq, op: Op) {
+        self.issue_record(stamp, modseq, op, None);
+    }
+
+    /// Issues an operation under the next dot, with an explicit modseq and body location.
+    pub(crate) fn issue_record(&mut self, stamp: Stamp, modseq: ModSeq, op: Op, kept: Option<BodyLocation>) {
+        self.ensure_safe_incarnation();
+        let Some(dot) = self.next_dot(0) else {
+            self.turn.failed = Some("this replica has used all its operation numbers".to_owned());
+            return;
+        };
+        let modseq = self.carried_over.map_or(modseq, |mailbox| mailbox.modseq(&op, modseq));
+        self.apply_record(Record { dot, stamp, modseq, op, kept });
+    }
+
+    /// Applies a local or replicated record to the state and adds it to the batch.
+    pub(crate) fn apply_record(&mut self, record: Record) {
+        self.activity.note(&record);
+        match self.image.apply(&record) {
+            Ok(_) => self.turn.records.push(record),
+            Err(error) => self.turn.failed = Some(error),
+        }
+    }
+
+    /// Ends the batch and returns its records. The caller is responsible for committing them.
+    pub(crate) fn take_records(&mut self) -> Result<Vec<Record>, String> {
+        let turn = std::mem::take(&mut self.turn);
+        turn.failed.map_or(Ok(turn.records), Err)
+    }
+
+    pub(crate) fn note_staged(&mut self, mailbox: MailboxId, base: Arc<str>) {
+        self.turn.staged.push((mailbox, base));
+    }
+
+    pub(crate) fn note_created(&mut self, mailbox: MailboxId) {
+        self.turn.created.insert(mailbox);
+    }
+
+    /// Whether the current batch created the mailbox, so that it may have no directory yet.
+    pub(crate) fn is_created(&self, mailbox: MailboxId) -> bool {
+        self.turn.created.contains(&mailbox)
+    }
+
+    /// Records the mailbox in which a received message's body is staged.
+    pub(crate) fn note_staged_in(&mut self, entry: EntryId, stage: MailboxId) {
+        if let Some(placing) = self.image.dues.place.get_mut(&entry)
+            && placing.mailbox != stage
+            && !placing.from.contains(&stage)
+        {
+            placing.from.push(stage);
+        }
+    }
+}

@@ -1,0 +1,179 @@
+//! Mailbox access control lists (RFC 4314), edited by the account's user and by users with the right to
+//! administer them.
+//!
+//! Invariants:
+//! - An ACL follows its mailbox through renames. A new mailbox starts with a copy of its parent's ACL.
+//! - If two sites set one identifier's rights concurrently, the result grants no more than each of them did
+//!   (conflict table row 33; `model::state`).
+//! - This module does not authorize the caller. The session has already done so (`session::imap::access`).
+
+use std::collections::BTreeMap;
+
+pub use model::rights::RightsUpdate;
+use model::rights::{AccessList, AclPrincipal, Right, Rights};
+use model::{AccountState, MailboxId, MailboxName, Op, Stamp};
+use rpds::RedBlackTreeMapSync;
+use store::dovecot::LegacyAcl;
+
+use crate::api::{Refused, Reply};
+use crate::owner::Owner;
+use crate::owner::setup::Now;
+
+/// Maximum identifiers in one mailbox's ACL. Larger sets of users need groups.
+pub const IDENTIFIERS_MAX: usize = 1000;
+/// Maximum length of one identifier.
+pub const IDENTIFIER_BYTES_MAX: usize = 256;
+
+/// A change to one identifier's rights.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Grant {
+    /// A user name, `anyone` or `$group`. A leading `-` denotes negative rights.
+    pub identifier: String,
+    pub change: RightsUpdate,
+    pub rights: Rights,
+}
+
+/// Why an ACL change was refused.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum GrantRefused {
+    #[error(
+        "{0:?} cannot stand in an access list: a name has 1 to {IDENTIFIER_BYTES_MAX} octets and no control characters"
+    )]
+    BadIdentifier(String),
+    #[error("a mailbox has at most {IDENTIFIERS_MAX} names in its access list")]
+    TooMany,
+}
+
+/// A snapshot of the ACLs of all mailboxes that have one.
+#[derive(Clone, Debug, Default)]
+pub struct AccessLists(RedBlackTreeMapSync<MailboxId, AccessList>);
+
+impl AccessLists {
+    /// Reloads one mailbox's ACL from the state.
+    pub(crate) fn update(&mut self, state: &AccountState, mailbox: MailboxId) {
+        let list: AccessList = state.mailbox(mailbox).into_iter().flat_map(|known| known.acl()).collect();
+        if list.is_empty() {
+            self.0.remove_mut(&mailbox);
+        } else {
+            self.0.insert_mut(mailbox, list);
+        }
+    }
+
+    /// Returns `None` if the mailbox has no ACL, so that only the account's user has access.
+    pub fn get(&self, mailbox: MailboxId) -> Option<&AccessList> {
+        self.0.get(&mailbox)
+    }
+
+    /// Whether the user has the lookup right on the mailbox, ignoring groups.
+    pub fn is_visible_to(&self, mailbox: MailboxId, user: &str) -> bool {
+        let who = AclPrincipal { user: user.to_owned(), groups: Vec::new() };
+        self.get(mailbox).is_some_and(|list| list.rights_of(&who).contains(Right::Lookup))
+    }
+}
+
+impl FromIterator<(MailboxId, AccessList)> for AccessLists {
+    fn from_iter<I: IntoIterator<Item = (MailboxId, AccessList)>>(lists: I) -> Self {
+        Self(lists.into_iter().filter(|(_, list)| !list.is_empty()).collect())
+    }
+}
+
+impl Owner {
+    /// Applies all the grants, or none.
+    pub(crate) fn grant(&mut self, now: Now, name: &MailboxName, grants: &[Grant]) -> Result<Reply, Refused> {
+        let mailbox = self.writable_mailbox(name)?;
+        // The caller only wants a current snapshot.
+        if grants.is_empty() {
+            return Ok(Reply::Done);
+        }
+        let mut known = self.granted(mailbox);
+        let mut changed = BTreeMap::new();
+        for Grant { identifier, change, rights } in grants {
+            if !is_identifier(identifier) {
+                return Err(Refused::Access(GrantRefused::BadIdentifier(identifier.clone())));
+            }
+            let before = known.get(identifier).copied().unwrap_or_default();
+            let after = match change {
+                RightsUpdate::Replace => *rights,
+                RightsUpdate::Add => before | *rights,
+                RightsUpdate::Remove => before.without(*rights),
+            };
+            known.insert(identifier.clone(), after);
+            changed.insert(identifier, after);
+        }
+        let grows = changed.values().any(|rights| !rights.is_empty());
+        if grows && known.values().filter(|rights| !rights.is_empty()).count() > IDENTIFIERS_MAX {
+            return Err(Refused::Access(GrantRefused::TooMany));
+        }
+        let stamp = self.stamp(now);
+        for (identifier, rights) in changed {
+            self.issue_rights(stamp, mailbox, identifier, rights);
+        }
+        Ok(Reply::Done)
+    }
+
+    /// Copies the parent's ACL to a new mailbox, so that sharing a folder also shares its future subfolders.
+    pub(crate) fn inherit_access(&mut self, stamp: Stamp, mailbox: MailboxId, name: &MailboxName) {
+        let mut parents = std::iter::successors(name.parent(), MailboxName::parent);
+        // A `\NonExistent` parent has no ACL.
+        let parent = parents.find_map(|parent| {
+            self.image.building.named(&self.image.state, &parent).filter(|named| named.exists)
+        });
+        let Some(parent) = parent else { return };
+        for (identifier, rights) in self.granted(parent.id) {
+            self.issue_rights(stamp, mailbox, &identifier, rights);
+        }
+    }
+
+    /// Adopts the ACL that a legacy server had for this mailbox.
+    pub(crate) fn adopt_access(&mut self, now: Now, mailbox: MailboxId, former: &LegacyAcl) {
+        for damage in &former.damage {
+            let (file, wrong) = damage.split_once(": ").unwrap_or(("", damage));
+            self.report_skipped(file.as_ref(), wrong, "the rights granted by this access list");
+        }
+        let list = former.list(&self.setup.user).into_iter();
+        let list: Vec<_> = list.map(|(name, rights)| (name.to_string(), rights)).collect();
+        let bad = list.iter().find(|(identifier, _)| !is_identifier(identifier));
+        let bad = bad.map(|(identifier, _)| GrantRefused::BadIdentifier(identifier.clone()));
+        // Drop the whole ACL: skipping a single entry could drop negative rights and widen access.
+        if let Some(why) = bad.or_else(|| (list.len() > IDENTIFIERS_MAX).then_some(GrantRefused::TooMany)) {
+            let (home, wrong) = (
+                self.setup.home.clone(),
+                format!("the access list of {}: {why}", self.display_name(mailbox)),
+            );
+            return self.report_skipped(home.home(), wrong, "the rights granted by this access list");
+        }
+        let stamp = self.stamp(now);
+        for (identifier, rights) in list {
+            self.issue_rights(stamp, mailbox, &identifier, rights);
+        }
+    }
+
+    /// Clears a deleted mailbox's ACL, so that it does not apply to a later mailbox of the same name.
+    pub(crate) fn remove_access(&mut self, stamp: Stamp, mailbox: MailboxId) {
+        for identifier in self.granted(mailbox).into_keys() {
+            self.issue_rights(stamp, mailbox, &identifier, Rights::NONE);
+        }
+    }
+
+    fn granted(&self, mailbox: MailboxId) -> BTreeMap<String, Rights> {
+        let known = self.image.state.mailbox(mailbox);
+        let list: AccessList = known.into_iter().flat_map(|known| known.acl()).collect();
+        list.iter().map(|(identifier, rights)| (identifier.to_owned(), rights)).collect()
+    }
+
+    fn issue_rights(&mut self, stamp: Stamp, mailbox: MailboxId, identifier: &str, rights: Rights) {
+        let known = self.image.state.mailbox(mailbox);
+        let observed = known.map_or_else(Vec::new, |known| known.acl_observed(identifier));
+        // Do not journal the removal of an entry that does not exist.
+        if rights.is_empty() && observed.is_empty() {
+            return;
+        }
+        let rights = (!rights.is_empty()).then(|| rights.to_string());
+        self.issue(stamp, Op::Acl { mailbox, identifier: identifier.to_owned(), rights, observed });
+    }
+}
+
+fn is_identifier(identifier: &str) -> bool {
+    let name = identifier.strip_prefix('-').unwrap_or(identifier);
+    !name.is_empty() && identifier.len() <= IDENTIFIER_BYTES_MAX && !name.chars().any(char::is_control)
+}

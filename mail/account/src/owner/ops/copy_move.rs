@@ -1,0 +1,201 @@
+//! COPY and MOVE.
+//!
+//! A copy is a new entry whose body is a link. A moved message keeps its entry and base name, and gets a new
+//! UID.
+//!
+//! Other servers give copies the same base name, so an adopted message can clash with a file in the
+//! destination. Such a message is copied and then expunged.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+
+use model::op::{Append, EntryHeader, QualifiedUid};
+use model::{EntryId, Flag, MailboxId, MailboxName, Op, Stamp, Uid};
+use store::format::Source;
+
+use crate::api::{MailboxRef, Refused, Reply};
+use crate::owner::Owner;
+use crate::owner::ops::append::refused_by_disk;
+use crate::owner::ops::uid::AssignedUids;
+use crate::owner::setup::Now;
+use crate::snapshot::MessageView;
+use crate::snapshot::quota::QuotaAmount;
+
+/// A copy whose body is staged.
+struct StagedCopy {
+    source: MessageView,
+    entry: EntryId,
+    base: Arc<str>,
+}
+
+impl Owner {
+    pub(crate) fn copy(
+        &mut self,
+        now: Now,
+        from: MailboxRef,
+        uids: &[Uid],
+        to: &MailboxName,
+    ) -> Result<Reply, Refused> {
+        let sources = self.messages(from, uids)?;
+        let to = self.writable_mailbox(to)?;
+        self.check_message_limit(to, sources.len())?;
+        let bytes = sources.iter().map(|source| source.wire_size).sum();
+        self.check_quota(to, QuotaAmount { bytes, messages: sources.len() as u64 }, false)?;
+        self.check_space()?;
+        let assigned = self.assign_uids(to, sources.len())?;
+        let copies = self.stage_copies(now, from.mailbox, to, sources)?;
+        let pairs = pairs(copies.iter().map(|copy| copy.source.uid), &assigned);
+        let entries = copies.iter().map(|copy| copy.entry).collect();
+        let stamp = self.stamp(now);
+        for (copy, uid) in copies.into_iter().zip(assigned.with_validity()) {
+            self.issue_copy(now, stamp, to, copy, uid);
+        }
+        Ok(Reply::Copied { uid_validity: assigned.uid_validity, uids: pairs, entries })
+    }
+
+    pub(crate) fn move_messages(
+        &mut self,
+        now: Now,
+        from: MailboxRef,
+        uids: &[Uid],
+        to: &MailboxName,
+    ) -> Result<Reply, Refused> {
+        let sources = self.messages(from, uids)?;
+        let to = self.writable_mailbox(to)?;
+        if from.mailbox != to && self.is_quota_exempt(from.mailbox) {
+            let bytes = sources.iter().map(|source| source.wire_size).sum();
+            self.check_quota(to, QuotaAmount { bytes, messages: sources.len() as u64 }, false)?;
+        }
+        self.move_all(now, from.mailbox, sources, to)
+    }
+
+    pub(crate) fn move_all(
+        &mut self,
+        now: Now,
+        from: MailboxId,
+        sources: Vec<MessageView>,
+        to: MailboxId,
+    ) -> Result<Reply, Refused> {
+        if from != to {
+            self.check_message_limit(to, sources.len())?;
+        }
+        let assigned = self.assign_uids(to, sources.len())?;
+        let pairs = pairs(sources.iter().map(|source| source.uid), &assigned);
+        let namesakes = self.clashing_bases(from, to, &sources);
+        let (as_copies, plain): (Vec<_>, Vec<_>) = sources
+            .into_iter()
+            .zip(assigned.with_validity())
+            .partition(|(source, _)| namesakes.contains(&*source.base));
+        let (clashing, clashing_uids): (Vec<_>, Vec<_>) = as_copies.into_iter().unzip();
+        let copies = self.stage_copies(now, from, to, clashing)?;
+        let entries = copies.iter().map(|copy| copy.entry).collect();
+        let stamp = self.stamp(now);
+        // Issue the copies first, because their entry ids were derived from the next dots.
+        let mut gone = Vec::with_capacity(copies.len());
+        for (copy, uid) in copies.into_iter().zip(clashing_uids) {
+            gone.push(copy.source.entry);
+            self.issue_copy(now, stamp, to, copy, uid);
+        }
+        self.issue_expunge(stamp, &gone);
+        let moved: Vec<_> = plain.iter().map(|(source, _)| source.entry).collect();
+        let hidden = self.hidden_duplicates(&moved);
+        self.issue_expunge_exact(stamp, &hidden);
+        for (source, uid) in plain {
+            let entry = source.entry;
+            let observed = self.image.state.observed_tags(entry);
+            self.issue(stamp, Op::Move { entry, observed, to, uid });
+        }
+        Ok(Reply::Copied { uid_validity: assigned.uid_validity, uids: pairs, entries })
+    }
+
+    /// The messages with these UIDs, in request order. Unknown and repeated UIDs are skipped.
+    pub(crate) fn messages(&self, numbered: MailboxRef, uids: &[Uid]) -> Result<Vec<MessageView>, Refused> {
+        let MailboxRef { mailbox, uid_validity } = numbered;
+        let current = self.uid_validity(mailbox)?;
+        if uid_validity.is_some_and(|known| known != current) {
+            return Err(Refused::MailboxGone);
+        }
+        let mut seen = HashSet::with_capacity(uids.len());
+        let wanted = uids.iter().filter(|uid| seen.insert(**uid));
+        Ok(wanted.filter_map(|uid| self.image.building.message(mailbox, *uid)).collect())
+    }
+
+    /// The base names of `sources` that the destination already uses.
+    fn clashing_bases(
+        &mut self,
+        from: MailboxId,
+        to: MailboxId,
+        sources: &[MessageView],
+    ) -> HashSet<Arc<str>> {
+        let foreign = |source: &&MessageView| crate::owner::persist::rescan::entry_in(&source.base).is_none();
+        let wanted: HashSet<_> = sources.iter().filter(foreign).map(|source| source.base.shared()).collect();
+        if wanted.is_empty() || from == to {
+            return HashSet::new();
+        }
+        let Some(view) = self.image.building.view(&self.image.state, to) else { return HashSet::new() };
+        view.iter().filter(|there| wanted.contains(&*there.base)).map(|there| there.base.shared()).collect()
+    }
+
+    /// Stages all the copies, or none.
+    fn stage_copies(
+        &mut self,
+        now: Now,
+        from: MailboxId,
+        to: MailboxId,
+        sources: Vec<MessageView>,
+    ) -> Result<Vec<StagedCopy>, Refused> {
+        let mut copies: Vec<StagedCopy> = Vec::with_capacity(sources.len());
+        for (source, ahead) in sources.into_iter().zip(0..) {
+            let entry = self.new_entry(ahead)?;
+            let new = self.new_body(now, entry, source.size, source.wire_size);
+            let format = &self.setup.format;
+            let bytes = Source::Message { mailbox: from, base: &source.base };
+            match format.stage_new(to, new, bytes) {
+                Ok(base) => copies.push(StagedCopy { source, entry, base }),
+                Err(error) => {
+                    copies.iter().for_each(|copy| format.unstage(to, &copy.base));
+                    self.note_io_error(&error);
+                    return Err(refused_by_disk(&error));
+                }
+            }
+        }
+        Ok(copies)
+    }
+
+    fn issue_copy(
+        &mut self,
+        now: Now,
+        stamp: Stamp,
+        to: MailboxId,
+        copy: StagedCopy,
+        uid: Option<QualifiedUid>,
+    ) {
+        let StagedCopy { source, entry, base } = copy;
+        self.note_staged(to, Arc::clone(&base));
+        let header = EntryHeader {
+            message: source.message,
+            content: source.content.id(),
+            size: source.size,
+            wire_size: source.wire_size,
+            internal_date: source.internal_date,
+            save_date: now.unix_s(),
+            base,
+            delivery: None,
+            uidl: None,
+        };
+        let flags = all_flags(&source);
+        let append = Append { entry, mailbox: to, header, flags, uid };
+        self.issue(stamp, Op::Copy { source: source.entry, append });
+    }
+}
+
+/// Pairs each old UID with its new one, if that is assigned yet.
+fn pairs(sources: impl Iterator<Item = Uid>, assigned: &AssignedUids) -> Vec<(Uid, Uid)> {
+    sources.zip(&assigned.uids).filter_map(|(source, uid)| Some((source, (*uid)?))).collect()
+}
+
+/// Every flag that a message carries.
+pub(crate) fn all_flags(message: &MessageView) -> Vec<Flag> {
+    let keywords = message.keywords.iter().flat_map(|keywords| keywords.iter());
+    message.flags.iter().map(Flag::System).chain(keywords.cloned().map(Flag::Keyword)).collect()
+}

@@ -1,0 +1,93 @@
+//! Checks of quota, free space and account limits. Each runs before the request changes anything.
+
+use std::collections::HashSet;
+
+use model::{Flag, MailboxId};
+
+use crate::api::Refused;
+use crate::owner::Owner;
+use crate::owner::ops::append::keywords;
+use crate::snapshot::quota::QuotaAmount;
+
+/// The state numbers every keyword that it has seen, and keeps the number when no message has the keyword any more.
+const KEYWORDS_EVER_MAX: u64 = 100_000;
+
+impl Owner {
+    /// Checks that the quota allows adding `more` to a mailbox.
+    pub(crate) fn check_quota(
+        &mut self,
+        to: MailboxId,
+        more: QuotaAmount,
+        is_delivered: bool,
+    ) -> Result<(), Refused> {
+        let quota = self.setup.quota.current();
+        if !quota.is_limited() {
+            return Ok(());
+        }
+        let (building, state) = (&mut self.image.building, &self.image.state);
+        let mut used = building.used();
+        for name in quota.exempt_mailboxes() {
+            if let Some(id) = building.named(state, name).map(|named| named.id) {
+                let QuotaAmount { bytes, messages } = building.used_in(state, id);
+                used = used.minus(bytes, messages);
+            }
+        }
+        let name = if quota.mailboxes.is_empty() { None } else { building.name_of(state, to) };
+        quota.check(name.as_ref(), used, more, is_delivered)
+    }
+
+    pub(crate) fn is_quota_exempt(&mut self, mailbox: MailboxId) -> bool {
+        let quota = self.setup.quota.current();
+        let (building, state) = (&mut self.image.building, &self.image.state);
+        quota
+            .exempt_mailboxes()
+            .any(|name| building.named(state, name).is_some_and(|named| named.id == mailbox))
+    }
+
+    /// Checks that the volume has space for new mail. A reserve is kept so that users can still delete.
+    pub(crate) fn check_space(&self) -> Result<(), Refused> {
+        let space = self.setup.tenure.watched.space();
+        let full = space.and_then(|space| self.setup.limits.full(space));
+        full.map_or(Ok(()), |why| Err(Refused::NoSpace(why)))
+    }
+
+    /// Checks that the mailbox may hold `more` additional messages.
+    pub(crate) fn check_message_limit(&mut self, mailbox: MailboxId, more: usize) -> Result<(), Refused> {
+        let limit = self.setup.limits.mailbox_messages;
+        let have = self.image.building.used_in(&self.image.state, mailbox).messages;
+        if have + more as u64 > u64::from(limit) {
+            return Err(Refused::Limit { what: "messages in a mailbox", limit: u64::from(limit) });
+        }
+        Ok(())
+    }
+
+    /// Checks the keyword limits of one message and of the account.
+    pub(crate) fn check_keywords(&self, flags: &[Flag]) -> Result<(), Refused> {
+        let limits = &self.setup.limits;
+        let limit = u64::from(limits.message_keywords);
+        if keywords(flags).count() as u64 > limit {
+            return Err(Refused::Limit { what: "keywords on a message", limit });
+        }
+        let state = &self.image.state;
+        let new = keywords(flags).filter(|keyword| !state.knows_keyword(keyword)).count();
+        let known = (state.known_keywords().count() + new) as u64;
+        if new > 0 && known > KEYWORDS_EVER_MAX {
+            return Err(Refused::Limit {
+                what: "keywords that an account has ever used",
+                limit: KEYWORDS_EVER_MAX,
+            });
+        }
+        let limit = u64::from(limits.keywords);
+        if known <= limit || keywords(flags).next().is_none() {
+            return Ok(());
+        }
+        let mut used: HashSet<_> =
+            self.image.building.views().flat_map(|(_, view)| view.keywords.iter()).collect();
+        let before = used.len();
+        used.extend(keywords(flags));
+        if used.len() > before && used.len() as u64 > limit {
+            return Err(Refused::Limit { what: "keywords of an account", limit });
+        }
+        Ok(())
+    }
+}

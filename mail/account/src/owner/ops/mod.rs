@@ -1,0 +1,16 @@
+//! Client requests. Each file validates one kind of request and issues its journal operations.
+
+pub mod acl;
+pub(crate) mod append;
+pub mod auto_create;
+pub(crate) mod copy_move;
+pub mod deleted_mailboxes;
+pub(crate) mod expunge;
+pub(crate) mod flags;
+pub(crate) mod limits;
+pub(crate) mod mailboxes;
+pub mod metadata;
+pub mod retained_messages;
+pub mod scripts;
+pub mod sieve_history;
+pub(crate) mod uid;

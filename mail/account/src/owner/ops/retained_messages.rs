@@ -1,0 +1,238 @@
+//! Retains expunged messages so that an operator can restore them (R-GC2).
+//!
+//! Invariants:
+//! - For [`Limits::hold_expunged`](crate::owner::setup::Limits::hold_expunged) after an expunge at any site, the
+//!   message stays in the state without a mailbox, and the store keeps its body. It is invisible to clients
+//!   and uses no quota.
+//! - If the volume is full, the owner releases retained messages at its next check.
+//! - A restored message is a copy with a new UID. Clients have seen the old UID expunged (I8), and peer sites
+//!   may have dropped the entry.
+
+use std::collections::{BTreeMap, HashSet};
+use std::sync::Arc;
+
+use model::op::EntryHeader;
+use model::removals::is_burst;
+use model::state::Mailbox;
+use model::{EntryId, Flag, MailboxId, MailboxName, MessageId, SpecialUse, Stamp, SystemFlag, Uid};
+use serde::{Deserialize, Serialize};
+
+use crate::api::Refused;
+use crate::owner::Owner;
+use crate::owner::ops::deleted_mailboxes::RetainedMessage;
+use crate::owner::setup::Now;
+use crate::snapshot::{MailboxView, MessageView};
+
+/// The window over which removals are counted as one burst.
+const BURST_US: u64 = 300_000_000;
+
+/// A message's last mailbox and UID, and when it was expunged.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ExpungedEntry {
+    pub(crate) mailbox: MailboxId,
+    pub(crate) uid: Uid,
+    pub(crate) stamp: Stamp,
+    /// For formats with shared files: true if the store has not yet been told that it may reclaim the space.
+    pub(crate) is_kept_back: bool,
+    /// True once a copy of the message is in a mailbox again.
+    pub(crate) is_back: bool,
+}
+
+/// Restorable messages under their last mailbox and UID. Each mod-sequence is the time of the expunge.
+#[derive(Clone, Debug, Default)]
+pub struct ExpungedMail(pub BTreeMap<MailboxName, Arc<MailboxView>>);
+
+impl PartialEq for ExpungedMail {
+    fn eq(&self, other: &Self) -> bool {
+        let entries = |mail: &Self| -> Vec<_> {
+            let all = mail.0.iter().flat_map(|(name, view)| view.iter().map(move |message| (name, message)));
+            all.map(|(name, message)| (name.clone(), message.entry)).collect()
+        };
+        entries(self) == entries(other)
+    }
+}
+
+impl Eq for ExpungedMail {}
+
+/// Counts the removals in the current window.
+#[derive(Debug, Default)]
+pub(crate) struct RemovalBurst {
+    began_us: u64,
+    removed: u64,
+    /// The account's highest message count during the window.
+    of: u64,
+    is_told: bool,
+}
+
+impl Owner {
+    /// The expunged messages that are still retained, with their headers.
+    pub(crate) fn retained_expunged(
+        &self,
+        now: Now,
+    ) -> impl Iterator<Item = (EntryId, &ExpungedEntry, EntryHeader)> {
+        let has_room = self.has_free_space();
+        let held = self
+            .image
+            .expunged
+            .iter()
+            .filter(move |(_, gone)| has_room && self.is_within_retention(gone, now));
+        held.filter_map(|(entry, gone)| {
+            Some((*entry, gone, self.image.state.entry(*entry)?.header().clone()))
+        })
+    }
+
+    fn is_within_retention(&self, gone: &ExpungedEntry, now: Now) -> bool {
+        let hold_ms = u64::try_from(self.setup.limits.hold_expunged.as_millis()).unwrap_or(u64::MAX);
+        !gone.is_back && now.unix_ms() < gone.stamp.unix_ms().saturating_add(hold_ms)
+    }
+
+    fn is_retained(&self, entry: EntryId, now: Now) -> bool {
+        self.image.expunged.get(&entry).is_some_and(|gone| self.is_within_retention(gone, now))
+            && self.has_free_space()
+    }
+
+    pub(crate) fn has_free_space(&self) -> bool {
+        let space = self.setup.tenure.watched.space();
+        space.is_none_or(|space| self.setup.limits.full(space).is_none())
+    }
+
+    /// Returns whether the message is retained. If so, [`expire_expunged`](Self::expire_expunged)
+    /// releases its space later.
+    pub(crate) fn defer_release(&mut self, entry: EntryId, now: Now) -> bool {
+        let is_held = self.is_retained(entry, now);
+        if let Some(gone) = self.image.expunged.get_mut(&entry).filter(|_| is_held) {
+            gone.is_kept_back = true;
+        }
+        is_held
+    }
+
+    /// Releases the messages whose retention has expired, or all of them if the volume is full.
+    pub(crate) fn expire_expunged(&mut self, now: Now) {
+        let has_room = self.has_free_space();
+        let over =
+            self.image.expunged.iter().filter(|(_, gone)| !has_room || !self.is_within_retention(gone, now));
+        let over: Vec<_> = over.map(|(entry, gone)| (*entry, *gone)).collect();
+        for (entry, gone) in over {
+            self.image.expunged.remove(&entry);
+            if let Some(known) = self.image.state.entry(entry).filter(|_| gone.is_kept_back) {
+                self.release_body(gone.mailbox, &known.header().base, now);
+            }
+        }
+    }
+
+    /// Lists the restorable messages, except those that still have a visible copy.
+    pub(crate) fn list_expunged(&self, now: Now) -> ExpungedMail {
+        let building = &self.image.building;
+        let shown: HashSet<MessageId> =
+            building.views().flat_map(|(_, view)| view.iter().map(|message| message.message)).collect();
+        let mut last: BTreeMap<MessageId, (EntryId, &ExpungedEntry, EntryHeader)> = BTreeMap::new();
+        let held = self.retained_expunged(now).filter(|(entry, ..)| building.awaited.has_body(*entry));
+        for held in held.filter(|(.., header)| !shown.contains(&header.message)) {
+            if last.get(&held.2.message).is_none_or(|last| last.1.stamp < held.1.stamp) {
+                last.insert(held.2.message, held);
+            }
+        }
+        let mut mailboxes: BTreeMap<MailboxId, Vec<_>> = BTreeMap::new();
+        for held in last.into_values() {
+            mailboxes.entry(held.1.mailbox).or_default().push(held);
+        }
+        // A recreated mailbox shares its name with the deleted one.
+        let mut named: BTreeMap<MailboxName, (MailboxId, Vec<_>)> = BTreeMap::new();
+        for (id, messages) in mailboxes {
+            if let Some(name) = self.last_name(id) {
+                named.entry(name).or_insert((id, Vec::new())).1.extend(messages);
+            }
+        }
+        let views = named.into_iter().filter_map(|(name, (id, messages))| {
+            let uid_validity = self.image.state.mailbox(id)?.uid_validity()?;
+            let view = MailboxView::from_messages(id, uid_validity, self.expunged_views(messages));
+            Some((name, Arc::new(view)))
+        });
+        ExpungedMail(views.collect())
+    }
+
+    /// Builds views under the original UIDs, moving to higher ones where UIDs collide.
+    fn expunged_views(&self, mut messages: Vec<(EntryId, &ExpungedEntry, EntryHeader)>) -> Vec<MessageView> {
+        messages.sort_by_key(|(entry, gone, _)| (gone.uid, gone.stamp, *entry));
+        let mut next = messages.first().map(|(_, gone, _)| gone.uid);
+        let numbered = messages.into_iter().map_while(|(entry, gone, header)| {
+            let uid = gone.uid.max(next?);
+            next = uid.next();
+            Some(self.expunged_view(entry, gone, &header, uid))
+        });
+        numbered.collect()
+    }
+
+    fn expunged_view(
+        &self,
+        entry: EntryId,
+        gone: &ExpungedEntry,
+        header: &EntryHeader,
+        uid: Uid,
+    ) -> MessageView {
+        let state = &self.image.state;
+        let keywords = state.keywords(entry);
+        MessageView {
+            flags: state.system_flags(entry),
+            keywords: (!keywords.is_empty()).then(|| keywords.into()),
+            ..MessageView::from_header(entry, header, uid, gone.stamp.into())
+        }
+    }
+
+    /// Restores messages into a mailbox atomically, and returns their count. Skips those that are no longer
+    /// retained or have no body.
+    pub(crate) fn unexpunge(
+        &mut self,
+        now: Now,
+        entries: &[EntryId],
+        into: &MailboxName,
+    ) -> Result<u64, Refused> {
+        let id = self.writable_mailbox(into)?;
+        let held = entries.iter().copied().filter(|entry| self.is_retained(*entry, now));
+        let messages = held.filter_map(|entry| {
+            let header = self.image.state.entry(entry)?.header().clone();
+            Some(RetainedMessage { entry, header, uid: None })
+        });
+        let messages: Vec<_> = messages.collect();
+        self.check_message_limit(id, messages.len())?;
+        let count = messages.len();
+        let uids = self.assign_uids(id, count)?.with_validity().collect();
+        let (_, missing) =
+            self.restore_copies(now, id, messages, uids, &[Flag::System(SystemFlag::Deleted)])?;
+        for entry in &missing {
+            self.image.expunged.remove(entry);
+        }
+        Ok((count - missing.len()) as u64)
+    }
+
+    /// Warns about a burst of removals, because a client may have removed more than the user intended. The
+    /// removals are not blocked. Trash and Junk are ignored.
+    pub(crate) fn note_removals(&mut self, now: Now, mailbox: MailboxId, removed: u64) {
+        let special_use = self.image.state.mailbox(mailbox).and_then(Mailbox::special_use);
+        if matches!(special_use, Some(SpecialUse::Trash | SpecialUse::Junk)) {
+            return;
+        }
+        let burst = &mut self.burst;
+        if now.unix_us.saturating_sub(burst.began_us) > BURST_US {
+            *burst = RemovalBurst { began_us: now.unix_us, ..RemovalBurst::default() };
+        }
+        burst.removed += removed;
+        burst.of = burst.of.max(self.snapshot.messages).max(burst.removed);
+        if !burst.is_told && is_burst(burst.removed, burst.of) {
+            burst.is_told = true;
+            let is_kept = !self.setup.limits.hold_expunged.is_zero();
+            let advice = if is_kept {
+                "`roost undelete` restores them"
+            } else {
+                "they cannot be restored, because mail.hold_expunged is 0"
+            };
+            tracing::warn!(
+                account = %self.setup.account,
+                user = self.setup.user,
+                removed = burst.removed,
+                of = burst.of,
+                "many messages were removed within five minutes; if that was a mistake: {advice}"
+            );
+        }
+    }
+}

@@ -1,0 +1,296 @@
+//! Encodes an [`AccountImage`] as a checkpoint. A full checkpoint holds everything. An incremental checkpoint omits
+//! unchanged messages.
+//!
+//! Invariants:
+//! - A full checkpoint and its increments decode to the same image as a single full checkpoint would.
+//! - The cost of an increment is proportional to the changes. Each has more than twice as many messages as
+//!   the next, or the two are rewritten as one. Chains therefore stay short, and a change is written only a
+//!   few times.
+//! - When the increments cover a quarter of the account, a full checkpoint is written.
+//!
+//! An increment starts with the ids of the messages that it covers. A listed message that it does not contain
+//! was removed.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use bincode::Options;
+use bytes::Bytes;
+use model::spill::Spill;
+use model::state::{self, DirtyEntries, StateLayer};
+use model::{AccountState, EntryId, MailboxId, Record, Uid};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use store::index::checkpoint::{self, CheckpointRef, NewCheckpoint};
+
+use crate::owner::Owner;
+use crate::owner::persist::commit::CheckpointFailure;
+use crate::owner::replica::modseq_map::{self, ModSeqMap};
+use crate::owner::state::view_builder::{self, SavedView, ViewBuilder};
+use crate::owner::state::writeback_queue::{FileInMailbox, SavedWriteback, WritebackQueue};
+use crate::owner::state::{AccountImage, options};
+
+const PAYLOAD_VERSION: u16 = 2;
+
+type Views = BTreeMap<MailboxId, SavedView>;
+/// The UIDNEXT announced to clients for each mailbox.
+type AnnouncedUidNext = BTreeMap<MailboxId, Uid>;
+
+/// One checkpoint of a chain that the next increment can extend.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct CheckpointLink {
+    pub(crate) file: CheckpointRef,
+    /// The number of messages that an increment covers, or 0 for a full checkpoint.
+    entries: usize,
+}
+
+impl CheckpointLink {
+    pub(crate) fn full(file: CheckpointRef) -> Self {
+        Self { file, entries: 0 }
+    }
+}
+
+/// Reads the ids of the messages that an increment covers.
+type ReadCoveredIds<'a> = &'a dyn Fn(&CheckpointRef) -> Option<BTreeSet<EntryId>>;
+
+/// A checkpoint that is not written yet.
+pub(crate) struct EncodedCheckpoint {
+    payload: Vec<u8>,
+    rests_on: Vec<CheckpointLink>,
+    entries: usize,
+}
+
+impl Owner {
+    /// Encodes the next checkpoint. The views must have no pending edits. If the result is not written, the
+    /// following checkpoint is a full one.
+    pub(crate) fn encode_checkpoint(&mut self) -> Result<EncodedCheckpoint, String> {
+        // After a failed commit, the image holds operations that the journal lacks.
+        self.check_healthy().map_err(|refused| refused.to_string())?;
+        let (fs, directory) = (&*self.setup.fs, self.setup.home.checkpoints());
+        let is_touched =
+            |file| self.image.spilled.as_ref().is_some_and(|spilled| spilled.is_modified(&self.setup, file));
+        if self
+            .image
+            .links
+            .iter()
+            .any(|link| !checkpoint::is_mirrored(fs, &directory, &link.file) || is_touched(&link.file))
+        {
+            self.image.links.clear();
+        }
+        self.image.encode_next(&|run| {
+            decode_next(&mut &checkpoint::read_payload(fs, &directory, run).ok()?[..]).ok()
+        })
+    }
+
+    /// Commits the checkpoint together with the records in `next`.
+    pub(crate) fn write_checkpoint(
+        &mut self,
+        encoded: EncodedCheckpoint,
+        next: &[Record],
+    ) -> Result<(), CheckpointFailure> {
+        let EncodedCheckpoint { payload, mut rests_on, entries } = encoded;
+        let files: Vec<_> = rests_on.iter().map(|link| link.file.clone()).collect();
+        let bears = !files.is_empty() || payload.len() as u64 > self.setup.limits.whole_checkpoint_bytes;
+        let written =
+            self.log.checkpoint(NewCheckpoint { payload: &payload, rests_on: &files, bears }, next)?;
+        if let Some(file) = written.filter(|_| bears) {
+            rests_on.push(CheckpointLink { file, entries });
+            self.image.links = rests_on;
+        }
+        if let (Some(spilled), Some(pin)) = (&self.image.spilled, self.log.pinned()) {
+            spilled.set_checkpoint(pin);
+        }
+        Ok(())
+    }
+
+    /// Whether a checkpoint is cheap, or replaying the records since the last one would cost more.
+    pub(crate) fn is_worth_a_checkpoint(&self) -> bool {
+        let length: u64 = self.image.links.iter().map(|link| link.file.length).sum();
+        // An increment's other data can be large too, after many removals or while many bodies are pending.
+        let last_run = self.image.links.iter().skip(1).next_back().map_or(0, |link| link.file.length);
+        length <= self.setup.limits.whole_checkpoint_bytes || self.log.justifies_checkpoint(last_run)
+    }
+}
+
+impl AccountImage {
+    fn encode_next(&mut self, told_of: ReadCoveredIds<'_>) -> Result<EncodedCheckpoint, String> {
+        let Some((rests_on, entries)) = self.next_increment(told_of) else {
+            return Ok(EncodedCheckpoint { payload: self.encode()?, rests_on: Vec::new(), entries: 0 });
+        };
+        let (layer, views) = (self.state.layer(&entries), self.building.save_entries(&entries));
+        let payload = self.write(append_encoded(Vec::new(), &entries)?, &layer, &views)?;
+        Ok(EncodedCheckpoint { payload, rests_on, entries: entries.len() })
+    }
+
+    /// The base chain and the covered messages of the next increment. Returns `None` if a full checkpoint is
+    /// needed.
+    fn next_increment(
+        &mut self,
+        told_of: ReadCoveredIds<'_>,
+    ) -> Option<(Vec<CheckpointLink>, BTreeSet<EntryId>)> {
+        let [entries, shown] =
+            [self.state.take_dirty(), self.building.take_touched()].map(DirtyEntries::into_tracked);
+        let (mut rests_on, mut entries) = (std::mem::take(&mut self.links), entries?);
+        entries.extend(shown?);
+        while rests_on.len() > 1
+            && let Some(last) = rests_on.pop_if(|last| last.entries <= 2 * entries.len() + 1)
+        {
+            entries.extend(told_of(&last.file)?);
+        }
+        let in_runs = entries.len() + rests_on.iter().map(|link| link.entries).sum::<usize>();
+        (!rests_on.is_empty() && in_runs <= self.state.entry_count() / DirtyEntries::SHARE)
+            .then_some((rests_on, entries))
+    }
+
+    /// Encodes everything that is not stored in pages ([`crate::owner::state::paging`]).
+    pub(crate) fn encode_unpaged(&mut self) -> Result<Vec<u8>, String> {
+        let none = BTreeSet::new();
+        let layer = self.state.layer(&none);
+        self.write(Vec::new(), &layer, &self.building.save_entries(&none))
+    }
+
+    /// Restores an image from the output of `encode_unpaged` and the pages in a spill file.
+    pub(crate) fn decode_paged(
+        rest: &[u8],
+        spill: &Arc<dyn Spill>,
+        pages: state::SpilledAccountState,
+        shown: view_builder::SpilledViews,
+    ) -> Result<Self, String> {
+        let CheckpointPayload { state, views, rest } = CheckpointPayload::read(rest)?;
+        let building = |state: &AccountState, hollow, _: Option<&AnnouncedUidNext>| {
+            ViewBuilder::from_spill(spill, state, views, hollow, shown)
+        };
+        Self::from_payload(AccountState::from_spill(spill, state, pages), rest, building)
+    }
+
+    /// Encodes a full checkpoint.
+    pub(crate) fn encode(&self) -> Result<Vec<u8>, String> {
+        self.write(Vec::new(), &self.state, &self.building.save())
+    }
+
+    fn write(&self, bytes: Vec<u8>, state: &impl Serialize, views: &Views) -> Result<Vec<u8>, String> {
+        let (awaited, roaming) = (&self.building.awaited, &self.roaming);
+        let bytes =
+            append_encoded(bytes, &(PAYLOAD_VERSION, state, views, self.dues.save(), &awaited.hollow))?;
+        // These fields are optional. Checkpoints from earlier builds lack some, and earlier builds ignore
+        // those that they do not know.
+        append_encoded(
+            bytes,
+            &(
+                self.building.announced_uid_next(),
+                roaming.to_old_format(),
+                roaming,
+                &awaited.lost,
+                &self.deleted,
+                &self.expunged,
+            ),
+        )
+    }
+
+    /// Decodes a full checkpoint.
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, String> {
+        CheckpointPayload::read(bytes)?.into_image()
+    }
+
+    /// Decodes a full checkpoint and its increments.
+    pub(crate) fn decode_chain(chain: &[(CheckpointRef, Bytes)]) -> Result<Self, String> {
+        let ((file, whole), runs) = chain.split_first().ok_or("the checkpoint chain is empty")?;
+        let (mut kept, mut links) =
+            (CheckpointPayload::read(whole)?, vec![CheckpointLink::full(file.clone())]);
+        for (file, run) in runs {
+            let mut run = &run[..];
+            let entries: BTreeSet<_> = decode_next(&mut run)?;
+            kept = kept.with_increment(CheckpointPayload::read(run)?, &entries);
+            links.push(CheckpointLink { file: file.clone(), entries: entries.len() });
+        }
+        Ok(Self { links, ..kept.into_image()? })
+    }
+}
+
+/// A partly decoded payload. Later increments add to `state` and `views`, and replace `rest`.
+struct CheckpointPayload<'a> {
+    state: StateLayer,
+    views: Views,
+    rest: &'a [u8],
+}
+
+impl<'a> CheckpointPayload<'a> {
+    fn read(mut bytes: &'a [u8]) -> Result<Self, String> {
+        match decode_next(&mut bytes)? {
+            PAYLOAD_VERSION => {
+                Ok(Self { state: decode_next(&mut bytes)?, views: decode_next(&mut bytes)?, rest: bytes })
+            }
+            other => Err(format!("unsupported checkpoint version {other}")),
+        }
+    }
+
+    fn with_increment(mut self, mut run: Self, entries: &BTreeSet<EntryId>) -> Self {
+        for (id, view) in &mut run.views {
+            view.overlay(self.views.remove(id).unwrap_or_default());
+        }
+        Self { state: self.state.overlay(run.state, entries), ..run }
+    }
+
+    fn into_image(self) -> Result<AccountImage, String> {
+        let building = |state: &AccountState, hollow, told: Option<&AnnouncedUidNext>| {
+            ViewBuilder::load(state, self.views, hollow, told)
+        };
+        AccountImage::from_payload(self.state.into(), self.rest, building)
+    }
+}
+
+impl AccountImage {
+    /// Builds an image from the state and the payload bytes that follow the state and views.
+    fn from_payload(
+        state: AccountState,
+        mut bytes: &[u8],
+        building: impl FnOnce(&AccountState, BTreeSet<EntryId>, Option<&AnnouncedUidNext>) -> ViewBuilder,
+    ) -> Result<Self, String> {
+        let (dues, hollow): (SavedWriteback, _) = decode_next(&mut bytes)?;
+        let told = if bytes.is_empty() { None } else { Some(decode_next(&mut bytes)?) };
+        if !bytes.is_empty() {
+            let _: modseq_map::OldModSeqMap = decode_next(&mut bytes)?;
+        }
+        // Earlier builds did not give a new modseq to everything that an operation touched, so their history
+        // cannot be translated.
+        let unknown = || ModSeqMap::starting_at(state.clock().last().into());
+        let roaming = if bytes.is_empty() { unknown() } else { decode_next(&mut bytes)? };
+        let mut building = building(&state, hollow, told.as_ref());
+        if !bytes.is_empty() {
+            building.awaited.lost = decode_next(&mut bytes)?;
+        }
+        let deleted = if bytes.is_empty() { BTreeMap::new() } else { decode_next(&mut bytes)? };
+        let expunged = if bytes.is_empty() { BTreeMap::new() } else { decode_next(&mut bytes)? };
+        let mut dues = WritebackQueue::load(dues);
+        let lies = |(entry, mailbox): (EntryId, MailboxId)| {
+            Some((entry, FileInMailbox { mailbox, base: Arc::clone(&state.entry(entry)?.header().base) }))
+        };
+        let twins = state.duplicate_candidates().filter(|entry| state.shown_duplicate(*entry).is_some());
+        let twins = twins.filter_map(|entry| Some((entry, state.place_of(entry)?.mailbox)));
+        let waiting = std::mem::take(&mut building.awaited.hidden);
+        dues.hide(waiting.into_iter().chain(twins).filter_map(lies));
+        Ok(Self { building, state, dues, roaming, deleted, expunged, links: Vec::new(), spilled: None })
+    }
+}
+
+/// Appends the encoding of `value`.
+fn append_encoded(mut bytes: Vec<u8>, value: &impl Serialize) -> Result<Vec<u8>, String> {
+    options().serialize_into(&mut bytes, value).map_err(|error| error.to_string())?;
+    Ok(bytes)
+}
+
+fn decode_next<T: DeserializeOwned>(bytes: &mut &[u8]) -> Result<T, String> {
+    // Without a limit, bincode allocates a string's declared length before reading it.
+    options().with_limit(bytes.len() as u64).deserialize_from(bytes).map_err(|error| error.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_oversized_string_length_fails_without_allocating() {
+        let payload = append_encoded(Vec::new(), &(1_u64 << 60)).unwrap();
+        assert!(decode_next::<String>(&mut &payload[..]).is_err());
+    }
+}

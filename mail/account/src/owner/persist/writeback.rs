@@ -1,0 +1,622 @@
+//! The owner's background work: write-back to the store, sweeps and checkpoints.
+//!
+//! Invariants:
+//! - Only witnessed changes are written back (L-OB1), so this work runs between batches.
+//! - A failure here loses no data and refuses no client request. It is logged and retried.
+//! - A checkpoint is written only when all bodies are placed, so an owner that starts from it need not look
+//!   for them.
+
+use std::cell::LazyCell;
+use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, SystemTime};
+
+use model::{EntryId, MailboxId, MailboxName, Op, Uid};
+use store::format::Flags;
+
+use crate::api::{Refused, Reply};
+use crate::owner::Owner;
+use crate::owner::persist::commit::{CheckpointFailure, CommitFailure};
+use crate::owner::persist::rescan::entry_in;
+use crate::owner::persist::stale_renames::STALE_WRITE_US;
+use crate::owner::setup::Now;
+use crate::owner::state::paging::CheckpointAuthor;
+use crate::owner::state::writeback_queue::{FlagState, PendingPlacement};
+
+/// A record count that no account reaches. It forces an immediate checkpoint.
+pub(crate) const CHECKPOINT_AT_ONCE: u64 = 1 << 40;
+/// More records than this since the last checkpoint justify another before a handover.
+const HAND_OVER_RECORDS: u64 = 200;
+/// How long flags must be unchanged before the file is renamed. Clients change flags in bursts.
+const RENAME_DELAY_US: u64 = 2_000_000;
+const RENAMES_PER_TICK: usize = 500;
+/// Minimum time for which a body stays in the hold (L-UN). Bodies of deleted mailboxes stay longer
+/// ([`crate::owner::ops::deleted_mailboxes`]).
+const HOLD_US: u64 = 300_000_000;
+const SWEEP_EVERY_US: u64 = 600_000_000;
+const RETRY_US: u64 = 1_000_000;
+/// After a checkpoint has failed, the next attempt is scheduled this much later.
+const CHECKPOINT_RETRY_US: u64 = 60_000_000;
+/// Maximum attempts to place a body that cannot be found.
+const PLACE_ATTEMPTS_MAX: u8 = 5;
+
+/// Schedule and progress of the background work.
+#[derive(Default)]
+pub(crate) struct Timers {
+    swept_unix_us: Option<u64>,
+    retry_unix_us: Option<u64>,
+    /// No tick is scheduled for a checkpoint before this time.
+    checkpoint_unix_us: u64,
+    pub(crate) let_go_unix_us: u64,
+    /// When to start fetching pages from other nodes' packs.
+    pub(crate) fetch_unix_us: Option<u64>,
+    pub(crate) has_asked_for_pack: bool,
+    /// Background UID assignment is deferred until this time.
+    pub(crate) number_unix_us: Option<u64>,
+    /// For each mailbox, the UID up to which messages were moved out of `new` because a client saw them.
+    pub(crate) shown_to: BTreeMap<MailboxId, u32>,
+}
+
+impl Owner {
+    /// Runs the background work that is due.
+    pub fn tick(&mut self, now: Now) {
+        if !self.is_healthy() || self.has_pending() {
+            return;
+        }
+        if self.is_shared()
+            && let Err(failure) = self.log.check_after_stall(None)
+        {
+            return self.stop(&failure);
+        }
+        self.release_waiting(now);
+        if (self.timers.number_unix_us.is_some() || self.has_assignable_uids())
+            && let Err(refused) = self.assign_uids_in_background(now)
+        {
+            self.log_failure("cannot assign UIDs to messages from another site", &refused.to_string());
+        }
+        self.check_read_failures(now);
+        if self.has_pending() {
+            self.finish_batch(now, Vec::new());
+        }
+        if !self.is_healthy() {
+            return;
+        }
+        self.apply_writeback(now);
+        if self.vanished.has_recreated() {
+            self.timers.retry_unix_us = Some(now.unix_us.saturating_add(RETRY_US));
+            self.scan_recreated(now);
+            if !self.is_healthy() {
+                return;
+            }
+        }
+        self.queue_moves_from_new();
+        self.rename_files(now, RENAMES_PER_TICK, now.unix_us.saturating_sub(RENAME_DELAY_US));
+        if !self.is_healthy() {
+            return;
+        }
+        if self.wants_checkpoint()
+            && self.is_worth_a_checkpoint()
+            && let Err(what) = self.checkpoint(now)
+        {
+            self.timers.checkpoint_unix_us = now.unix_us.saturating_add(CHECKPOINT_RETRY_US);
+            self.log_failure("cannot write a checkpoint; changes are safe in the journal", &what);
+        }
+        let since_sweep = self.timers.swept_unix_us.map(|swept| now.unix_us.saturating_sub(swept));
+        if self.is_healthy() && since_sweep.is_none_or(|since| since >= SWEEP_EVERY_US) {
+            self.sweep(now);
+        }
+        if self.is_healthy() {
+            self.fetch_pages(now);
+            self.evict_unused(now);
+        }
+    }
+
+    /// When [`tick`](Self::tick) is next due, in UNIX microseconds.
+    pub fn wants_tick(&self) -> Option<u64> {
+        if !self.is_healthy() {
+            return None;
+        }
+        let dues = &self.image.dues;
+        let name = dues.oldest_rename().map(|changed| changed.saturating_add(RENAME_DELAY_US));
+        let is_done = dues.is_placed() && !self.vanished.has_recreated();
+        let retry = if is_done { None } else { Some(self.timers.retry_unix_us.unwrap_or(0)) };
+        let sweep = self.timers.swept_unix_us.map_or(0, |swept| swept.saturating_add(SWEEP_EVERY_US));
+        // Keep ticking until the bodies that these messages wait for arrive or time out.
+        let early = (!self.image.building.awaited.early.is_empty()).then_some(0);
+        let wants_checkpoint = self.wants_checkpoint() && self.is_worth_a_checkpoint();
+        [
+            wants_checkpoint.then_some(self.timers.checkpoint_unix_us),
+            name,
+            retry,
+            Some(sweep),
+            self.timers.number_unix_us,
+            early,
+            self.suspects.next_unix_us(),
+            self.next_eviction(),
+            self.next_page_fetch(),
+        ]
+        .into_iter()
+        .flatten()
+        .min()
+    }
+
+    /// The volume's stall count when this owner last confirmed that its journal is intact.
+    pub fn stalls(&self) -> u64 {
+        self.log.stalls()
+    }
+
+    /// Flushes all write-back before the owner is dropped. If this is skipped, the next owner does the work.
+    pub fn close(&mut self, now: Now) {
+        self.report_cache_damage();
+        self.repair_journal(now);
+        if self.is_healthy()
+            && !self.has_pending()
+            && let Err(refused) = self.write_back(now, self.is_worth_a_checkpoint())
+        {
+            self.log_failure(
+                "cannot finish the write-back; the next owner will complete it",
+                &refused.to_string(),
+            );
+        }
+        // An account that is only ever open briefly has no other chance to reclaim space.
+        if self.is_healthy() {
+            self.reclaim_space(now);
+            self.purge_cache(now, true);
+            self.save_dir_times();
+        }
+    }
+
+    /// Prepares the account so that another node can open it quickly. Deferred write-back is left to the next
+    /// owner.
+    pub fn hand_over(&mut self, now: Now) {
+        if !self.is_healthy() || self.has_pending() {
+            return;
+        }
+        if self.log.records_since_checkpoint() > HAND_OVER_RECORDS {
+            self.apply_writeback(now);
+            if !self.is_worth_a_checkpoint() {
+                self.write_clean_close(now);
+            } else if let Err(what) = self.checkpoint(now) {
+                self.log_failure(
+                    "cannot write a checkpoint before the handover; the next owner will replay the journal",
+                    &what,
+                );
+            }
+        }
+        if self.is_healthy() {
+            self.save_dir_times();
+        }
+    }
+
+    pub(crate) fn flush(&mut self, now: Now) -> Result<Reply, Refused> {
+        self.write_back(now, true)
+    }
+
+    fn write_back(&mut self, now: Now, with_checkpoint: bool) -> Result<Reply, Refused> {
+        // Earlier requests of this batch must be committed first.
+        self.finish_batch(now, Vec::new());
+        self.check_healthy()?;
+        self.apply_writeback(now);
+        self.queue_moves_from_new();
+        // Use no time limit, because a stamp can be ahead of this clock.
+        self.rename_files(now, usize::MAX, u64::MAX);
+        // Renaming commits the flags that other programs have set, and that commit can fail.
+        self.check_healthy()?;
+        let failed = |what: String| Refused::NotStored(what);
+        self.write_lists().map_err(|error| failed(error.to_string()))?;
+        if self.log.records_since_checkpoint() > 0 {
+            if with_checkpoint {
+                self.checkpoint(now).map_err(failed)?;
+            } else {
+                self.write_clean_close(now);
+            }
+        }
+        Ok(Reply::Done)
+    }
+
+    pub(crate) fn rebuild_index(&mut self, now: Now) -> Result<Reply, Refused> {
+        self.repair_journal_and_checkpoint(now);
+        self.rescan_all(now, true)?;
+        let shown: Vec<_> = self.image.building.views().map(|(id, _)| id).collect();
+        self.image.dues.lists.extend(shown);
+        self.image.dues.subscriptions = true;
+        self.image.links.clear();
+        self.flush(now)
+    }
+}
+
+/// Write-back.
+impl Owner {
+    /// Moves directories and bodies to where the journal says they are.
+    pub(crate) fn apply_writeback(&mut self, now: Now) {
+        if self.image.dues.is_placed() {
+            return;
+        }
+        self.timers.retry_unix_us = Some(now.unix_us.saturating_add(RETRY_US));
+        if let Err(error) = self.update_directories(now) {
+            return self.log_failure("cannot update the mailbox directories; will retry", &error.to_string());
+        }
+        self.place_bodies(now);
+        self.retire_bodies(now);
+        self.setup.format.end_changes();
+    }
+
+    /// Updates the directories of the mailboxes that records have changed, or of all if the store may have changed otherwise.
+    fn update_directories(&mut self, now: Now) -> nfs_compat::Result<()> {
+        let rearrange = std::mem::take(&mut self.image.dues.rearrange);
+        if !rearrange && !self.image.dues.arrange {
+            return Ok(());
+        }
+        let moved = self.image.building.take_moved(&self.image.state);
+        let mut made = Vec::new();
+        // After a failure, all directories are checked.
+        let is_done = !std::mem::replace(&mut self.image.dues.arrange, true)
+            && self.setup.format.reconcile_changed(
+                &moved,
+                &|id| self.is_mailbox_deleted(id),
+                now.unix_s(),
+                &mut made,
+            )?;
+        if !is_done {
+            let wanted = self.existing_mailboxes();
+            made.extend(self.setup.format.reconcile_mailboxes(
+                &wanted,
+                &|id| self.is_mailbox_deleted(id),
+                now.unix_s(),
+            )?);
+        }
+        self.note_recreated(&made);
+        self.image.dues.arrange = false;
+        Ok(())
+    }
+
+    /// Whether the mailbox exists, and so needs a directory.
+    pub(crate) fn mailbox_exists(&mut self, id: MailboxId) -> bool {
+        self.image.building.names(&self.image.state).name_of(id).is_some()
+    }
+
+    /// The mailboxes that exist, and so need a directory.
+    pub(crate) fn existing_mailboxes(&mut self) -> Vec<(MailboxId, MailboxName)> {
+        let names = self.image.building.names(&self.image.state);
+        names.iter().filter(|(_, named)| named.exists).map(|(name, named)| (named.id, name.clone())).collect()
+    }
+
+    fn place_bodies(&mut self, now: Now) {
+        for (entry, mut placing) in std::mem::take(&mut self.image.dues.place) {
+            // A deleted mailbox's directory moves to the hold. Files that had not reached it yet are retired
+            // too.
+            if !self.mailbox_exists(placing.mailbox) {
+                self.image.dues.retire.extend(placing.source_files());
+                continue;
+            }
+            let Err(error) = self.place_one(now, entry, &placing) else {
+                self.image.dues.unsynced.extend(placing.from.iter().chain([&placing.mailbox]));
+                continue;
+            };
+            placing.attempts = placing.attempts.saturating_add(1);
+            self.note_io_error(&error);
+            // The body will be placed when it arrives.
+            if error.is_not_found() && !self.image.building.awaited.has_body(entry) {
+                continue;
+            }
+            if error.is_not_found() && placing.attempts >= PLACE_ATTEMPTS_MAX {
+                self.log_failure(
+                    "cannot find a message body to move into its mailbox; giving up",
+                    &format!("{}: {error}", placing.base),
+                );
+                continue;
+            }
+            tracing::warn!(account = %self.setup.account, %error, "cannot move a message file into its mailbox; will retry");
+            self.image.dues.place.insert(entry, placing);
+        }
+    }
+
+    fn place_one(&mut self, now: Now, entry: EntryId, placing: &PendingPlacement) -> nfs_compat::Result<()> {
+        let PendingPlacement { mailbox, base, from, .. } = placing;
+        self.with_flags(entry, |owner, flags| {
+            owner.setup.format.place(*mailbox, base, from, flags, now.unix_s())
+        })
+    }
+
+    /// Calls `act` with the flags that the message's file name should show.
+    pub(crate) fn with_flags<T>(&self, entry: EntryId, act: impl FnOnce(&Self, Flags<'_>) -> T) -> T {
+        match self.image.visible(entry) {
+            Some((mailbox, message)) => {
+                let keywords = message.keywords.as_deref().unwrap_or_default();
+                let fresh = message.uid.get() > self.recent(mailbox);
+                act(self, Flags { system: message.flags, keywords, fresh })
+            }
+            // The message waits for a UID or for earlier messages.
+            None => {
+                let (system, keywords) =
+                    (self.image.state.system_flags(entry), self.image.state.keywords(entry));
+                act(self, Flags { system, keywords: &keywords, fresh: false })
+            }
+        }
+    }
+
+    fn recent(&self, mailbox: MailboxId) -> u32 {
+        self.image.building.recent(mailbox)
+    }
+
+    fn retire_bodies(&mut self, now: Now) {
+        for departed in self.image.dues.take_retiring() {
+            // A deleted mailbox's directory is retired as a whole.
+            let is_listed = self.setup.format.is_listed(&departed.base);
+            if is_listed && !self.mailbox_exists(departed.mailbox) {
+                continue;
+            }
+            // The message is retained and may be restored.
+            if !is_listed && entry_in(&departed.base).is_some_and(|entry| self.defer_release(entry, now)) {
+                continue;
+            }
+            match self.setup.format.retire(departed.mailbox, &departed.base, now.unix_s()) {
+                Err(error) if !error.is_not_found() => {
+                    tracing::warn!(account = %self.setup.account, %error, "cannot retire the file of a removed message; will retry");
+                    self.image.dues.retire.push(departed);
+                }
+                Ok(()) | Err(_) => {
+                    self.image.dues.unsynced.insert(departed.mailbox);
+                    if self.is_shared() && entry_in(&departed.base).is_none() {
+                        self.image.dues.note_retired(departed, now.unix_us);
+                    }
+                }
+            }
+        }
+    }
+
+    /// Queues renames that move messages out of `new` once a client has seen them.
+    fn queue_moves_from_new(&mut self) {
+        if self.setup.format.maildir().is_none() {
+            return;
+        }
+        let mut seen = Vec::new();
+        for (id, view) in self.image.building.views() {
+            let recent = view.recent.load(Ordering::Acquire);
+            let before = self.timers.shown_to.get(&id).copied().unwrap_or(0);
+            if recent <= before {
+                continue;
+            }
+            let first = Uid::new(before.saturating_add(1)).unwrap_or(Uid::FIRST);
+            let (Ok(rank) | Err(rank)) = view.rank_of(first);
+            let shown = view.iter_from(rank).take_while(|message| message.uid.get() <= recent);
+            seen.push((id, recent, shown.map(|message| message.entry).collect::<Vec<_>>()));
+        }
+        for (id, recent, entries) in seen {
+            self.timers.shown_to.insert(id, recent);
+            entries.into_iter().for_each(|entry| self.image.dues.queue_rename(entry));
+        }
+    }
+
+    /// Records that messages which clients saw before this owner started have already left `new`.
+    pub(crate) fn skip_earlier_recent(&mut self) {
+        let shown = |(id, view): (MailboxId, &Arc<crate::snapshot::MailboxView>)| {
+            (id, view.recent.load(Ordering::Acquire))
+        };
+        self.timers.shown_to = self.image.building.views().map(shown).collect();
+    }
+
+    /// Renames the files of messages that changed up to `until_unix_us`. External flag changes since the last
+    /// scan are committed first, so that the names show both.
+    fn rename_files(&mut self, now: Now, most: usize, until_unix_us: u64) {
+        let changed = self.rename_due_files(now, most, until_unix_us);
+        if !changed.is_empty() && self.commit_external_flags(now, changed) {
+            // A file that has changed yet again is renamed next time.
+            self.rename_due_files(now, most, until_unix_us);
+        }
+    }
+
+    /// Runs the renames that are due. Returns the mailboxes where other programs have changed flags.
+    fn rename_due_files(&mut self, now: Now, most: usize, until_unix_us: u64) -> BTreeSet<MailboxId> {
+        // Placing a file also sets its flags.
+        let is_placed = |entry: &EntryId| !self.image.dues.place.contains_key(entry);
+        let due = self.image.dues.renames_due(until_unix_us).filter(is_placed);
+        let due: Vec<EntryId> = due.take(most).collect();
+        let mut changed = BTreeSet::new();
+        for entry in due {
+            match self.rename_file(now, entry, &mut changed) {
+                Err(error) if !error.is_not_found() => {
+                    tracing::warn!(account = %self.setup.account, %error, "cannot rename a Maildir file to show its new flags; they are safe in the journal");
+                    break;
+                }
+                Ok(false) => {}
+                // A missing file cannot be renamed. The next scan handles it.
+                Ok(true) | Err(_) => self.note_renamed(entry),
+            }
+        }
+        self.setup.format.end_changes();
+        changed
+    }
+
+    /// Renames one file. If another program has changed its flags since the last scan, adds the mailbox to
+    /// `changed` and returns false.
+    fn rename_file(
+        &mut self,
+        now: Now,
+        entry: EntryId,
+        changed: &mut BTreeSet<MailboxId>,
+    ) -> nfs_compat::Result<bool> {
+        let Some((mailbox, message)) = self.image.visible(entry) else { return Ok(true) };
+        let (base, have) = (message.base.shared(), FlagState::of(&message));
+        let is_ours = |system, keywords| {
+            let seen = FlagState { system, keywords };
+            seen.may_show(&have) || self.image.dues.had_flags(entry, &seen)
+        };
+        let is_written = self.with_flags(entry, |owner, flags| {
+            owner.setup.format.write_flags(mailbox, &base, flags, &is_ours, now.unix_s())
+        })?;
+        if !is_written {
+            changed.insert(mailbox);
+        }
+        Ok(is_written)
+    }
+
+    /// Rescans these mailboxes and commits the external changes. Returns whether that succeeded.
+    fn commit_external_flags(&mut self, now: Now, changed: BTreeSet<MailboxId>) -> bool {
+        let heard = changed.into_iter().try_for_each(|mailbox| self.rescan_mailbox(now, mailbox, false));
+        if let Err(refused) = &heard {
+            tracing::warn!(account = %self.setup.account, %refused, "cannot rescan a mailbox before renaming its files; the flags are safe in the journal");
+        }
+        // Commit even after an error, because a checkpoint may follow.
+        self.finish_batch(now, Vec::new());
+        heard.is_ok() && self.is_healthy()
+    }
+
+    /// Records a completed rename. The earlier flags are remembered until it is durable, because a power
+    /// failure can undo it.
+    fn note_renamed(&mut self, entry: EntryId) {
+        if let Some((mailbox, _)) = self.image.visible(entry) {
+            self.image.dues.unsynced.insert(mailbox);
+        }
+        self.image.dues.rename_done(entry);
+    }
+
+    /// Makes all renames durable. An owner that starts from a checkpoint does not look for renames that a
+    /// crash undid.
+    pub(crate) fn sync_placed(&mut self, now: Now) -> nfs_compat::Result<()> {
+        let mut unsynced: Vec<_> = self.image.dues.unsynced.iter().copied().collect();
+        unsynced.retain(|id| self.mailbox_exists(*id));
+        self.setup.format.sync_placed(&unsynced).inspect_err(|error| self.note_io_error(error))?;
+        self.image.dues.unsynced.clear();
+        let late = now.unix_us.saturating_sub(STALE_WRITE_US);
+        self.image.dues.names_are_durable(self.is_shared().then_some(late));
+        Ok(())
+    }
+
+    pub(crate) fn write_lists(&mut self) -> nfs_compat::Result<()> {
+        let stale: Vec<_> = self.image.dues.lists.iter().copied().collect();
+        let mut guids = None;
+        for id in stale {
+            if self.mailbox_exists(id)
+                && self.setup.format.maildir().is_some()
+                && let Some(view) = self.image.building.view(&self.image.state, id)
+            {
+                let lists = self.build_uidlist(&view, &mut guids)?;
+                self.setup.format.write_lists(id, &lists)?;
+            }
+            self.image.dues.lists.remove(&id);
+        }
+        if self.image.dues.subscriptions {
+            let names: Vec<_> = self.snapshot.subscriptions.iter().cloned().collect();
+            self.setup.format.write_subscriptions(&names)?;
+            self.image.dues.subscriptions = false;
+        }
+        Ok(())
+    }
+
+    fn sweep(&mut self, now: Now) {
+        self.timers.swept_unix_us = Some(now.unix_us);
+        self.expire_retained(now);
+        self.sweep_store(now);
+        self.reclaim_space(now);
+        self.purge_cache(now, false);
+    }
+
+    fn purge_cache(&self, now: Now, closing: bool) {
+        let is_live = |entry| self.image.state.place_of(entry).is_some();
+        if let Some(Err(error)) = self.setup.cache.as_ref().map(|cache| cache.purge(now, closing, &is_live)) {
+            tracing::warn!(account = %self.setup.account, %error, "cannot purge the field cache; unused fields stay in it");
+        }
+    }
+
+    fn sweep_store(&mut self, now: Now) {
+        let held = self.retained_messages(now);
+        let state = &self.image.state;
+        let foreign = LazyCell::new(|| {
+            let bases = state.placed_bases().chain(held.values().cloned());
+            bases.filter(|base| entry_in(base).is_none()).collect::<HashSet<_>>()
+        });
+        let is_live = |base: &str| match entry_in(base) {
+            Some(entry) => state.place_of(entry).is_some() || held.contains_key(&entry),
+            None => foreign.contains(base),
+        };
+        if let Err(error) = self.setup.format.sweep(hold_cutoff(now), self.setup.tenure.epoch, &is_live) {
+            tracing::warn!(account = %self.setup.account, %error, "cannot sweep old files; will retry");
+        }
+    }
+
+    fn reclaim_space(&mut self, now: Now) {
+        let all = || self.needed_bases(now);
+        let (format, before) = (&self.setup.format, hold_cutoff(now));
+        let former = self.setup.limits.purge_adopted.then(|| format.purge_legacy(before, &all));
+        for purged in former.into_iter().chain([format.purge(before, &all)]) {
+            match purged {
+                Ok(0) => {}
+                Ok(octets) => {
+                    tracing::info!(account = %self.setup.account, octets, "reclaimed the space of removed messages")
+                }
+                Err(error) => {
+                    tracing::warn!(account = %self.setup.account, %error, "cannot reclaim the space of removed messages; will retry");
+                }
+            }
+        }
+    }
+}
+
+/// No reader still uses a body that was retired before this time, in UNIX seconds (L-UN).
+pub(crate) fn hold_cutoff(now: Now) -> i64 {
+    Now { unix_us: now.unix_us.saturating_sub(HOLD_US) }.unix_s()
+}
+
+/// Checkpoints.
+impl Owner {
+    /// Whether an automatic checkpoint is due. It is skipped if it would need a record: on a full volume that
+    /// would stop the owner, and mail must stay readable.
+    pub(crate) fn wants_checkpoint(&self) -> bool {
+        self.log.is_checkpoint_due() && !self.uncounted.is_pending()
+    }
+
+    pub(crate) fn checkpoint(&mut self, now: Now) -> Result<(), String> {
+        if !self.image.dues.is_placed() || self.has_pending() {
+            return Err("file moves or uncommitted changes are still pending".to_owned());
+        }
+        // A checkpoint is named after its epoch and last record, so replacing a damaged or uncommitted one
+        // needs a new record. A checkpoint also hides earlier uncommitted records, so their numbers must be
+        // skipped first.
+        if self.log.is_checkpoint_name_taken() || self.uncounted.is_pending() {
+            let stamp = self.stamp(now);
+            self.issue(stamp, Op::Filled { entries: Vec::new() });
+            self.finish_batch(now, Vec::new());
+            self.check_healthy().map_err(|refused| refused.to_string())?;
+        }
+        self.sync_placed(now).map_err(|error| error.to_string())?;
+        let stable = self.stable();
+        self.expire_retained(now);
+        let held = self.retained_mailboxes(now);
+        let expunged = &self.image.expunged;
+        self.image.state.forget_removed_except(&stable, &held, &|entry| expunged.contains_key(&entry));
+        let state = &self.image.state;
+        let awaited = &mut self.image.building.awaited;
+        awaited.hollow.retain(|entry| state.has_entry(*entry));
+        awaited.lost.retain(|entry| state.has_entry(*entry));
+        let encoded = self.encode_checkpoint()?;
+        match self.write_checkpoint(encoded, &[]) {
+            Ok(()) => {
+                let has_room = self.has_free_space();
+                if let Some(pin) = self.log.pinned() {
+                    self.image.spill(&self.setup, pin, CheckpointAuthor::Ours { has_room });
+                }
+                let now = SystemTime::UNIX_EPOCH + Duration::from_micros(now.unix_us);
+                self.log.trim(now, self.has_lagging_peer() && has_room);
+                Ok(())
+            }
+            Err(CheckpointFailure::Kept(what)) => Err(what),
+            Err(CheckpointFailure::Broken(failure)) => {
+                self.mark_failed(&failure);
+                Err(failure.to_string())
+            }
+        }
+    }
+
+    /// Logs a failed task. Damage is reported through [`report_damage`](Self::report_damage) instead.
+    pub(crate) fn log_failure(&self, what: &str, detail: &str) {
+        tracing::warn!(account = %self.setup.account, user = self.setup.user, detail, "{what}");
+    }
+
+    /// Logs a fatal failure outside a request, and stops the owner.
+    pub(crate) fn stop(&mut self, failure: &CommitFailure) {
+        tracing::error!(account = %self.setup.account, user = self.setup.user, %failure, "owner stopped; the account will be reopened from its journal");
+        self.mark_failed(failure);
+    }
+}

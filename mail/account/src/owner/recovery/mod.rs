@@ -1,0 +1,9 @@
+//! Recovery from damage: lost or corrupt journal records, and missing message bodies.
+
+pub mod accept_loss;
+pub(crate) mod heal_log;
+pub(crate) mod journal_loss;
+pub(crate) mod journal_repair;
+pub(crate) mod missing_bodies;
+pub(crate) mod read_failures;
+pub(crate) mod uncommitted;

@@ -1,0 +1,105 @@
+//! Defers INBOX and the configured mailboxes of a replicated account until the account is used at this site.
+//!
+//! Two sites that each create a mailbox give it two UIDVALIDITY values, and the greater one wins when they meet. A site therefore
+//! creates nothing when it opens an account only to replicate it. Before the first use, the node fetches what the peer sites have,
+//! asks for the missing mailboxes ([`SyncRequest::FirstUse`](crate::owner::replica::SyncRequest::FirstUse)), and waits until the peers have those.
+//!
+//! Invariants
+//! - Only replication and maintenance requests run on an account whose mailboxes are still deferred.
+//! - A Maildir that holds mail or a UIDVALIDITY is adopted when the account is opened, and is never deferred.
+
+use std::sync::Arc;
+
+use model::SiteId;
+use model::ids::SITES_MAX;
+use store::format::FoundMailbox;
+use store::format::maildir::directory_of;
+
+use crate::api::{Refused, Request};
+use crate::owner::Owner;
+use crate::owner::setup::{Now, Setup};
+
+/// When, and with which precedence, an owner creates INBOX and the configured mailboxes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum CreationTiming {
+    /// At the first use. `is_pending` is true if a mailbox was missing when the account was opened.
+    Deferred { is_pending: bool },
+    /// At once. `has_heard_peers` is true if this site has everything that every peer site had a moment ago.
+    Now { has_heard_peers: bool },
+}
+
+impl CreationTiming {
+    pub(crate) fn at_opening(setup: &Setup) -> Self {
+        let is_peer = |site| site != setup.site && setup.sites.has(site);
+        if (0..SITES_MAX).filter_map(SiteId::new).any(is_peer) {
+            Self::Deferred { is_pending: false }
+        } else {
+            Self::Now { has_heard_peers: false }
+        }
+    }
+}
+
+impl Owner {
+    /// Creates the mailboxes that were deferred and that no peer site has sent since.
+    pub(crate) fn first_use(&mut self, now: Now, has_heard_peers: bool) -> Result<(), Refused> {
+        if self.creation != (CreationTiming::Deferred { is_pending: true }) {
+            return Ok(());
+        }
+        self.creation = CreationTiming::Now { has_heard_peers };
+        let created = match self.discover(now) {
+            Ok(true) => self.create_configured(now),
+            Ok(false) | Err(_) => self.ensure_inbox(now),
+        };
+        created.inspect_err(|_| self.creation = CreationTiming::Deferred { is_pending: true })
+    }
+
+    /// Creates the deferred mailboxes if a request needs them. This happens when the account was reopened
+    /// during a session.
+    pub(crate) fn prepare_for(&mut self, now: Now, batch: &[Request]) {
+        let is_use =
+            |request| !matches!(request, &Request::Exchange(_) | Request::Settle | Request::Explain(_));
+        if self.creation == (CreationTiming::Deferred { is_pending: true })
+            && self.is_healthy()
+            && batch.iter().any(is_use)
+        {
+            if let Err(refused) = self.first_use(now, false) {
+                self.log_failure("cannot create INBOX or a configured mailbox", &refused.to_string());
+            }
+            self.finish_batch(now, Vec::new());
+        }
+    }
+
+    /// Leaves a missing mailbox to the first use. Returns false if it has to be created now.
+    pub(crate) fn defer_creation(&mut self) -> bool {
+        let CreationTiming::Deferred { is_pending } = &mut self.creation else { return false };
+        *is_pending = true;
+        self.setup.past.require_agreement();
+        true
+    }
+
+    /// Leaves a home without any mail to the first use, including the empty Maildir that provisioning scripts make at every site.
+    /// Returns false if the home has to be adopted now.
+    pub(crate) fn defer_empty_home(&mut self, now: Now) -> bool {
+        let is_empty = |found: Arc<[FoundMailbox]>| found.iter().all(|found| self.is_empty_directory(found));
+        matches!(self.creation, CreationTiming::Deferred { .. })
+            && !self.lost_state
+            && !self.has_inbox()
+            && self.setup.format.mailboxes(now.unix_us).is_ok_and(is_empty)
+            && self.defer_creation()
+    }
+
+    pub(crate) fn has_inbox(&self) -> bool {
+        self.uid_validity(self.image.state.inbox()).is_ok()
+    }
+
+    /// Whether a Maildir folder has no messages, and no index or list from which a client could know a UIDVALIDITY.
+    fn is_empty_directory(&self, found: &FoundMailbox) -> bool {
+        let Setup { fs, format, home, .. } = &self.setup;
+        let directory = directory_of(home.maildir(), &found.name);
+        let has_no_files = |part| fs.read_dir(&directory.join(part)).is_ok_and(|files| files.is_empty());
+        found.id.is_none()
+            && ["new", "cur"].into_iter().all(has_no_files)
+            && format.legacy_lists(&found.name).is_ok_and(|former| former.uid_validity.is_none())
+            && format.legacy_metadata(&found.name).is_ok_and(|former| former.uid_validity.is_none())
+    }
+}

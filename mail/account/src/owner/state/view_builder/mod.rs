@@ -1,0 +1,709 @@
+//! Builds the mailbox views of the next snapshot incrementally, as records are applied.
+//!
+//! Invariants:
+//! - The views match [`AccountState`]. [`ViewBuilder::apply`] is called for every record, and [`ViewBuilder::load`]
+//!   gives the same result from a full state.
+//! - The cost of a record is proportional to what it touches. Code that changes a draft adds it to
+//!   `unpublished`.
+//! - A message's modseq is that of the last record that changed it at this site. It is not part of the
+//!   replicated state, so the checkpoint stores it separately.
+
+mod names;
+mod paged;
+mod publish;
+
+use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use model::state::{DirtyEntries, Effects};
+use model::{AccountId, AccountState, EntryId, Keyword, MailboxId, MailboxName, ModSeq, Uid, UidValidity};
+use serde::{Deserialize, Serialize};
+
+use crate::owner::replica::modseq_map::EntryUid;
+use crate::owner::state::pending::{LateUid, PendingMessages};
+use crate::owner::state::writeback_queue::{FileInMailbox, WritebackQueue};
+use crate::snapshot::chunks::{Edits, MessageList, is_unseen};
+use crate::snapshot::quota::{QuotaAmount, QuotaLimits};
+use crate::snapshot::{MailboxView, Mailboxes, MessageView, Vanished};
+use names::MailboxIndex;
+pub(crate) use names::NamedMailbox;
+pub(crate) use paged::SpilledViews;
+use paged::VisibleIndex;
+use publish::AuxiliaryData;
+
+/// In accounts with fewer mailboxes, tests compare each incremental update with a full computation.
+#[cfg(test)]
+const CHECKED_MAILBOXES_MAX: usize = 50;
+
+/// The mutable state from which snapshots are published.
+pub(crate) struct ViewBuilder {
+    account: AccountId,
+    drafts: BTreeMap<MailboxId, Draft>,
+    shown: VisibleIndex,
+    /// Entries that are hidden because another message has their UID.
+    displaced: BTreeSet<EntryId>,
+    /// Entries that got a new modseq since the last checkpoint.
+    touched: DirtyEntries,
+    names: MailboxIndex,
+    /// A listing of the store that agreed with the journal. LIST skips the comparison until the listing or a mailbox changes.
+    pub(crate) checked_listing: Option<Arc<[store::format::FoundMailbox]>>,
+    /// The mailboxes of the last snapshot.
+    published: Mailboxes,
+    /// Drafts that may differ from the last snapshot.
+    unpublished: BTreeSet<MailboxId>,
+    /// `None` until they are read from the state.
+    subscriptions: Option<Arc<BTreeSet<MailboxName>>>,
+    /// Metadata, scripts and access lists; `None` until they are read from the state.
+    notes: Option<AuxiliaryData>,
+    /// Mailboxes whose `notes` a record has changed. `None` stands for the account itself.
+    stale_notes: BTreeSet<Option<MailboxId>>,
+    /// Interned keyword sets.
+    keyword_sets: HashSet<Arc<[Keyword]>>,
+    used_bytes: u64,
+    messages: u64,
+    pub(crate) awaited: PendingMessages,
+    /// Passed on to each snapshot.
+    pub(crate) quota: Arc<QuotaLimits>,
+}
+
+/// A mailbox view and its pending edits.
+struct Draft {
+    view: Arc<MailboxView>,
+    edits: Edits,
+    vanished: Vec<(ModSeq, Uid)>,
+    touched: ModSeq,
+    /// The UIDNEXT exposed to clients, before and after the record being applied. Each is above every UID
+    /// visible by then.
+    exposed_next: (u32, u32),
+    /// How many messages of the view have each keyword.
+    keyword_uses: KeywordUses,
+}
+
+type KeywordUses = BTreeMap<Keyword, u32>;
+
+/// The parts of a view that a checkpoint stores in addition to the state.
+#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct SavedView {
+    highest_modseq: ModSeq,
+    recent: u32,
+    forgotten_to: ModSeq,
+    vanished: Vec<(ModSeq, Uid)>,
+    /// If a UID appears twice, the later pair wins.
+    modseqs: Vec<(Uid, ModSeq)>,
+}
+
+impl SavedView {
+    /// Uses the older view's modseqs for messages that this one omits.
+    pub(crate) fn overlay(&mut self, mut older: Self) {
+        older.modseqs.append(&mut self.modseqs);
+        self.modseqs = older.modseqs;
+    }
+}
+
+impl ViewBuilder {
+    pub(crate) fn new(account: AccountId) -> Self {
+        Self {
+            account,
+            drafts: BTreeMap::new(),
+            shown: VisibleIndex::default(),
+            displaced: BTreeSet::new(),
+            touched: DirtyEntries::default(),
+            names: MailboxIndex::new(MailboxId::derive(account, None, "INBOX", 0)),
+            checked_listing: None,
+            published: Mailboxes::default(),
+            unpublished: BTreeSet::new(),
+            subscriptions: None,
+            notes: None,
+            stale_notes: BTreeSet::new(),
+            keyword_sets: HashSet::new(),
+            used_bytes: 0,
+            messages: 0,
+            awaited: PendingMessages::default(),
+            quota: Arc::default(),
+        }
+    }
+
+    /// Builds the views from a checkpoint. Takes the saved views, the entries whose body is pending and the
+    /// announced UIDNEXT values.
+    pub(crate) fn load(
+        state: &AccountState,
+        mut kept: BTreeMap<MailboxId, SavedView>,
+        hollow: BTreeSet<EntryId>,
+        told: Option<&BTreeMap<MailboxId, Uid>>,
+    ) -> Self {
+        let mut building = Self::new(state.account());
+        building.awaited.hollow = hollow;
+        let mut shown = Vec::with_capacity(state.entry_count());
+        for (id, _) in state.mailboxes() {
+            // If the checkpoint has no announced UIDNEXT values, assume that clients saw every UID.
+            let told = told.map(|told| told.get(&id).copied().unwrap_or(Uid::FIRST));
+            building.load_mailbox(state, (id, kept.remove(&id).unwrap_or_default()), told, &mut shown);
+        }
+        // Inserting in order fills the pages completely.
+        shown.sort_unstable();
+        shown.into_iter().for_each(|(entry, place)| building.shown.set(entry, Some(place)));
+        building.awaited.returned.clear();
+        building
+    }
+
+    /// The UIDNEXT announced to clients for each mailbox.
+    pub(crate) fn announced_uid_next(&self) -> BTreeMap<MailboxId, Uid> {
+        self.drafts.iter().map(|(id, draft)| (*id, draft.view.uid_next)).collect()
+    }
+
+    /// Builds one mailbox's view, and adds its visible messages to `shown_as`.
+    fn load_mailbox(
+        &mut self,
+        state: &AccountState,
+        (id, kept): (MailboxId, SavedView),
+        told: Option<Uid>,
+        shown_as: &mut Vec<(EntryId, (MailboxId, Uid))>,
+    ) {
+        let Some(uid_validity) = state.mailbox(id).and_then(|mailbox| mailbox.uid_validity()) else { return };
+        let mut modseqs = kept.modseqs;
+        modseqs.sort_by_key(|(uid, _)| *uid);
+        let awaited = &mut self.awaited;
+        let mut shown = |entry| {
+            let shown = awaited.classify(state, entry, false).map(|(_, uid)| uid).filter(|uid| {
+                let is_new = told.filter(|told| uid >= told);
+                !is_new.is_some_and(|told| awaited.must_wait(state, entry, (id, *uid), told.get()))
+            });
+            if shown.is_none() && !awaited.hollow.contains(&entry) {
+                awaited.hidden.push((entry, id));
+            }
+            shown
+        };
+        let placed =
+            state.entries_in(id).filter_map(|(entry, place)| Some((entry, shown(entry)?, place.stamp)));
+        let (mut placed, mut last): (Vec<_>, _) = (placed.collect(), None);
+        placed.sort_unstable_by_key(|(entry, uid, _)| (*uid, *entry));
+        for (entry, uid, _) in placed.extract_if(.., |(_, uid, _)| last.replace(*uid) == Some(*uid)) {
+            self.awaited.late.push(LateUid { entry, mailbox: id, uid });
+            self.displaced.insert(entry);
+        }
+        let (mut view, mut modseqs) =
+            (MailboxView::empty(id, uid_validity, kept.recent), modseqs.into_iter().peekable());
+        view.highest_modseq = kept.highest_modseq;
+        view.vanished = Vanished::new(kept.forgotten_to, kept.vanished);
+        let messages = placed.iter().filter_map(|&(entry, uid, stamp)| {
+            let up_to = std::iter::from_fn(|| modseqs.next_if(|(kept, _)| *kept <= uid));
+            let modseq =
+                up_to.last().filter(|(kept, _)| *kept == uid).map_or(stamp.into(), |(_, modseq)| modseq);
+            self.message_view(state, entry, (id, uid), modseq)
+        });
+        let mut keyword_uses = KeywordUses::new();
+        view.fill(messages.inspect(|message| count_keywords(&mut keyword_uses, message)));
+        self.used_bytes += view.size_bytes;
+        self.messages += u64::from(view.len());
+        shown_as.extend(placed.into_iter().map(|(entry, uid, _)| (entry, (id, uid))));
+        view.uid_next = uid_next(state, &self.awaited, (id, uid_validity), told).max(view.after_last());
+        self.add_draft(Draft { keyword_uses, ..Draft::of(view) });
+    }
+
+    fn add_draft(&mut self, draft: Draft) {
+        self.unpublished.insert(draft.view.id);
+        self.drafts.insert(draft.view.id, draft);
+    }
+
+    /// A draft that is about to be changed.
+    fn edit(&mut self, mailbox: MailboxId) -> Option<&mut Draft> {
+        self.unpublished.insert(mailbox);
+        self.drafts.get_mut(&mailbox)
+    }
+
+    /// Rebuilds the views after the history before `modseq` was lost. Every message gets that modseq, and
+    /// clients see every absent UID as vanished. No edits may be pending.
+    pub(crate) fn with_history_reset(&self, state: &AccountState, modseq: ModSeq) -> Self {
+        let renewed = |(id, kept): (MailboxId, SavedView)| {
+            let modseqs = kept.modseqs.into_iter().map(|(uid, _)| (uid, modseq)).collect();
+            let view = SavedView {
+                highest_modseq: modseq,
+                forgotten_to: modseq,
+                recent: kept.recent,
+                vanished: Vec::new(),
+                modseqs,
+            };
+            (id, view)
+        };
+        let hollow = self.awaited.hollow.clone();
+        let kept = self.save().into_iter().map(renewed).collect();
+        let mut renewed = Self::load(state, kept, hollow, Some(&self.announced_uid_next()));
+        renewed.quota = Arc::clone(&self.quota);
+        renewed.awaited.lost = self.awaited.lost.clone();
+        renewed
+    }
+
+    /// Marks the expunge history of all mailboxes as unknown up to `modseq`.
+    pub(crate) fn forget_vanished(&mut self, modseq: ModSeq) {
+        self.unpublished.extend(self.drafts.keys());
+        for draft in self.drafts.values_mut() {
+            Arc::make_mut(&mut draft.view).vanished.forgotten_to = modseq;
+        }
+    }
+
+    /// Marks one mailbox as changed at `modseq`, and its expunge history as unknown up to then.
+    pub(crate) fn forget_vanished_of(&mut self, mailbox: MailboxId, modseq: ModSeq) {
+        if let Some(draft) = self.edit(mailbox) {
+            draft.touched = draft.touched.max(modseq);
+            Arc::make_mut(&mut draft.view).vanished.forgotten_to = draft.touched;
+        }
+    }
+
+    /// The view data for a full checkpoint. No edits may be pending.
+    pub(crate) fn save(&self) -> BTreeMap<MailboxId, SavedView> {
+        let modseqs =
+            |draft: &Draft| draft.view.flags_from(0).map(|marks| (marks.uid, marks.modseq)).collect();
+        self.drafts.iter().map(|(id, draft)| (*id, draft.save(modseqs(draft)))).collect()
+    }
+
+    /// The view data for an incremental checkpoint that covers only `entries`.
+    pub(crate) fn save_entries(&self, entries: &BTreeSet<EntryId>) -> BTreeMap<MailboxId, SavedView> {
+        let mut kept: BTreeMap<_, _> =
+            self.drafts.iter().map(|(id, draft)| (*id, draft.save(Vec::new()))).collect();
+        for (mailbox, message) in entries.iter().filter_map(|entry| self.visible(*entry)) {
+            kept.entry(mailbox).or_default().modseqs.push((message.uid, message.modseq));
+        }
+        kept
+    }
+
+    /// Messages that got a modseq since the last call, or since the views were loaded.
+    pub(crate) fn take_touched(&mut self) -> DirtyEntries {
+        std::mem::take(&mut self.touched)
+    }
+}
+
+/// Applying records.
+impl ViewBuilder {
+    /// Updates the views with a record's effects, and queues the resulting file operations. `can_be_late` is
+    /// true if messages may arrive out of UID order ([`PendingMessages`]).
+    pub(crate) fn apply(
+        &mut self,
+        state: &AccountState,
+        effects: &Effects,
+        modseq: ModSeq,
+        can_be_late: bool,
+        dues: &mut WritebackQueue,
+    ) {
+        self.names.invalidate(&effects.mailboxes);
+        if !effects.mailboxes.is_empty() {
+            (dues.rearrange, self.checked_listing) = (true, None);
+        }
+        let may_end_waiting = self.awaited.touch(effects);
+        for id in &effects.mailboxes {
+            self.apply_mailbox(state, *id, modseq, dues);
+        }
+        let mut shown_in = BTreeSet::new();
+        for entry in &effects.entries {
+            shown_in.extend(self.apply_entry(state, *entry, modseq, can_be_late, dues));
+        }
+        if may_end_waiting {
+            let early: Vec<_> = self.awaited.early.iter().copied().collect();
+            for entry in early {
+                shown_in.extend(self.apply_entry(state, entry, modseq, true, dues));
+            }
+        }
+        for mailbox in shown_in {
+            if let Some(draft) = self.drafts.get_mut(&mailbox) {
+                draft.exposed_next.0 = draft.exposed_next.1;
+            }
+        }
+    }
+
+    /// Updates one mailbox. If its UIDVALIDITY rose, clients treat it as a different mailbox, so its view is
+    /// rebuilt.
+    fn apply_mailbox(
+        &mut self,
+        state: &AccountState,
+        id: MailboxId,
+        modseq: ModSeq,
+        dues: &mut WritebackQueue,
+    ) {
+        let Some(uid_validity) = state.mailbox(id).and_then(|mailbox| mailbox.uid_validity()) else { return };
+        let known = self.drafts.get(&id).map(|draft| draft.view.uid_validity);
+        if known == Some(uid_validity) {
+            self.touch(id, modseq);
+            return;
+        }
+        let mut before = BTreeSet::new();
+        if let Some(old) = self.drafts.remove(&id) {
+            let view = old.finished(state, &self.awaited);
+            before = view.iter().map(|message| message.entry).collect();
+            self.used_bytes -= view.size_bytes;
+            self.messages -= u64::from(view.len());
+            for message in view.iter() {
+                self.shown.set(message.entry, None);
+                dues.hide([(message.entry, FileInMailbox { mailbox: id, base: message.base.shared() })]);
+            }
+        }
+        let mut view = MailboxView::empty(id, uid_validity, 0);
+        view.vanished.forgotten_to = modseq;
+        view.highest_modseq = modseq;
+        self.add_draft(Draft::of(view));
+        dues.lists.insert(id);
+        let entries: Vec<_> = state.entries_in(id).map(|(entry, ..)| entry).collect();
+        for entry in entries {
+            // No client has seen the new view, so no UID can be late.
+            self.apply_entry(state, entry, modseq, false, dues);
+        }
+        self.awaited.returned.retain(|entry| !before.contains(entry));
+        if let Some(draft) = self.drafts.get_mut(&id) {
+            draft.exposed_next.0 = draft.exposed_next.1;
+        }
+    }
+
+    /// Updates one entry. Returns its mailbox if it was inserted or reinserted there.
+    fn apply_entry(
+        &mut self,
+        state: &AccountState,
+        entry: EntryId,
+        modseq: ModSeq,
+        can_be_late: bool,
+        dues: &mut WritebackQueue,
+    ) -> Option<MailboxId> {
+        self.displaced.remove(&entry);
+        let before = self.shown.get(entry);
+        let old = before.and_then(|(mailbox, uid)| self.message(mailbox, uid));
+        let after = self.awaited.classify(state, entry, before.is_some());
+        let after = self.unless_waiting(state, entry, [before, after], can_be_late);
+        if self.awaited.tells {
+            self.mark_others_vanished(state, entry, [before, after], modseq);
+        }
+        let new = after.and_then(|place| self.message_view(state, entry, place, modseq));
+        if let (Some(old), Some(new)) = (&old, &new)
+            && before == after
+        {
+            if old.flags != new.flags || old.keywords != new.keywords {
+                dues.flags_changed(entry, old, modseq);
+            } else if old.base == new.base && old.uidl == new.uidl && !self.awaited.tells {
+                self.update_silently(before?.0, old, new);
+                return None;
+            }
+        }
+        if before.is_none() && after.is_none() && !self.awaited.hollow.contains(&entry) {
+            dues.hide_new(state, entry);
+        }
+        let is_listed_alike =
+            |(old, new): (&MessageView, &MessageView)| old.base == new.base && old.uidl == new.uidl;
+        if before != after || !old.as_ref().zip(new.as_ref()).is_some_and(is_listed_alike) {
+            dues.lists.extend([before, after].into_iter().flatten().map(|(mailbox, _)| mailbox));
+        }
+        dues.entry_changed(state, entry, before.map(|(mailbox, _)| mailbox).zip(old.as_ref()), after);
+        if let (Some((mailbox, uid)), Some(old)) = (before, old) {
+            self.remove(mailbox, uid, &old, modseq, before != after);
+            if before != after || new.is_none() {
+                self.shown.set(entry, None);
+            }
+        }
+        let (Some((mailbox, uid)), Some(new)) = (after, new) else { return None };
+        let is_taken = self.message(mailbox, uid).is_some_and(|held| held.entry != entry);
+        if is_taken || can_be_late && before != after && self.drafts.get(&mailbox)?.exposed_next.0 > uid.get()
+        {
+            self.awaited.late.push(LateUid { entry, mailbox, uid });
+        }
+        if is_taken {
+            self.displaced.insert(entry);
+            return None;
+        }
+        self.insert(mailbox, new, modseq);
+        Some(mailbox)
+    }
+
+    /// Updates a message without a new modseq, so clients are not notified. A message that was recovered
+    /// after a loss, or imported at two sites, takes the dates and id of its earliest append.
+    fn update_silently(&mut self, mailbox: MailboxId, old: &MessageView, new: &MessageView) {
+        let new = MessageView { modseq: old.modseq, ..new.clone() };
+        if let Some(draft) = self.drafts.get_mut(&mailbox).filter(|_| new != *old) {
+            self.unpublished.insert(mailbox);
+            self.used_bytes = self.used_bytes - old.wire_size + new.wire_size;
+            draft.edits.insert(new.uid, Some(new));
+        }
+    }
+
+    /// Returns `after`, unless the entry must wait for messages with lower UIDs ([`PendingMessages`]).
+    fn unless_waiting(
+        &mut self,
+        state: &AccountState,
+        entry: EntryId,
+        [before, after]: [Option<(MailboxId, Uid)>; 2],
+        can_be_late: bool,
+    ) -> Option<(MailboxId, Uid)> {
+        let was_early = self.awaited.early.remove(&entry);
+        let place = after?;
+        if before == after || !(can_be_late || was_early) {
+            return after;
+        }
+        let exposed_next = self.drafts.get(&place.0).map_or(1, |draft| draft.exposed_next.0);
+        (!self.awaited.must_wait(state, entry, place, exposed_next)).then_some(place)
+    }
+
+    fn remove(&mut self, mailbox: MailboxId, uid: Uid, old: &MessageView, modseq: ModSeq, vanishes: bool) {
+        self.used_bytes -= old.wire_size;
+        self.messages -= 1;
+        if let Some(draft) = self.edit(mailbox) {
+            draft.edits.insert(uid, None);
+            draft.touched = draft.touched.max(modseq);
+            if vanishes {
+                draft.vanished.push((modseq, uid));
+            }
+        }
+    }
+
+    fn insert(&mut self, mailbox: MailboxId, new: MessageView, modseq: ModSeq) {
+        // A UID is valid only under a UIDVALIDITY from a mailbox claim, and that claim created the draft.
+        let Some(draft) = self.drafts.get_mut(&mailbox) else { return };
+        self.unpublished.insert(mailbox);
+        self.used_bytes += new.wire_size;
+        self.messages += 1;
+        self.shown.set(new.entry, Some((mailbox, new.uid)));
+        self.touched.mark(new.entry, self.shown.len());
+        draft.touched = draft.touched.max(modseq);
+        draft.exposed_next.1 = draft.exposed_next.1.max(new.uid.get().saturating_add(1));
+        draft.edits.insert(new.uid, Some(new));
+    }
+
+    pub(crate) fn touch(&mut self, mailbox: MailboxId, modseq: ModSeq) {
+        if let Some(draft) = self.edit(mailbox) {
+            draft.touched = draft.touched.max(modseq);
+        }
+    }
+
+    /// Records the UID as vanished, unless the message is visible under it. Clients of a peer site may have
+    /// seen that UID.
+    pub(crate) fn mark_vanished(&mut self, (entry, mailbox, uid): EntryUid, modseq: ModSeq) {
+        let (uid_validity, uid) = uid;
+        if let Some(draft) = self.drafts.get_mut(&mailbox)
+            && draft.view.uid_validity == uid_validity
+            && self.shown.get(entry) != Some((mailbox, uid))
+        {
+            self.unpublished.insert(mailbox);
+            draft.vanished.push((modseq, uid));
+        }
+    }
+
+    /// Records all UIDs of a message as vanished, except those under which it is or was just visible.
+    fn mark_others_vanished(
+        &mut self,
+        state: &AccountState,
+        entry: EntryId,
+        shown: [Option<(MailboxId, Uid)>; 2],
+        modseq: ModSeq,
+    ) {
+        for (mailbox, uid) in state.uids_of(entry) {
+            if !shown.contains(&Some((mailbox, uid.1))) {
+                self.mark_vanished((entry, mailbox, uid), modseq);
+            }
+        }
+    }
+
+    fn message_view(
+        &mut self,
+        state: &AccountState,
+        entry: EntryId,
+        (mailbox, uid): (MailboxId, Uid),
+        modseq: ModSeq,
+    ) -> Option<MessageView> {
+        let known = state.entry(entry)?;
+        let header = known.header();
+        let moved = known.moved_into(mailbox).and_then(|stamp| i64::try_from(stamp.unix_ms() / 1000).ok());
+        Some(MessageView {
+            flags: known.system_flags(),
+            keywords: self.keyword_set(state.keywords_of(&known)),
+            save_date: moved.unwrap_or(header.save_date),
+            ..MessageView::from_header(entry, header, uid, modseq)
+        })
+    }
+
+    fn keyword_set(&mut self, keywords: Vec<Keyword>) -> Option<Arc<[Keyword]>> {
+        if keywords.is_empty() {
+            return None;
+        }
+        if let Some(known) = self.keyword_sets.get(keywords.as_slice()) {
+            return Some(Arc::clone(known));
+        }
+        let set: Arc<[Keyword]> = keywords.into();
+        self.keyword_sets.insert(Arc::clone(&set));
+        Some(set)
+    }
+}
+
+/// Lookups that include pending edits.
+impl ViewBuilder {
+    pub(crate) fn message(&self, mailbox: MailboxId, uid: Uid) -> Option<MessageView> {
+        let draft = self.drafts.get(&mailbox)?;
+        match draft.edits.get(&uid) {
+            Some(edit) => edit.clone(),
+            None => draft.view.messages.by_uid(uid),
+        }
+    }
+
+    /// The mailbox and view of an entry, if it is visible.
+    pub(crate) fn visible(&self, entry: EntryId) -> Option<(MailboxId, MessageView)> {
+        let (mailbox, uid) = self.shown.get(entry)?;
+        Some((mailbox, self.message(mailbox, uid)?))
+    }
+
+    /// The mailbox's view, with all pending edits applied.
+    pub(crate) fn view(&mut self, state: &AccountState, mailbox: MailboxId) -> Option<Arc<MailboxView>> {
+        let draft = self.drafts.get_mut(&mailbox)?;
+        draft.finish(state, &self.awaited);
+        Some(Arc::clone(&draft.view))
+    }
+
+    pub(crate) fn names(&mut self, state: &AccountState) -> &MailboxIndex {
+        self.names.update(state);
+        &self.names
+    }
+
+    /// Looks a name up, under any equivalent spelling.
+    pub(crate) fn named(&mut self, state: &AccountState, name: &MailboxName) -> Option<NamedMailbox> {
+        let names = self.names(state);
+        names.get(&names.spelling(name))
+    }
+
+    /// The name of a mailbox that exists.
+    pub(crate) fn name_of(&mut self, state: &AccountState, id: MailboxId) -> Option<MailboxName> {
+        self.names(state).name_of(id).cloned()
+    }
+
+    /// The mailboxes that may have been created, renamed or deleted since the last call, with the names that they have now.
+    pub(crate) fn take_moved(&mut self, state: &AccountState) -> Vec<(MailboxId, Option<MailboxName>)> {
+        self.names.update(state);
+        let moved = std::mem::take(&mut self.names.moved);
+        moved.into_iter().map(|id| (id, self.names.name_of(id).cloned())).collect()
+    }
+
+    /// All mailbox views, without their pending edits.
+    pub(crate) fn views(&self) -> impl Iterator<Item = (MailboxId, &Arc<MailboxView>)> {
+        self.drafts.iter().map(|(id, draft)| (*id, &draft.view))
+    }
+
+    /// A bound above every UID that clients have seen in the mailbox, or will see once the pending edits are
+    /// published.
+    pub(crate) fn exposed_next(&self, mailbox: MailboxId) -> u32 {
+        self.drafts.get(&mailbox).map_or(1, |draft| draft.exposed_next.1)
+    }
+
+    /// The highest UID reported to any session as `\Recent`.
+    pub(crate) fn recent(&self, mailbox: MailboxId) -> u32 {
+        self.drafts.get(&mailbox).map_or(0, |draft| draft.view.recent.load(Ordering::Acquire))
+    }
+
+    /// The highest UID reported as `\Recent` in each mailbox.
+    pub(crate) fn recents(&self) -> BTreeMap<MailboxId, u32> {
+        self.drafts.iter().map(|(id, draft)| (*id, draft.view.recent.load(Ordering::Acquire))).collect()
+    }
+
+    /// Marks messages up to `uid` as no longer recent. Returns whether the mark rose.
+    pub(crate) fn raise_recent(&self, mailbox: MailboxId, uid: u32) -> bool {
+        let known = self.drafts.get(&mailbox).map(|draft| draft.view.recent.fetch_max(uid, Ordering::AcqRel));
+        known.is_some_and(|known| known < uid)
+    }
+
+    /// Total usage, including messages that wait for a UID.
+    pub(crate) fn used(&self) -> QuotaAmount {
+        QuotaAmount { bytes: self.used_bytes, messages: self.messages }.plus(self.awaited.unnumbered.total())
+    }
+
+    /// One mailbox's usage, including messages that wait for a UID.
+    pub(crate) fn used_in(&mut self, state: &AccountState, mailbox: MailboxId) -> QuotaAmount {
+        let shown = self.view(state, mailbox);
+        let shown = shown.map(|view| QuotaAmount { bytes: view.size_bytes, messages: u64::from(view.len()) });
+        shown.unwrap_or_default().plus(self.awaited.unnumbered.in_mailbox(mailbox))
+    }
+}
+
+impl Draft {
+    fn of(view: MailboxView) -> Self {
+        let (touched, next) = (view.highest_modseq, view.uid_next.get());
+        Self {
+            view: Arc::new(view),
+            edits: Edits::new(),
+            vanished: Vec::new(),
+            touched,
+            exposed_next: (next, next),
+            keyword_uses: KeywordUses::new(),
+        }
+    }
+
+    fn save(&self, modseqs: Vec<(Uid, ModSeq)>) -> SavedView {
+        SavedView {
+            highest_modseq: self.view.highest_modseq,
+            recent: self.view.recent.load(Ordering::Acquire),
+            forgotten_to: self.view.vanished.forgotten_to,
+            vanished: self.view.vanished.iter().collect(),
+            modseqs,
+        }
+    }
+
+    fn finished(mut self, state: &AccountState, awaited: &PendingMessages) -> Arc<MailboxView> {
+        self.finish(state, awaited);
+        self.view
+    }
+
+    /// Applies the pending edits to a copy of the view.
+    fn finish(&mut self, state: &AccountState, awaited: &PendingMessages) {
+        let mailbox = (self.view.id, self.view.uid_validity);
+        let uid_next = uid_next(state, awaited, mailbox, Some(self.view.uid_next));
+        let is_same = self.edits.is_empty() && self.vanished.is_empty() && uid_next <= self.view.uid_next;
+        if is_same && self.touched <= self.view.highest_modseq {
+            return;
+        }
+        let (keywords, recent) = (Arc::clone(&self.view.keywords), Arc::clone(&self.view.recent));
+        let (messages, vanished) = (MessageList::default(), self.view.vanished.clone());
+        let mut view = MailboxView { keywords, recent, messages, vanished, ..*self.view };
+        let mut unused = Vec::new();
+        for (uid, edit) in &self.edits {
+            if let Some(old) = self.view.messages.by_uid(*uid) {
+                view.unseen -= u32::from(is_unseen(&old));
+                view.size_bytes -= old.wire_size;
+                for keyword in old.keywords.as_deref().unwrap_or_default() {
+                    if let Some(uses) = self.keyword_uses.get_mut(keyword) {
+                        *uses -= 1;
+                        unused.extend((*uses == 0).then(|| keyword.clone()));
+                    }
+                }
+            }
+            if let Some(new) = edit {
+                view.unseen += u32::from(is_unseen(new));
+                view.size_bytes += new.wire_size;
+                count_keywords(&mut self.keyword_uses, new);
+            }
+        }
+        for keyword in unused {
+            if self.keyword_uses.get(&keyword) == Some(&0) {
+                self.keyword_uses.remove(&keyword);
+                Arc::make_mut(&mut view.keywords).remove(&keyword);
+            }
+        }
+        view.learn_keywords(self.edits.values().flatten());
+        view.messages = self.view.messages.edited(std::mem::take(&mut self.edits));
+        view.vanished.extend(std::mem::take(&mut self.vanished));
+        view.highest_modseq = view.highest_modseq.max(self.touched);
+        // A message whose body is pending can have a UID below visible ones. It will get a new UID.
+        view.uid_next = view.uid_next.max(uid_next).max(view.after_last());
+        let next = view.uid_next.get().max(self.exposed_next.1);
+        self.exposed_next = (next, next);
+        self.view = Arc::new(view);
+    }
+}
+
+fn count_keywords(uses: &mut KeywordUses, message: &MessageView) {
+    for keyword in message.keywords.as_deref().unwrap_or_default() {
+        *uses.entry(keyword.clone()).or_default() += 1;
+    }
+}
+
+/// The UIDNEXT to announce. It is held back to the lowest UID whose body is pending, so that those messages
+/// can keep the UIDs that they have at peer sites. It never falls below the value already announced.
+fn uid_next(
+    state: &AccountState,
+    awaited: &PendingMessages,
+    (mailbox, uid_validity): (MailboxId, UidValidity),
+    told: Option<Uid>,
+) -> Uid {
+    let greatest = state.mailbox(mailbox).map_or(0, |mailbox| mailbox.greatest_uid(uid_validity));
+    let next = Uid::new(greatest.saturating_add(1)).unwrap_or(Uid::FIRST);
+    let Some(told) = told.filter(|told| *told < next) else { return next };
+    awaited.lowest_pending_uid(state, mailbox, uid_validity).map_or(next, |lowest| lowest.min(next)).max(told)
+}

@@ -1,0 +1,313 @@
+//! Reads message bodies and parsed fields, and runs searches. Works on any thread and never waits for the
+//! owner.
+//!
+//! Invariants:
+//! - A snapshot's messages stay readable while the hold retains them (L-UN), so an expunge does not interrupt
+//!   a reader.
+//! - Parsed fields are derived data. Their memory use is bounded, and they are rebuilt if they are invalid.
+//! - A body is parsed and searched through a window of fixed size, so a large message takes no more memory
+//!   than a small one.
+
+pub mod cache;
+pub(crate) mod parallel;
+pub mod query;
+mod recent;
+mod search;
+pub mod sort;
+mod window;
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use bytes::Bytes;
+use message::source::Source;
+use message::{Envelope, Limits};
+use model::MailboxId;
+use store::body::Body;
+use store::format::Format;
+
+use crate::owner::recovery::read_failures::{ReadFailures, open_checked};
+use crate::owner::replica::outbound::BodyRef;
+use crate::owner::setup::Now;
+use crate::reader::cache::fields::Fields;
+use crate::reader::cache::record::CachedFields;
+use crate::reader::cache::{FieldCache, day};
+use crate::reader::sort::cache::SortCache;
+use crate::reader::sort::{SortSpec, SortValues};
+use crate::snapshot::MessageView;
+use recent::RecentFields;
+
+/// A cache record larger than this stays decoded in memory while its message is downloaded.
+const DECODED_BYTES_MIN: usize = 8 << 10;
+use window::Window;
+
+/// Maximum bytes of a message that are parsed and searched. The rest is still served.
+const PARSE_BYTES_MAX: usize = 256 << 20;
+/// Maximum bytes of one header field that are used for threading.
+const FIELD_BYTES_MAX: usize = 64 * 1024;
+
+/// Why a message cannot be read.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ReadError {
+    /// The body was removed or truncated externally, or has been swept from the hold.
+    #[error("the message is gone")]
+    Gone,
+    /// The disk failed.
+    #[error("the message cannot be read: {0}")]
+    Failed(String),
+    /// The alternative storage that holds the body is not mounted.
+    #[error("the message cannot be read now: {0}")]
+    Unavailable(String),
+}
+
+impl From<nfs_compat::Error> for ReadError {
+    fn from(error: nfs_compat::Error) -> Self {
+        if store::format::dbox::is_unmounted(&error) {
+            tracing::warn!(%error, "a message is unavailable");
+            return Self::Unavailable(error.to_string());
+        }
+        if error.is_not_found() { Self::Gone } else { Self::Failed(error.to_string()) }
+    }
+}
+
+/// A handle for reading an account's messages. Cloning is cheap.
+#[derive(Clone)]
+pub struct Reader {
+    format: Arc<dyn Format>,
+    unread: Arc<ReadFailures>,
+    cache: Option<Arc<FieldCache>>,
+    recent: Arc<RecentFields>,
+    placed: Arc<Mutex<SortCache>>,
+}
+
+/// A message whose file must be read to extract `fields`.
+struct ToRead<'a> {
+    message: &'a MessageView,
+    fields: Fields,
+    /// Cached body fields to keep if only the header is read.
+    body: Option<CachedFields>,
+}
+
+impl Reader {
+    pub(crate) fn new(
+        format: Arc<dyn Format>,
+        cache: Option<Arc<FieldCache>>,
+        unread: Arc<ReadFailures>,
+    ) -> Self {
+        Self { format, unread, cache, recent: Arc::default(), placed: Arc::default() }
+    }
+
+    /// Opens a message's body. A missing or truncated body is an error and is reported to the owner.
+    pub fn open(&self, mailbox: MailboxId, message: &MessageView) -> Result<Body, ReadError> {
+        open_checked(&*self.format, mailbox, message)
+            .map_err(|error| self.unread.record(message.entry, error))
+    }
+
+    /// Whether reading a message or the cache failed. The owner investigates in its next
+    /// [`tick`](crate::Owner::tick).
+    pub fn has_read_failures(&self) -> bool {
+        !self.unread.is_empty() || self.cache.as_ref().is_some_and(|cache| cache.has_damage())
+    }
+
+    pub(crate) fn format(&self) -> Arc<dyn Format> {
+        Arc::clone(&self.format)
+    }
+
+    /// Opens a body to send to a peer site.
+    pub fn open_body_ref(&self, held: &BodyRef) -> Result<Body, ReadError> {
+        Ok(self.format.open(held.mailbox, &held.base)?)
+    }
+
+    /// Concatenates the messages in wire form, stopping before the first that is unreadable or has the wrong
+    /// length.
+    pub fn read_concatenated(&self, mailbox: MailboxId, messages: &[MessageView]) -> Vec<u8> {
+        let octets: u64 = messages.iter().map(|message| message.wire_size).sum();
+        let mut all = Vec::with_capacity(usize::try_from(octets).unwrap_or(0));
+        for message in messages {
+            let length = usize::try_from(message.wire_size).unwrap_or(usize::MAX);
+            let read = self.open(mailbox, message).and_then(|mut body| Ok(body.read_all(length)?));
+            match read {
+                Ok(octets) if octets.len() == length => all.extend_from_slice(&octets),
+                Ok(_) | Err(_) => break,
+            }
+        }
+        all
+    }
+
+    /// Returns the wanted fields of each message. Cache misses are read from the files in parallel.
+    pub fn fetch_fields(
+        &self,
+        now: Now,
+        mailbox: MailboxId,
+        messages: &[MessageView],
+        wanted: Fields,
+    ) -> Vec<Result<CachedFields, ReadError>> {
+        let (known, worth) = self.lookup_cached(now, messages, wanted);
+        let is_enough = |known: &CachedFields| known.has(wanted);
+        let unknown = messages.iter().zip(&known).filter(|(_, known)| !known.as_ref().is_some_and(is_enough));
+        let to_read = |(message, known): (_, &Option<CachedFields>)| {
+            let fields = wanted | worth | known.as_ref().map_or(Fields::NONE, CachedFields::fields);
+            // Read the body only if this request needs it, and never just to fill the cache.
+            let has_body = |known: &CachedFields| known.fields().intersects(Fields::OF_BODY);
+            match wanted.intersects(Fields::OF_BODY) {
+                true => ToRead { message, fields, body: None },
+                false => ToRead {
+                    message,
+                    fields: fields.without(Fields::OF_BODY),
+                    body: known.clone().filter(has_body),
+                },
+            }
+        };
+        let mut read = self.read(now, mailbox, &unknown.map(to_read).collect::<Vec<_>>()).into_iter();
+        known
+            .into_iter()
+            .filter_map(|known| known.filter(is_enough).map(Ok).or_else(|| read.next()))
+            .collect()
+    }
+
+    /// Returns each message's cached fields, complete or not, and the fields worth caching.
+    fn lookup_cached(
+        &self,
+        now: Now,
+        messages: &[MessageView],
+        wanted: Fields,
+    ) -> (Vec<Option<CachedFields>>, Fields) {
+        // Each piece of a download asks for the parts again, and decoding many parts from the cache costs more than the piece.
+        let download = if let [message] = messages { Some(message.entry) } else { None };
+        let download = download.filter(|_| wanted.intersects(Fields::PARTS));
+        if let Some(described) =
+            download.and_then(|entry| self.recent.get(entry)).filter(|known| known.has(wanted))
+        {
+            return (vec![Some(described)], Fields::NONE);
+        }
+        let nothing = || (vec![None; messages.len()], Fields::NONE);
+        let (mut known, worth) =
+            self.cache.as_ref().map_or_else(nothing, |cache| cache.lookup(now, messages, wanted));
+        for (known, message) in known.iter_mut().zip(messages) {
+            if !known.as_ref().is_some_and(|known| known.has(wanted))
+                && let Some(described) = self.recent.get(message.entry)
+            {
+                *known = Some(described);
+            }
+        }
+        if let (Some(entry), [Some(described)]) = (download, known.as_slice())
+            && described.record().len() > DECODED_BYTES_MIN
+        {
+            self.recent.insert(entry, described);
+        }
+        (known, worth)
+    }
+
+    /// Extracts the fields of each message from its file, and caches them.
+    fn read(&self, now: Now, mailbox: MailboxId, all: &[ToRead<'_>]) -> Vec<Result<CachedFields, ReadError>> {
+        let whole = all.iter().filter(|one| one.fields.intersects(Fields::OF_BODY));
+        let read = parallel::map(all, whole.map(|one| one.message.wire_size).sum(), |one| {
+            let ToRead { message, fields, body } = one;
+            let (header, parsed) = if fields.intersects(Fields::OF_BODY) {
+                let (mut window, limits) = (self.window(mailbox, message)?, Limits::default());
+                let parsed = message::parse_source(&mut window, &limits);
+                let header = window.copy(parsed.root.header, limits.header_bytes_max);
+                window.checked((header, Some(parsed)))?
+            } else {
+                (self.header(mailbox, message)?, None)
+            };
+            let described =
+                CachedFields::from_parsed(&header, parsed, message.wire_size, *fields, day(now.unix_s()));
+            Ok(body.iter().fold(described, CachedFields::with_body_of))
+        });
+        let new =
+            || all.iter().zip(&read).filter_map(|(one, read)| Some((one.message.entry, read.as_ref().ok()?)));
+        if !self.cache.as_ref().is_some_and(|cache| cache.insert_all(new())) {
+            new().for_each(|(entry, described)| self.recent.insert(entry, described));
+        }
+        read
+    }
+
+    /// Returns, for each message, a header with at least the wanted fields.
+    fn headers(
+        &self,
+        now: Now,
+        mailbox: MailboxId,
+        messages: &[MessageView],
+        wanted: Fields,
+    ) -> Vec<Result<Bytes, ReadError>> {
+        if wanted == Fields::NONE {
+            return vec![Ok(Bytes::new()); messages.len()];
+        }
+        let header = |(described, message): (Result<CachedFields, ReadError>, &MessageView)| match described?
+            .header(wanted)
+        {
+            Some(header) => Ok(header),
+            None => self.header(mailbox, message).map(Bytes::from),
+        };
+        self.fetch_fields(now, mailbox, messages, wanted).into_iter().zip(messages).map(header).collect()
+    }
+
+    /// The messages' sort values, if all are available without I/O.
+    pub fn cached_sort_values(
+        &self,
+        messages: &[MessageView],
+        arrangement: &SortSpec,
+    ) -> Option<Vec<SortValues>> {
+        if arrangement.fields().is_empty() {
+            return Some(
+                messages.iter().map(|message| arrangement.sort_values(message, None, b"")).collect(),
+            );
+        }
+        self.sort_cache().get(arrangement, messages)
+    }
+
+    /// The sort values of each message, reading headers where necessary.
+    pub fn sort_values(
+        &self,
+        now: Now,
+        mailbox: MailboxId,
+        messages: &[MessageView],
+        arrangement: &SortSpec,
+    ) -> Vec<Result<SortValues, ReadError>> {
+        if let Some(known) = self.cached_sort_values(messages, arrangement) {
+            return known.into_iter().map(Ok).collect();
+        }
+        let (names, references) =
+            (arrangement.fields(), arrangement.needs_references().then_some(&b"references"[..]));
+        let headers = self.headers(now, mailbox, messages, Fields::named(names.iter().chain(&references)));
+        let place = |(header, message): (Result<Bytes, ReadError>, &MessageView)| {
+            let header = header?;
+            let envelope = Envelope::from_fields(&header, &names, &Limits::default());
+            let references = references.map_or_else(Vec::new, |name| first_field(&header, name));
+            Ok(arrangement.sort_values(message, Some(&envelope), &references))
+        };
+        let places: Vec<_> = headers.into_iter().zip(messages).map(place).collect();
+        let found = places
+            .iter()
+            .zip(messages)
+            .filter_map(|(place, message)| Some((message.entry, place.as_ref().ok()?)));
+        let mut placed = self.sort_cache();
+        found.for_each(|(entry, place)| placed.insert(arrangement, entry, place));
+        drop(placed);
+        places
+    }
+
+    fn sort_cache(&self) -> MutexGuard<'_, SortCache> {
+        self.placed.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn window(&self, mailbox: MailboxId, message: &MessageView) -> Result<Window, ReadError> {
+        Ok(Window::new(self.open(mailbox, message)?, parsed_len(message)))
+    }
+
+    /// Reads the header block, and no more of the file than is needed to find its end.
+    fn header(&self, mailbox: MailboxId, message: &MessageView) -> Result<Vec<u8>, ReadError> {
+        Ok(self.open(mailbox, message)?.read_header(parsed_len(message))?)
+    }
+}
+
+/// The number of bytes of the message that are parsed and searched.
+fn parsed_len(message: &MessageView) -> usize {
+    usize::try_from(message.wire_size).map_or(PARSE_BYTES_MAX, |size| size.min(PARSE_BYTES_MAX))
+}
+
+/// The unfolded value of the first field with this name. Empty if there is none.
+fn first_field(header: &[u8], name: &[u8]) -> Vec<u8> {
+    let first = message::header::fields_named(header, name).next();
+    first.map_or_else(Vec::new, |field| field.unfolded(FIELD_BYTES_MAX))
+}

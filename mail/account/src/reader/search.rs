@@ -1,0 +1,179 @@
+//! Evaluates search queries. Header fields come from the cache, and bodies are read from their files in
+//! parallel.
+//!
+//! Invariants:
+//! - A body is read only if no cheaper key decides the result. Its file is opened and parsed once.
+//! - Searching a body adds nothing to the cache.
+
+use bytes::Bytes;
+use message::search::Needle;
+use message::{Envelope, Limits, MimePart};
+use model::MailboxId;
+
+use super::window::Window;
+use super::{ReadError, Reader};
+use crate::owner::setup::Now;
+use crate::reader::cache::fields::Fields;
+use crate::reader::parallel;
+use crate::reader::query::Query;
+use crate::snapshot::MessageView;
+
+/// The cost of a search key that needs the whole message.
+const WHOLE_MESSAGE: u8 = 2;
+
+impl Reader {
+    /// Returns whether each message matches. Callers can omit messages that [`Query::decide`] has already
+    /// answered.
+    pub fn search(
+        &self,
+        now: Now,
+        mailbox: MailboxId,
+        messages: &[MessageView],
+        query: &Query,
+    ) -> Vec<Result<bool, ReadError>> {
+        let prepared = PreparedQuery::of(query);
+        let headers = self.headers(now, mailbox, messages, prepared.fields());
+        let each: Vec<_> = messages.iter().zip(headers).collect();
+        let holds = |(message, header): &(&MessageView, Result<Bytes, ReadError>)| {
+            let header = header.as_deref().map_err(ReadError::clone)?;
+            Search { reader: self, mailbox, message, header, whole: None }.is_match(&prepared)
+        };
+        if prepared.cost() < WHOLE_MESSAGE {
+            return each.iter().map(holds).collect();
+        }
+        parallel::map(&each, messages.iter().map(|message| message.wire_size).sum(), holds)
+    }
+}
+
+/// A query with compiled search strings and its cheapest keys first.
+enum PreparedQuery<'a> {
+    And(Vec<PreparedQuery<'a>>),
+    Or(Vec<PreparedQuery<'a>>),
+    Not(Box<PreparedQuery<'a>>),
+    Header(&'a str, Needle),
+    Body(Needle),
+    Text(Needle),
+    Sent {
+        day: i64,
+        before: bool,
+    },
+    /// A key that the snapshot alone can answer.
+    Known(&'a Query),
+}
+
+impl<'a> PreparedQuery<'a> {
+    fn of(query: &'a Query) -> Self {
+        match query {
+            Query::And(all) => Self::And(Self::cheapest_first(all)),
+            Query::Or(any) => Self::Or(Self::cheapest_first(any)),
+            Query::Not(query) => Self::Not(Box::new(Self::of(query))),
+            Query::Header { name, contains } => Self::Header(name, Needle::new(contains)),
+            Query::Body(text) => Self::Body(Needle::new(text)),
+            Query::Text(text) => Self::Text(Needle::new(text)),
+            Query::SentFrom(day) => Self::Sent { day: *day, before: false },
+            Query::SentBefore(day) => Self::Sent { day: *day, before: true },
+            Query::All
+            | Query::None
+            | Query::Uids(_)
+            | Query::Flag(_)
+            | Query::LargerThan(_)
+            | Query::SmallerThan(_)
+            | Query::ReceivedFrom(_)
+            | Query::ReceivedBefore(_)
+            | Query::SavedFrom(_)
+            | Query::SavedBefore(_)
+            | Query::ModSeqFrom(_)
+            | Query::Message(_) => Self::Known(query),
+        }
+    }
+
+    fn cheapest_first(queries: &'a [Query]) -> Vec<Self> {
+        let mut prepared: Vec<_> = queries.iter().map(Self::of).collect();
+        prepared.sort_by_key(Self::cost);
+        prepared
+    }
+
+    /// The header fields that the query needs.
+    fn fields(&self) -> Fields {
+        match self {
+            Self::Header(name, _) => Fields::named([name]),
+            Self::Sent { .. } => Fields::named(["date"]),
+            Self::Known(_) | Self::Body(_) | Self::Text(_) => Fields::NONE,
+            Self::And(parts) | Self::Or(parts) => {
+                parts.iter().fold(Fields::NONE, |all, part| all | part.fields())
+            }
+            Self::Not(part) => part.fields(),
+        }
+    }
+
+    /// 0 if the snapshot is enough, 1 if header fields are needed, otherwise [`WHOLE_MESSAGE`].
+    fn cost(&self) -> u8 {
+        match self {
+            Self::Known(_) => 0,
+            Self::Header(..) | Self::Sent { .. } => 1,
+            Self::Body(_) | Self::Text(_) => WHOLE_MESSAGE,
+            Self::And(parts) | Self::Or(parts) => parts.iter().map(Self::cost).max().unwrap_or(0),
+            Self::Not(part) => part.cost(),
+        }
+    }
+}
+
+/// One message being searched.
+struct Search<'a> {
+    reader: &'a Reader,
+    mailbox: MailboxId,
+    message: &'a MessageView,
+    /// A header with at least the fields that the query needs.
+    header: &'a [u8],
+    whole: Option<(MimePart, Window)>,
+}
+
+impl Search<'_> {
+    /// Recurses to the depth of the query, which the parser bounds.
+    fn is_match(&mut self, query: &PreparedQuery<'_>) -> Result<bool, ReadError> {
+        match query {
+            PreparedQuery::Known(query) => Ok(query.decide(self.message).unwrap_or(false)),
+            PreparedQuery::Not(query) => Ok(!self.is_match(query)?),
+            PreparedQuery::And(all) => {
+                for query in all {
+                    if !self.is_match(query)? {
+                        return Ok(false);
+                    }
+                }
+                Ok(true)
+            }
+            PreparedQuery::Or(any) => {
+                for query in any {
+                    if self.is_match(query)? {
+                        return Ok(true);
+                    }
+                }
+                Ok(false)
+            }
+            PreparedQuery::Sent { day, before } => Ok(self.was_sent(*day, *before)),
+            PreparedQuery::Header(name, needle) => Ok(needle.is_in_field(self.header, name.as_bytes())),
+            PreparedQuery::Body(needle) => self.scan(|root, window| needle.is_in_body(root, window)),
+            PreparedQuery::Text(needle) => self.scan(|root, window| needle.is_in_message(root, window)),
+        }
+    }
+
+    /// RFC 3501 §6.4.4: the date as the header has it, "disregarding time and timezone".
+    fn was_sent(&self, day: i64, before: bool) -> bool {
+        let envelope = Envelope::from_fields(self.header, &[b"date"], &Limits::default());
+        let sent = envelope.date.as_deref().and_then(message::date::parse).map(message::date::Date::day);
+        sent.is_some_and(|sent| if before { sent < day } else { sent >= day })
+    }
+
+    /// Runs a search over the message's tree of parts and its octets.
+    fn scan(&mut self, search: impl FnOnce(&MimePart, &mut Window) -> bool) -> Result<bool, ReadError> {
+        let (root, window) = match &mut self.whole {
+            Some(whole) => whole,
+            unread @ None => {
+                let mut window = self.reader.window(self.mailbox, self.message)?;
+                unread.insert((message::parse_source(&mut window, &Limits::default()).root, window))
+            }
+        };
+        let found = search(root, window);
+        window.checked(found)
+    }
+}

@@ -1,0 +1,116 @@
+//! Quota limits of an account, and the usage that counts towards them.
+//!
+//! Invariants:
+//! - A new limit applies from the next message on, because the owner, its snapshots and their readers share
+//!   one [`QuotaLimits`].
+//! - An exempt mailbox is never full and adds nothing to the usage.
+//! - Limits are checked before mail is added. They never affect stored mail.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, PoisonError, RwLock};
+
+use model::MailboxName;
+
+use crate::api::Refused;
+use crate::snapshot::Snapshot;
+
+/// A number of messages and their total size as clients see it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct QuotaAmount {
+    pub bytes: u64,
+    pub messages: u64,
+}
+
+/// An account's limits. `None` means unlimited.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Quota {
+    pub bytes: Option<u64>,
+    pub messages: Option<u64>,
+    /// How far a delivery may exceed `bytes`, if the account was below the limit when it arrived.
+    pub grace_bytes: u64,
+    /// Mailboxes with their own rules.
+    pub mailboxes: BTreeMap<MailboxName, MailboxAllowance>,
+}
+
+/// How the account's limits apply to one mailbox.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MailboxAllowance {
+    /// The mailbox accepts this much beyond the account's limits.
+    More(QuotaAmount),
+    Uncounted,
+}
+
+impl Quota {
+    pub fn is_limited(&self) -> bool {
+        self.bytes.is_some() || self.messages.is_some()
+    }
+
+    /// The account's usage, excluding exempt mailboxes.
+    pub fn used(&self, snapshot: &Snapshot) -> QuotaAmount {
+        let all = QuotaAmount { bytes: snapshot.used_bytes, messages: snapshot.messages };
+        let all = snapshot.unnumbered_room.values().fold(all, |all, room| all.plus(*room));
+        let views = self.exempt_mailboxes().filter_map(|name| snapshot.by_name(name)?.view.as_ref());
+        views.fold(all, |all, view| {
+            let room = snapshot.unnumbered_room.get(&view.id).copied().unwrap_or_default();
+            all.minus(view.size_bytes, u64::from(view.len())).minus(room.bytes, room.messages)
+        })
+    }
+
+    pub(crate) fn exempt_mailboxes(&self) -> impl Iterator<Item = &MailboxName> {
+        self.mailboxes
+            .iter()
+            .filter(|(_, share)| **share == MailboxAllowance::Uncounted)
+            .map(|(name, _)| name)
+    }
+
+    /// Checks that `more` may be added to the mailbox `to`.
+    pub(crate) fn check(
+        &self,
+        to: Option<&MailboxName>,
+        used: QuotaAmount,
+        more: QuotaAmount,
+        is_delivered: bool,
+    ) -> Result<(), Refused> {
+        let extra = match to.and_then(|to| self.mailboxes.get(to)) {
+            Some(MailboxAllowance::Uncounted) => return Ok(()),
+            Some(MailboxAllowance::More(extra)) => *extra,
+            None => QuotaAmount::default(),
+        };
+        let check = |what, used: u64, more: u64, limit: Option<u64>, extra: u64, grace: u64| {
+            let Some(limit) = limit.map(|limit| limit.saturating_add(extra)) else { return Ok(()) };
+            let grace = if is_delivered && used < limit { grace } else { 0 };
+            // An account that is over quota may still make changes that add nothing.
+            if more > 0 && used.saturating_add(more) > limit.saturating_add(grace) {
+                return Err(Refused::OverQuota { what, used, limit, more });
+            }
+            Ok(())
+        };
+        check("bytes", used.bytes, more.bytes, self.bytes, extra.bytes, self.grace_bytes)?;
+        check("messages", used.messages, more.messages, self.messages, extra.messages, 0)
+    }
+}
+
+impl QuotaAmount {
+    pub(crate) fn plus(self, more: Self) -> Self {
+        let Self { bytes, messages } = self;
+        Self { bytes: bytes.saturating_add(more.bytes), messages: messages.saturating_add(more.messages) }
+    }
+
+    pub(crate) fn minus(self, bytes: u64, messages: u64) -> Self {
+        Self { bytes: self.bytes.saturating_sub(bytes), messages: self.messages.saturating_sub(messages) }
+    }
+}
+
+/// Shared, updatable handle to an account's current quota.
+#[derive(Debug, Default)]
+pub struct QuotaLimits(RwLock<Arc<Quota>>);
+
+impl QuotaLimits {
+    pub fn current(&self) -> Arc<Quota> {
+        Arc::clone(&self.0.read().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    pub fn set(&self, quota: Quota) {
+        *self.0.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(quota);
+    }
+}

@@ -1,0 +1,246 @@
+//! COPY and MOVE to a mailbox in another account. The messages are sent as one MULTIAPPEND, which makes the
+//! copy atomic (RFC 3501 §6.4.7, RFC 3502).
+//!
+//! MOVE expunges the source messages only after the other account has confirmed the APPEND. Any earlier
+//! failure leaves them in place.
+
+use std::collections::VecDeque;
+
+use account::api::{Expunge, MailboxRef};
+use account::{MessageView, Refused, Request};
+use bytes::{Bytes, BytesMut};
+use codec::imap::command::{AppendCommand, AppendLiteral, AppendMessage};
+use codec::imap::command_encode::{encode_command, encode_next_message};
+use codec::imap::date::DateTime;
+use codec::imap::{Body, Code, Command, SequenceSet, Status, Tag, WireMailbox};
+use model::rights::{Right, Rights};
+use model::{Flag, MailboxName, SystemFlag, Uid, UidValidity};
+
+use super::relay::{ResponseRelay, Tagged};
+use super::{SharedAccount, unreachable_account};
+use crate::imap::copy::sync_mode;
+use crate::imap::updates::UpdateMode;
+use crate::imap::{CommandState, Imap, OnReply, StartResult, TaggedReply, no, ok};
+use crate::{BackendRequest, Read, ReadFailed, SharedSessionError, refused};
+
+/// Bytes to read and forward at a time.
+const CHUNK: u32 = 64 * 1024;
+/// Tag of the internal APPEND. The client never sees it.
+const TAG: &[u8] = b"copy";
+
+/// A COPY or MOVE to another account, in progress.
+pub(in crate::imap) struct SharedCopy {
+    host: SharedAccount,
+    /// The source mailbox, with its UIDVALIDITY at the time the UIDs were resolved.
+    from: MailboxRef,
+    todo: VecDeque<MessageView>,
+    /// The message being sent, and the number of bytes sent so far.
+    current: Option<(MessageView, u64)>,
+    uids: Vec<Uid>,
+    /// True once the whole APPEND has been sent and its response is awaited.
+    sent: bool,
+    relayed: ResponseRelay,
+    uid: bool,
+    moves: bool,
+}
+
+impl Imap {
+    pub(in crate::imap) fn transfer(
+        &mut self,
+        host: SharedAccount,
+        to: &WireMailbox,
+        (from, mut messages): (MailboxRef, VecDeque<MessageView>),
+        (uid, moves): (bool, bool),
+    ) -> StartResult {
+        let removes = [Right::Trash, Right::Expunge];
+        if moves && !removes.iter().all(|right| self.rights_in(from.mailbox).contains(*right)) {
+            return Err(no(Code::NoPerm, "Permission denied"));
+        }
+        let uids = messages.iter().map(|message| message.uid).collect();
+        let Some(first) = messages.pop_front() else { return Err(ok("No messages to copy")) };
+        let Some(tag) = Tag::new(TAG) else { return Err(no(Code::Cannot, "No tag")) };
+        let append = AppendCommand { mailbox: to.clone(), message: append_header(&first) };
+        let mut command = BytesMut::new();
+        encode_command(&Command { tag: tag.clone(), body: Body::Append(append) }, &mut command);
+        self.open_shared(&host);
+        self.send_shared(&host, command.freeze());
+        Ok(CommandState::Transfer(Box::new(SharedCopy {
+            host,
+            from,
+            todo: messages,
+            current: Some((first, 0)),
+            uids,
+            sent: false,
+            relayed: ResponseRelay::new(&tag),
+            uid,
+            moves,
+        })))
+    }
+
+    pub(in crate::imap) fn transfer_step(
+        &mut self,
+        tag: Tag,
+        name: &'static str,
+        mut transfer: Box<SharedCopy>,
+    ) -> bool {
+        if transfer.current.as_ref().is_some_and(|(message, at)| *at >= message.wire_size) {
+            transfer.current = transfer.todo.pop_front().map(|next| (next, 0));
+            let mut between = BytesMut::new();
+            match &transfer.current {
+                Some((next, _)) => encode_next_message(&append_header(next), &mut between),
+                None => {
+                    transfer.sent = true;
+                    between.extend_from_slice(b"\r\n");
+                }
+            }
+            self.send_shared(&transfer.host, between.freeze());
+        }
+        match &transfer.current {
+            Some((message, at)) => {
+                let rest = u32::try_from(message.wire_size - at).unwrap_or(u32::MAX);
+                let (mailbox, message, offset) = (transfer.from.mailbox, message.clone(), *at);
+                self.request(BackendRequest::Read(Read::Octets {
+                    mailbox,
+                    message,
+                    offset,
+                    length: rest.min(CHUNK),
+                }));
+            }
+            None => self.read_shared(&transfer.host),
+        }
+        self.suspend(tag, name, CommandState::Transfer(transfer));
+        true
+    }
+
+    /// Forwards a chunk of the current message.
+    pub(in crate::imap) fn transfer_read(
+        &mut self,
+        tag: Tag,
+        name: &'static str,
+        mut transfer: Box<SharedCopy>,
+        read: Result<Bytes, ReadFailed>,
+    ) {
+        let (Some((message, at)), Ok(octets)) = (&mut transfer.current, read) else {
+            return self.abort_transfer(&tag, &transfer);
+        };
+        *at += octets.len() as u64;
+        // A literal of the wrong length would cause message data to be parsed as commands.
+        if octets.is_empty() || *at > message.wire_size {
+            return self.abort_transfer(&tag, &transfer);
+        }
+        self.send_shared(&transfer.host, octets);
+        self.suspend(tag, name, CommandState::Transfer(transfer));
+    }
+
+    /// Aborts the copy. Closing the shared-mailbox session discards the incomplete APPEND.
+    fn abort_transfer(&mut self, tag: &Tag, transfer: &SharedCopy) {
+        self.release_shared(&transfer.host);
+        let text = "A message could not be read, nothing was copied";
+        self.finish(tag, no(Code::Unavailable, text), sync_mode(transfer.uid));
+    }
+
+    /// Processes the other account's response to the APPEND.
+    pub(in crate::imap) fn transfer_answered(
+        &mut self,
+        tag: Tag,
+        name: &'static str,
+        mut transfer: Box<SharedCopy>,
+        heard: Result<Bytes, SharedSessionError>,
+    ) {
+        let tagged = match heard {
+            Ok(octets) => transfer.relayed.feed(&octets, &mut BytesMut::new()),
+            Err(SharedSessionError::Broken(_)) if transfer.sent => return self.unknown_outcome(),
+            Err(why) => {
+                self.release_shared(&transfer.host);
+                return self.finish(&tag, unreachable_account(&why, true), UpdateMode::Any);
+            }
+        };
+        let Some(tagged) = tagged else { return self.suspend(tag, name, CommandState::Transfer(transfer)) };
+        self.release_shared(&transfer.host);
+        if !tagged.is_ok() {
+            return self.finish(&tag, refusal(&tagged), UpdateMode::Any);
+        }
+        let code = copy_uid_from(&tagged, &transfer.uids);
+        if !transfer.moves {
+            return self.copied(&tag, transfer.uid, code);
+        }
+        let request = Request::Expunge { mailbox: transfer.from, which: Expunge::Exactly(transfer.uids) };
+        match self.request_account(request, OnReply::Moved { uid: transfer.uid, code }) {
+            Ok(what) => self.suspend(tag, name, what),
+            Err(ending) => self.finish(&tag, ending, UpdateMode::Any),
+        }
+    }
+
+    /// Returns the account to send the copies to by APPEND, or `None` if this account can copy them directly.
+    pub(in crate::imap) fn host_for_copies(&self, to: &MailboxName) -> Option<SharedAccount> {
+        self.host_of(to).or_else(|| {
+            // Use APPEND for a guest with limited rights. Unlike a direct copy, it drops flags that the guest
+            // may not set (RFC 4314 §4) and withholds UIDs from a guest who may not read the mailbox (RFC
+            // 4315 §3).
+            let mailbox = self.id_of(to)?;
+            let all = Rights::of(&[Right::Read, Right::Seen, Right::Write, Right::Trash]);
+            let user = self.user.as_ref()?;
+            user.guest
+                .as_ref()
+                .filter(|_| !all.without(self.rights_in(mailbox)).is_empty())
+                .map(|guest| guest.host())
+        })
+    }
+}
+
+fn append_header(message: &MessageView) -> AppendMessage {
+    let date = Some(DateTime::utc(message.internal_date));
+    let literal = AppendLiteral { size: message.wire_size, non_sync: true };
+    AppendMessage { flags: flags(message), date, literal }
+}
+
+fn flags(message: &MessageView) -> Vec<Flag> {
+    let system = SystemFlag::ALL.into_iter().filter(|flag| message.flags.contains(*flag)).map(Flag::System);
+    let keywords = message.keywords.iter().flat_map(|keywords| keywords.iter().cloned()).map(Flag::Keyword);
+    system.chain(keywords).collect()
+}
+
+impl Imap {
+    /// Reports a MOVE that copied the messages but could not expunge them. A retry would create duplicates,
+    /// so the response says so.
+    pub(in crate::imap) fn move_expunge_failed(
+        &mut self,
+        tag: &Tag,
+        uid: bool,
+        code: Option<&Code>,
+        refused: &Refused,
+    ) {
+        let Some(words) = refused::imap(refused, false) else { return self.unknown_outcome() };
+        if code.is_some() {
+            self.untagged(Status::Ok, code, "Copied");
+        }
+        let text = format!("Copied, but not removed here: {}", words.text);
+        self.finish(tag, TaggedReply::new(Status::No, words.code, text), sync_mode(uid));
+    }
+}
+
+/// Converts the other account's NO into a response for the client, keeping its text.
+fn refusal(tagged: &Tagged) -> TaggedReply {
+    let text = tagged.text.split_once(' ').map_or("", |(_, text)| text);
+    let (code, text) = match text.strip_prefix('[').and_then(|text| text.split_once("] ")) {
+        Some(("TRYCREATE", text)) => (Code::TryCreate, text),
+        Some(("NOPERM", text)) => (Code::NoPerm, text),
+        Some(("OVERQUOTA", text)) => (Code::OverQuota, text),
+        Some(("LIMIT", text)) => (Code::Limit, text),
+        Some(("NONEXISTENT", text)) => (Code::TryCreate, text),
+        Some((_, text)) => (Code::Unavailable, text),
+        None => (Code::Unavailable, text),
+    };
+    no(code, text)
+}
+
+/// Builds COPYUID from the other account's APPENDUID, if that covers every message.
+fn copy_uid_from(tagged: &Tagged, uids: &[Uid]) -> Option<Code> {
+    let code = tagged.text.split_once("[APPENDUID ")?.1.split_once(']')?.0;
+    let (uid_validity, set) = code.split_once(' ')?;
+    let uid_validity = UidValidity::new(uid_validity.parse().ok()?)?;
+    let set = SequenceSet::parse(set.as_bytes()).ok()?;
+    let copies: Vec<Uid> =
+        set.resolve(u32::MAX).into_iter().flatten().take(uids.len() + 1).filter_map(Uid::new).collect();
+    (copies.len() == uids.len()).then(|| Code::CopyUid { uid_validity, source: uids.to_vec(), copies })
+}

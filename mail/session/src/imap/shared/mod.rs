@@ -1,0 +1,653 @@
+//! Access to other users' mailboxes (RFC 2342 §5).
+//!
+//! A command on such a mailbox runs in a shared-mailbox session on the node that owns the other account, with
+//! a guest's rights (see `guest`). The client's own session forwards the command and relays the responses.
+//!
+//! Invariants:
+//! - Only the shared-mailbox session for the selected mailbox stays open. Any other ends with its command.
+//! - If that session breaks during a command that may have changed data, the outcome is unknown and the
+//!   client is disconnected (L-CM2).
+//! - Mailboxes shared with a user are added to that user's subscriptions, which determine the accounts that
+//!   LIST queries.
+
+pub(super) mod copy;
+pub(super) mod guest;
+pub(super) mod relay;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::{Bytes, BytesMut};
+use codec::imap::command::{AppendCommand, BadCommand, Select, StatusItem};
+use codec::imap::command_encode::{encode_command, encode_next_message};
+use codec::imap::{AppendDecision, Body, Code, Command, FetchItem, Frame, Tag, WireMailbox};
+use model::MailboxName;
+use model::name::SEPARATOR;
+
+use super::append::AppendTotals;
+use super::list::PendingList;
+use super::search::modseq_in;
+use super::shared::relay::{ResponseRelay, Tagged};
+use super::updates::UpdateMode;
+use super::{CloseReason, CommandState, Imap, StartResult, TaggedReply, dispatch, no, ok};
+use crate::{BackendRequest, SharedSession, SharedSessionError};
+
+/// Total time that a LIST waits for other accounts.
+const LIST_WAIT: Duration = Duration::from_secs(5);
+/// Maximum accounts that one LIST queries. Mailboxes of the rest are listed from the subscriptions.
+const HOSTS_MAX: usize = 100;
+
+/// Settings for the namespace of shared mailboxes.
+#[derive(Clone, Debug)]
+pub struct Sharing {
+    /// The parent of all other users' mailboxes, such as `shared`.
+    pub prefix: MailboxName,
+    /// Accounts that every user's LIST queries.
+    pub public: Vec<String>,
+}
+
+/// An account that is accessed through a shared-mailbox session.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct SharedAccount {
+    pub(super) user: Arc<str>,
+    /// The prefix of the account's mailboxes. `None` for a guest's own account, whose names have no prefix.
+    pub(super) root: Option<MailboxName>,
+}
+
+/// A mailbox that is selected in another account.
+pub(super) struct SharedSelection {
+    pub(super) host: SharedAccount,
+    pub(super) mailbox: String,
+}
+
+/// A command that was forwarded to a shared-mailbox session.
+pub(super) struct ForwardedCommand {
+    host: SharedAccount,
+    relayed: ResponseRelay,
+    kind: ForwardKind,
+}
+
+impl ForwardedCommand {
+    pub(super) fn is_mid_response(&self) -> bool {
+        !self.relayed.is_between_responses()
+    }
+}
+
+enum ForwardKind {
+    /// May modify data, so an interruption leaves its outcome unknown.
+    Change,
+    Look,
+    /// Selects the named mailbox if it succeeds.
+    Select(String),
+    Deselect,
+    Idle,
+    /// An APPEND whose messages are still being forwarded.
+    Append(AppendTotals),
+    /// One step of a LIST that queries several accounts in turn.
+    List {
+        rest: Vec<SharedAccount>,
+        listing: Box<PendingList>,
+        until: Instant,
+    },
+}
+
+/// The mailboxes that a command operates on.
+enum CommandScope<'a> {
+    Mailbox(&'a WireMailbox),
+    Two(&'a WireMailbox, &'a WireMailbox),
+    /// The selected mailbox.
+    Selected,
+    Other,
+}
+
+fn scope_of(body: &Body) -> CommandScope<'_> {
+    match body {
+        Body::Select(select) | Body::Examine(select) => CommandScope::Mailbox(&select.mailbox),
+        Body::Create { mailbox, .. } | Body::Delete(mailbox) | Body::Status { mailbox, .. } => {
+            CommandScope::Mailbox(mailbox)
+        }
+        Body::GetMetadata(get) => CommandScope::Mailbox(&get.mailbox),
+        Body::SetMetadata(set) => CommandScope::Mailbox(&set.mailbox),
+        Body::GetAcl(mailbox) | Body::MyRights(mailbox) | Body::GetQuotaRoot(mailbox) => {
+            CommandScope::Mailbox(mailbox)
+        }
+        Body::DeleteAcl { mailbox, .. } | Body::ListRights { mailbox, .. } => CommandScope::Mailbox(mailbox),
+        Body::SetAcl(set) => CommandScope::Mailbox(&set.mailbox),
+        Body::Rename { from, to } => CommandScope::Two(from, to),
+        Body::Noop
+        | Body::Idle
+        | Body::Unselect
+        | Body::Close
+        | Body::Check
+        | Body::Expunge
+        | Body::UidExpunge(_)
+        | Body::Search(_)
+        | Body::Sort(_)
+        | Body::Thread(_)
+        | Body::Fetch(_)
+        | Body::Store(_)
+        | Body::Copy { .. }
+        | Body::Move { .. } => CommandScope::Selected,
+        Body::Capability
+        | Body::Logout
+        | Body::Id(_)
+        | Body::StartTls
+        | Body::Authenticate(_)
+        | Body::Login(_)
+        | Body::Enable(_)
+        | Body::Subscribe(_)
+        | Body::Unsubscribe(_)
+        | Body::List(_)
+        | Body::Lsub { .. }
+        | Body::Append(_)
+        | Body::Replace(_)
+        | Body::GetQuota(_)
+        | Body::SetQuota(_)
+        | Body::Namespace => CommandScope::Other,
+    }
+}
+
+/// Whether the command changes nothing, so that NO is a correct response even if its outcome is unknown.
+fn is_read_only(body: &Body) -> bool {
+    matches!(
+        body,
+        Body::Status { .. }
+            | Body::GetMetadata(_)
+            | Body::GetAcl(_)
+            | Body::ListRights { .. }
+            | Body::MyRights(_)
+            | Body::GetQuotaRoot(_)
+            | Body::Noop
+            | Body::Check
+            | Body::Search(_)
+            | Body::Sort(_)
+            | Body::Thread(_)
+    )
+}
+
+/// Whether the command implicitly enables CONDSTORE.
+fn enables_condstore(body: &Body) -> bool {
+    if let Body::Select(select) | Body::Examine(select) = body {
+        return select.parameters.condstore || select.parameters.qresync.is_some();
+    }
+    if let Body::Fetch(fetch) = body {
+        return fetch.changed_since.is_some() || fetch.items.contains(&FetchItem::ModSeq);
+    }
+    if let Body::Store(store) = body {
+        return store.unchanged_since.is_some();
+    }
+    if let Body::Search(search) = body {
+        return modseq_in(&search.key).is_some();
+    }
+    matches!(body, Body::Status { items, .. } if items.contains(&StatusItem::HighestModSeq))
+}
+
+impl Imap {
+    /// Returns the account that holds the named mailbox, or `None` if it is this session's account.
+    pub(super) fn host_of(&self, name: &MailboxName) -> Option<SharedAccount> {
+        let sharing = self.options.sharing.as_ref()?;
+        let user = self.user.as_ref()?;
+        if user.guest.as_ref().is_some_and(|guest| guest.contains(name)) {
+            return None;
+        }
+        if !name.is_below(&sharing.prefix) && user.guest.is_none() {
+            return None;
+        }
+        let mut levels = std::iter::successors(Some(name.clone()), MailboxName::parent);
+        let root = levels.find(|level| level.parent().as_ref() == Some(&sharing.prefix));
+        match (root, &user.guest) {
+            // An existing personal mailbox with the name of the prefix takes precedence.
+            (Some(_), None) if user.snapshot.by_name(&sharing.prefix).is_some() => None,
+            (Some(root), _) => Some(SharedAccount { user: root.leaf().into(), root: Some(root) }),
+            (None, Some(guest)) => Some(SharedAccount { user: guest.user().into(), root: None }),
+            (None, None) => None,
+        }
+    }
+
+    /// Whether the name is reserved as the prefix of shared mailboxes.
+    pub(super) fn is_shared_prefix(&self, name: &MailboxName) -> bool {
+        let prefix = self.options.sharing.as_ref().map(|sharing| &sharing.prefix);
+        prefix == Some(name) && self.user.as_ref().is_some_and(|user| user.guest.is_none())
+    }
+
+    /// Returns the account to forward the command to, or `None` if this session runs it.
+    pub(super) fn route(&self, body: &Body) -> Result<Option<SharedAccount>, TaggedReply> {
+        let Some(user) = self.user.as_ref().filter(|_| self.visitor.is_none()) else {
+            return Ok(None);
+        };
+        let host = |mailbox: &WireMailbox| {
+            mailbox.name(self.options.names).ok().and_then(|name| self.host_of(&name))
+        };
+        match scope_of(body) {
+            CommandScope::Mailbox(mailbox) => Ok(host(mailbox)),
+            CommandScope::Two(from, to) if host(from) == host(to) => Ok(host(from)),
+            CommandScope::Two(..) => {
+                Err(no(Code::Cannot, "A mailbox stays with its owner: copy the messages"))
+            }
+            CommandScope::Selected => Ok(user.abroad.as_ref().map(|abroad| abroad.host.clone())),
+            CommandScope::Other => Ok(None),
+        }
+    }
+
+    /// Forwards a command to a shared-mailbox session.
+    pub(super) fn forward(&mut self, tag: &Tag, host: SharedAccount, body: Body) -> StartResult {
+        let kind = if let Body::Select(select) | Body::Examine(select) = &body {
+            self.begin_select(&host, select)
+        } else if matches!(body, Body::Unselect | Body::Close) || self.deletes_selected(&body) {
+            ForwardKind::Deselect
+        } else if matches!(body, Body::Idle) {
+            self.framer.expect_line();
+            ForwardKind::Idle
+        } else if is_read_only(&body) {
+            ForwardKind::Look
+        } else {
+            ForwardKind::Change
+        };
+        // CONDSTORE stays enabled for the whole connection, in every account (RFC 7162 §3.1).
+        if let Some(user) = self.user.as_mut().filter(|_| enables_condstore(&body)) {
+            user.condstore = true;
+        }
+        self.open_shared(&host);
+        let mut command = BytesMut::new();
+        encode_command(&Command { tag: tag.clone(), body }, &mut command);
+        self.send_shared(&host, command.freeze());
+        self.read_shared(&host);
+        Ok(CommandState::Errand(Box::new(ForwardedCommand { host, relayed: ResponseRelay::new(tag), kind })))
+    }
+
+    fn begin_select(&mut self, host: &SharedAccount, select: &Select) -> ForwardKind {
+        // If the previous mailbox is in the same account, the shared-mailbox session sends CLOSED itself.
+        if self.shared_selection().is_none_or(|abroad| abroad.host != *host) {
+            self.deselect();
+        }
+        ForwardKind::Select(String::from_utf8_lossy(select.mailbox.as_bytes()).into_owned())
+    }
+
+    /// Whether the command deletes the selected shared mailbox, which also deselects it.
+    fn deletes_selected(&self, body: &Body) -> bool {
+        let Body::Delete(mailbox) = body else { return false };
+        self.shared_selection().is_some_and(|abroad| abroad.mailbox.as_bytes() == mailbox.as_bytes())
+    }
+
+    pub(super) fn shared_selection(&self) -> Option<&SharedSelection> {
+        self.user.as_ref()?.abroad.as_deref()
+    }
+
+    /// Deselects a shared mailbox and closes its session. Returns `false` if none was selected.
+    pub(super) fn deselect_shared(&mut self) -> bool {
+        let Some(abroad) = self.user.as_mut().and_then(|user| user.abroad.take()) else { return false };
+        self.release_shared(&abroad.host);
+        true
+    }
+
+    /// Opens a shared-mailbox session in the account, unless one is open.
+    pub(super) fn open_shared(&mut self, host: &SharedAccount) {
+        let Some(user) = &self.user else { return };
+        if user.abroad.as_ref().is_some_and(|abroad| abroad.host == *host) {
+            return;
+        }
+        let subscribed =
+            user.snapshot.subscriptions.iter().filter(|name| host.contains(name)).cloned().collect();
+        let (condstore, qresync) = (user.condstore, user.qresync);
+        let (user, root) = (Arc::clone(&host.user), host.root.clone());
+        self.out.request(BackendRequest::Visit(SharedSession::Begin {
+            user,
+            root,
+            condstore,
+            qresync,
+            subscribed,
+        }));
+    }
+
+    pub(super) fn send_shared(&mut self, host: &SharedAccount, octets: Bytes) {
+        self.out.request(BackendRequest::Visit(SharedSession::Tell { user: Arc::clone(&host.user), octets }));
+    }
+
+    pub(super) fn read_shared(&mut self, host: &SharedAccount) {
+        self.request(BackendRequest::Visit(SharedSession::Listen { user: Arc::clone(&host.user) }));
+    }
+
+    /// Closes the shared-mailbox session, unless it has a mailbox selected.
+    pub(super) fn release_shared(&mut self, host: &SharedAccount) {
+        if self.shared_selection().is_none_or(|abroad| abroad.host != *host) {
+            self.out.request(BackendRequest::Visit(SharedSession::End { user: Arc::clone(&host.user) }));
+        }
+    }
+
+    /// Advances a forwarded command.
+    pub(super) fn forward_step(
+        &mut self,
+        tag: Tag,
+        name: &'static str,
+        errand: Box<ForwardedCommand>,
+    ) -> bool {
+        if matches!(errand.kind, ForwardKind::Append(_)) {
+            return self.forward_append_step(tag, name, errand);
+        }
+        let has_room = self.out.has_capacity(super::COMMAND_RESERVE);
+        if has_room {
+            self.read_shared(&errand.host);
+        }
+        self.suspend(tag, name, CommandState::Errand(errand));
+        has_room
+    }
+
+    /// During a forwarded IDLE, passes on the client's DONE while a read of responses is still pending.
+    pub(super) fn end_shared_idle(&mut self) {
+        let idling = match self.running.as_deref_mut().map(|running| &mut running.what) {
+            Some(CommandState::Errand(errand)) if matches!(errand.kind, ForwardKind::Idle) => errand,
+            Some(_) | None => return,
+        };
+        match self.framer.next_frame() {
+            None if self.stopping => self.close_for_shutdown(),
+            None if self.hung_up => self.end(CloseReason::ClientHungUp),
+            // This session cannot be exported, and would delay every account that moves with its own.
+            None if self.leaving => self.bye(
+                Some(&Code::Unavailable),
+                "Account moves to another node, please connect again",
+                CloseReason::Kicked("the account moved during IDLE in a shared mailbox"),
+            ),
+            None => {}
+            Some(frame) => {
+                idling.kind = ForwardKind::Look;
+                let host = idling.host.clone();
+                // The shared-mailbox session validates the line.
+                let line = if let Frame::Line(Ok(line)) = frame { line } else { Bytes::new() };
+                self.send_shared(&host, [&line, b"\r\n".as_slice()].concat().into());
+            }
+        }
+    }
+
+    pub(super) fn forward_answered(
+        &mut self,
+        tag: Tag,
+        name: &'static str,
+        mut errand: Box<ForwardedCommand>,
+        heard: Result<Bytes, SharedSessionError>,
+    ) {
+        match heard.map(|octets| errand.relayed.feed(&octets, self.out.text())) {
+            Ok(None) => self.suspend(tag, name, CommandState::Errand(errand)),
+            Ok(Some(tagged)) => self.forward_done(&tag, *errand, &tagged),
+            Err(why) => self.forward_failed(&tag, *errand, &why),
+        }
+    }
+
+    fn forward_done(&mut self, tag: &Tag, errand: ForwardedCommand, tagged: &Tagged) {
+        let ForwardedCommand { host, kind, .. } = errand;
+        let selected = match kind {
+            ForwardKind::List { rest, listing, until } => {
+                self.release_shared(&host);
+                return self.list_next(tag, rest, listing, until);
+            }
+            ForwardKind::Select(mailbox) => {
+                tagged.is_ok().then(|| Box::new(SharedSelection { host: host.clone(), mailbox }))
+            }
+            ForwardKind::Deselect if tagged.is_ok() => None,
+            ForwardKind::Deselect
+            | ForwardKind::Change
+            | ForwardKind::Look
+            | ForwardKind::Idle
+            | ForwardKind::Append(_) => self.user.as_mut().and_then(|user| user.abroad.take()),
+        };
+        if let Some(user) = &mut self.user {
+            user.abroad = selected;
+        }
+        self.release_shared(&host);
+        self.running = None;
+        self.tally.end(tagged.result());
+        self.sync(UpdateMode::Any);
+        self.out.text().extend_from_slice(&tagged.line);
+    }
+
+    fn forward_failed(&mut self, tag: &Tag, errand: ForwardedCommand, why: &SharedSessionError) {
+        let ForwardedCommand { host, kind, relayed } = errand;
+        if !relayed.is_between_responses() {
+            self.out.discard();
+            return self.end(CloseReason::Failed("shared-mailbox session ended mid-response".into()));
+        }
+        if self.shared_selection().is_some_and(|abroad| abroad.host == host) {
+            let text = "The selected mailbox is out of reach, please connect again";
+            return self.bye(Some(&Code::Unavailable), text, CloseReason::Failed(format!("visit: {why}")));
+        }
+        self.release_shared(&host);
+        let is_target = self.tally.command == "APPEND";
+        match kind {
+            ForwardKind::List { rest, listing, until } => {
+                self.list_known(&[host], &listing);
+                self.list_next(tag, rest, listing, until);
+            }
+            ForwardKind::Change | ForwardKind::Append(_) if matches!(why, SharedSessionError::Broken(_)) => {
+                self.unknown_outcome()
+            }
+            ForwardKind::Change
+            | ForwardKind::Append(_)
+            | ForwardKind::Look
+            | ForwardKind::Select(_)
+            | ForwardKind::Deselect
+            | ForwardKind::Idle => {
+                self.finish(tag, unreachable_account(why, is_target), UpdateMode::Any);
+            }
+        }
+    }
+}
+
+/// Forwarding of APPEND and LIST.
+impl Imap {
+    /// Returns the account to forward an APPEND or REPLACE to, or `None` if this session runs it. REPLACE
+    /// runs in the account of the selected mailbox.
+    pub(super) fn route_append(&self, body: &Body) -> Result<Option<SharedAccount>, TaggedReply> {
+        let host = |append: &AppendCommand| {
+            append.mailbox.name(self.options.names).ok().and_then(|name| self.host_of(&name))
+        };
+        match (body, self.shared_selection()) {
+            (Body::Append(append), _) => Ok(host(append)),
+            (Body::Replace(_), Some(abroad)) => Ok(Some(abroad.host.clone())),
+            (Body::Replace(replace), None) if host(&replace.append).is_some() => Err(no(
+                Code::Cannot,
+                "A message is replaced within one account: append it, and delete the old one",
+            )),
+            _ => Ok(None),
+        }
+    }
+
+    /// Starts forwarding an APPEND or REPLACE.
+    pub(super) fn forward_append(&mut self, tag: Tag, host: SharedAccount, mut body: Body) {
+        self.framer.decide(AppendDecision::Accept);
+        let name = dispatch::name_of(&body);
+        let append = if let Body::Replace(replace) = &mut body {
+            Some(&mut replace.append)
+        } else if let Body::Append(append) = &mut body {
+            Some(append)
+        } else {
+            None
+        };
+        let octets = append.as_ref().map_or(0, |append| append.message.literal.size);
+        let brought = AppendTotals { messages: 1, octets };
+        let is_asked =
+            append.is_some_and(|append| !std::mem::replace(&mut append.message.literal.non_sync, true));
+        if is_asked {
+            self.encoder().continuation("OK");
+        }
+        self.open_shared(&host);
+        let mut command = BytesMut::new();
+        encode_command(&Command { tag: tag.clone(), body }, &mut command);
+        self.send_shared(&host, command.freeze());
+        let errand =
+            ForwardedCommand { host, relayed: ResponseRelay::new(&tag), kind: ForwardKind::Append(brought) };
+        self.suspend(tag, name, CommandState::Errand(Box::new(errand)));
+    }
+
+    fn forward_append_step(
+        &mut self,
+        tag: Tag,
+        name: &'static str,
+        mut errand: Box<ForwardedCommand>,
+    ) -> bool {
+        match self.framer.next_frame() {
+            None if self.hung_up => {
+                self.end(CloseReason::ClientHungUp);
+                return false;
+            }
+            None => {
+                self.suspend(tag, name, CommandState::Errand(errand));
+                return false;
+            }
+            Some(Frame::LiteralChunk(octets)) => {
+                self.send_shared(&errand.host, octets);
+                self.suspend(tag, name, CommandState::Errand(errand));
+            }
+            Some(Frame::AppendNext(mut message)) => {
+                let size = message.literal.size;
+                if let ForwardKind::Append(brought) = &mut errand.kind {
+                    if let Err(ending) = brought.check_limits(size, self.options.append_bytes_max) {
+                        self.abort_append(&errand.host, "too many messages at once".to_owned(), |imap| {
+                            imap.refuse_message(&tag, ending);
+                        });
+                        return true;
+                    }
+                    brought.messages += 1;
+                    brought.octets = brought.octets.saturating_add(size);
+                }
+                self.framer.decide(AppendDecision::Accept);
+                if !std::mem::replace(&mut message.literal.non_sync, true) {
+                    self.encoder().continuation("OK");
+                }
+                let mut between = BytesMut::new();
+                encode_next_message(&message, &mut between);
+                self.send_shared(&errand.host, between.freeze());
+                self.suspend(tag, name, CommandState::Errand(errand));
+            }
+            Some(Frame::LiteralEnd(Ok(()))) => {
+                self.send_shared(&errand.host, Bytes::from_static(b"\r\n"));
+                errand.kind = ForwardKind::Change;
+                self.suspend(tag, name, CommandState::Errand(errand));
+            }
+            Some(Frame::Fatal(error)) => {
+                self.release_shared(&errand.host);
+                self.frame(Frame::Fatal(BadCommand { tag: Some(tag), ..error }));
+            }
+            Some(Frame::LiteralEnd(Err(mut error)) | Frame::Command(Err(mut error))) => {
+                error.tag = Some(tag);
+                self.abort_append(&errand.host, error.message.clone(), |imap| imap.bad_command(&error));
+            }
+            Some(
+                Frame::Command(Ok(_)) | Frame::NeedContinuation | Frame::AppendStart(_) | Frame::Line(_),
+            ) => {
+                self.fail("a command in the middle of a message".to_owned());
+            }
+        }
+        true
+    }
+
+    /// Aborts a partly forwarded APPEND. The shared-mailbox session cannot recover from that, so the client
+    /// is disconnected if its selected mailbox is in that account.
+    fn abort_append(&mut self, host: &SharedAccount, why: String, answer: impl FnOnce(&mut Self)) {
+        let is_selected = self.shared_selection().is_some_and(|abroad| abroad.host == *host);
+        self.release_shared(host);
+        answer(self);
+        if is_selected && !self.ended {
+            self.bye(None, "Half a message was sent", CloseReason::Misbehaved(why));
+        }
+    }
+
+    /// The other accounts that LIST shows: those in the user's subscriptions, and the public ones.
+    pub(super) fn hosts(&self) -> Vec<SharedAccount> {
+        let (Some(sharing), Some(user)) = (&self.options.sharing, &self.user) else { return Vec::new() };
+        if self.visitor.is_some() {
+            return Vec::new();
+        }
+        let told = user.snapshot.subscriptions.iter().filter_map(|name| self.host_of(name));
+        let public = sharing.public.iter().filter(|host| **host != user.name);
+        let public = public.filter_map(|host| {
+            self.host_of(&MailboxName::new(&format!("{}{SEPARATOR}{host}", sharing.prefix)).ok()?)
+        });
+        let all: BTreeSet<SharedAccount> = told.chain(public).collect();
+        all.into_iter().collect()
+    }
+
+    pub(super) fn list_shared(
+        &mut self,
+        tag: &Tag,
+        mut hosts: Vec<SharedAccount>,
+        listing: Box<PendingList>,
+    ) {
+        if let Some(sharing) = self.options.sharing.as_ref().filter(|_| hosts.len() > HOSTS_MAX) {
+            // Query public accounts first, because they add nothing to the subscriptions.
+            hosts.sort_by_key(|host| !sharing.public.iter().any(|public| *public == *host.user));
+            self.list_known(&hosts.split_off(HOSTS_MAX), &listing);
+        }
+        self.list_next(tag, hosts, listing, self.now + LIST_WAIT);
+    }
+
+    /// The time at which a running LIST stops waiting for other accounts.
+    pub(super) fn list_deadline(&self) -> Option<Instant> {
+        let Some(CommandState::Errand(errand)) = self.running.as_deref().map(|running| &running.what) else {
+            return None;
+        };
+        if let ForwardKind::List { until, .. } = &errand.kind { Some(*until) } else { None }
+    }
+
+    /// Completes a LIST that timed out. The remaining accounts are listed from the subscriptions.
+    pub(super) fn end_list(&mut self) {
+        self.waiting = None;
+        let Some(super::RunningCommand { tag, what: CommandState::Errand(errand), .. }) =
+            self.running.take().map(|running| *running)
+        else {
+            return;
+        };
+        let ForwardedCommand { host, relayed, kind } = *errand;
+        if !relayed.is_between_responses() {
+            self.out.discard();
+            return self.end(CloseReason::Failed("shared LIST timed out mid-response".into()));
+        }
+        self.release_shared(&host);
+        if let ForwardKind::List { mut rest, listing, .. } = kind {
+            rest.push(host);
+            self.list_known(&rest, &listing);
+        }
+        self.finish(&tag, ok("List completed"), UpdateMode::Any);
+    }
+
+    /// Asks the next account for its mailboxes, or ends the LIST.
+    fn list_next(
+        &mut self,
+        tag: &Tag,
+        mut rest: Vec<SharedAccount>,
+        listing: Box<PendingList>,
+        until: Instant,
+    ) {
+        let Some(host) = rest.pop() else {
+            return self.finish(tag, ok("List completed"), UpdateMode::Any);
+        };
+        self.open_shared(&host);
+        let mut command = BytesMut::new();
+        let body = Body::List(listing.command.clone());
+        encode_command(&Command { tag: tag.clone(), body }, &mut command);
+        self.send_shared(&host, command.freeze());
+        self.read_shared(&host);
+        let kind = ForwardKind::List { rest, listing, until };
+        let errand = ForwardedCommand { host, relayed: ResponseRelay::new(tag), kind };
+        self.suspend(tag.clone(), "LIST", CommandState::Errand(Box::new(errand)));
+    }
+}
+
+impl SharedAccount {
+    /// Whether the name is below this account's prefix.
+    pub(super) fn contains(&self, name: &MailboxName) -> bool {
+        self.root.as_ref().is_some_and(|root| name.is_below(root))
+    }
+}
+
+/// The NO response for a failed shared-mailbox session. `is_target` is true if messages were to be added to
+/// the mailbox.
+pub(super) fn unreachable_account(why: &SharedSessionError, is_target: bool) -> TaggedReply {
+    match why {
+        SharedSessionError::NoSuchUser if is_target => no(Code::TryCreate, "Mailbox does not exist"),
+        // Respond as for a missing mailbox, so that clients cannot probe which users exist.
+        SharedSessionError::NoSuchUser => no(Code::Nonexistent, "Mailbox does not exist"),
+        SharedSessionError::NotBegun(_) | SharedSessionError::Broken(_) => {
+            no(Code::Unavailable, "The account with this mailbox is out of reach, try again")
+        }
+    }
+}

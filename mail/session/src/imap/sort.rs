@@ -1,0 +1,232 @@
+//! SORT and THREAD (RFC 5256, RFC 5957).
+//!
+//! Both commands start with a search (see `search`). The session then reads the sort values of the matches in
+//! batches. The backend orders the full set, because that may be slow. The response is written as fast as the
+//! client reads it.
+
+use std::sync::Arc;
+
+use account::reader::sort::{Forest, SortField, SortKey, SortOutput, SortSpec, SortValues};
+use account::{MailboxView, MessageView};
+use bytes::BytesMut;
+use codec::imap::command::{SearchCommand, SortBy, SortCommand, ThreadAlgorithm, ThreadCommand};
+use codec::imap::encode::number;
+use codec::imap::{Code, Tag};
+use model::{ModSeq, Uid};
+
+use super::out::STEP;
+use super::progress::Progress;
+use super::search::{modseq_of, search_reply};
+use super::updates::UpdateMode;
+use super::{CommandState, Imap, StartResult};
+use crate::{BackendRequest, Read, ReadFailed};
+
+/// Messages per request for sort values.
+const BATCH: usize = 2000;
+
+pub(super) struct SortState {
+    pub(super) uid: bool,
+    pub(super) arrangement: Arc<SortSpec>,
+    pub(super) held: Arc<MailboxView>,
+    pub(super) latest: Arc<MailboxView>,
+    /// Matches whose sort values have not been requested yet.
+    pub(super) found: std::vec::IntoIter<Uid>,
+    pub(super) places: Vec<SortValues>,
+    pub(super) modseq: Option<ModSeq>,
+    /// The response code for the tagged NO if some messages could not be read.
+    pub(super) unreadable: Option<Code>,
+    progress: Progress,
+}
+
+impl Imap {
+    pub(super) fn sort(&mut self, sort: SortCommand) -> StartResult {
+        let SortCommand { uid, criteria, charset, key } = sort;
+        let keys = criteria
+            .iter()
+            .map(|criterion| SortKey { by: sort_field(criterion.by), reverse: criterion.reverse });
+        let arrangement = SortSpec::Sorted(keys.collect());
+        self.begin_search(
+            SearchCommand { uid, returns: None, charset: Some(charset), key },
+            Some(arrangement),
+        )
+    }
+
+    pub(super) fn thread(&mut self, thread: ThreadCommand) -> StartResult {
+        let ThreadCommand { uid, algorithm, charset, key } = thread;
+        let arrangement = match algorithm {
+            ThreadAlgorithm::OrderedSubject => SortSpec::BySubject,
+            ThreadAlgorithm::References => SortSpec::ByReferences,
+        };
+        self.begin_search(
+            SearchCommand { uid, returns: None, charset: Some(charset), key },
+            Some(arrangement),
+        )
+    }
+
+    /// Requests the next batch of sort values, or the final order once all are known.
+    pub(super) fn sort_step(&mut self, tag: Tag, name: &'static str, mut arrange: Box<SortState>) -> bool {
+        let (held, latest) = (Arc::clone(&arrange.held), Arc::clone(&arrange.latest));
+        let done = arrange.places.len();
+        self.send_progress(&tag, &mut arrange.progress, done, done + arrange.found.len());
+        let mut find = latest.finder();
+        let view = |uid: Uid| find(uid).or_else(|| held.by_uid(uid));
+        let messages: Vec<MessageView> = arrange.found.by_ref().filter_map(view).take(BATCH).collect();
+        let arrangement = Arc::clone(&arrange.arrangement);
+        self.request(BackendRequest::Read(if messages.is_empty() {
+            Read::Arrange { places: std::mem::take(&mut arrange.places), arrangement }
+        } else {
+            Read::Place { mailbox: held.id, messages, arrangement }
+        }));
+        self.suspend(tag, name, CommandState::Arrange(arrange));
+        true
+    }
+
+    pub(super) fn on_sort_values(
+        &mut self,
+        tag: Tag,
+        name: &'static str,
+        mut arrange: Box<SortState>,
+        places: Vec<Result<SortValues, ReadFailed>>,
+    ) {
+        for place in places {
+            match place {
+                Ok(place) => arrange.places.push(place),
+                Err(ReadFailed::Gone) => {}
+                Err(ReadFailed::Failed(error)) => {
+                    tracing::warn!(%error, "cannot read a message for SORT or THREAD; omitting it");
+                    arrange.unreadable.get_or_insert(Code::ServerBug);
+                }
+                Err(ReadFailed::Unavailable(_)) => {
+                    arrange.unreadable.get_or_insert(Code::Unavailable);
+                }
+            }
+        }
+        self.suspend(tag, name, CommandState::Arrange(arrange));
+    }
+
+    pub(super) fn on_sorted(
+        &mut self,
+        tag: &Tag,
+        arrange: &SortState,
+        arranged: Result<SortOutput, ReadFailed>,
+    ) {
+        let arranged = match arranged {
+            Ok(arranged) => arranged,
+            Err(why) => return self.fail(format!("cannot sort messages: {why:?}")),
+        };
+        let SortState { uid, modseq, .. } = *arrange;
+        let held = Arc::clone(&arrange.held);
+        // The held view is fixed while a command runs, so every match has a sequence number.
+        let told =
+            move |found: Uid| if uid { found.get() } else { held.rank_of(found).map_or(0, |rank| rank + 1) };
+        match arranged {
+            SortOutput::Sorted(uids) => {
+                let numbers: Vec<u32> = uids.into_iter().map(told).collect();
+                self.send_matches("SORT", numbers, modseq);
+            }
+            SortOutput::Threads(forest) => {
+                let begin: &[u8] = if forest.roots.is_empty() { b"* THREAD" } else { b"* THREAD " };
+                self.out.text().extend_from_slice(begin);
+                let mut writing = ThreadWriter::new(forest);
+                self.out.lazy(Box::new(move |out| writing.write(out, &told)));
+            }
+        }
+        let command = if matches!(*arrange.arrangement, SortSpec::Sorted(_)) { "Sort" } else { "Thread" };
+        self.finish(
+            tag,
+            search_reply(command, arrange.unreadable.clone()),
+            UpdateMode::of_message_command(uid),
+        );
+    }
+}
+
+pub(super) fn begin_sort(
+    uid: bool,
+    arrangement: Arc<SortSpec>,
+    (held, latest): (Arc<MailboxView>, Arc<MailboxView>),
+    found: Vec<Uid>,
+    (tells_modseq, unreadable): (bool, Option<Code>),
+    progress: Progress,
+) -> SortState {
+    let modseq = if tells_modseq { modseq_of(&latest, &found, None) } else { None };
+    let (found, places) = (found.into_iter(), Vec::new());
+    SortState { uid, arrangement, held, latest, found, places, modseq, unreadable, progress }
+}
+
+fn sort_field(by: SortBy) -> SortField {
+    match by {
+        SortBy::Arrival => SortField::Arrival,
+        SortBy::Cc => SortField::Cc,
+        SortBy::Date => SortField::Date,
+        SortBy::DisplayFrom => SortField::DisplayFrom,
+        SortBy::DisplayTo => SortField::DisplayTo,
+        SortBy::From => SortField::From,
+        SortBy::Size => SortField::Size,
+        SortBy::Subject => SortField::Subject,
+        SortBy::To => SortField::To,
+    }
+}
+
+/// Incremental writer for a THREAD response such as `(2)(3 6 (4 23)(44 7 96))` (RFC 5256 §4).
+struct ThreadWriter {
+    forest: Forest,
+    /// Stack of tokens still to write.
+    todo: Vec<ThreadToken>,
+}
+
+#[derive(Clone, Copy)]
+enum ThreadToken {
+    Open(u32),
+    /// The only child of the message written last.
+    On(u32),
+    Close,
+    End,
+}
+
+impl ThreadWriter {
+    fn new(forest: Forest) -> Self {
+        let mut todo = vec![ThreadToken::End];
+        todo.extend(forest.roots.iter().rev().map(|root| ThreadToken::Open(*root)));
+        Self { forest, todo }
+    }
+
+    /// Writes about [`STEP`] bytes. Returns whether to call it again.
+    fn write(&mut self, out: &mut BytesMut, told: &impl Fn(Uid) -> u32) -> bool {
+        while out.len() < STEP {
+            let Some(mark) = self.todo.pop() else { return false };
+            match mark {
+                ThreadToken::End => out.extend_from_slice(b"\r\n"),
+                ThreadToken::Close => out.extend_from_slice(b")"),
+                ThreadToken::Open(at) => {
+                    out.extend_from_slice(b"(");
+                    self.message(at, out, told);
+                }
+                ThreadToken::On(at) => {
+                    out.extend_from_slice(b" ");
+                    self.message(at, out, told);
+                }
+            }
+        }
+        true
+    }
+
+    /// Writes a message's number and pushes its children onto the stack.
+    fn message(&mut self, at: u32, out: &mut BytesMut, told: &impl Fn(Uid) -> u32) {
+        let Some(node) = self.forest.nodes.get_mut(at as usize) else { return };
+        let children = std::mem::take(&mut node.children);
+        if let Some(uid) = node.uid {
+            number(out, told(uid).into());
+        }
+        match children.as_slice() {
+            [] => self.todo.push(ThreadToken::Close),
+            [only] => self.todo.push(ThreadToken::On(*only)),
+            several => {
+                if node.uid.is_some() {
+                    out.extend_from_slice(b" ");
+                }
+                self.todo.push(ThreadToken::Close);
+                self.todo.extend(several.iter().rev().map(|child| ThreadToken::Open(*child)));
+            }
+        }
+    }
+}

@@ -1,0 +1,318 @@
+//! Reads the original bytes of a message from a Dovecot store, undoing compression and attachment extraction.
+//!
+//! Invariants:
+//! - A range of an uncompressed body is read directly from its file.
+//! - Reading a range of a compressed body also decompresses everything before it, unless the read continues
+//!   the previous one. Memory use is bounded by the compression window.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use nfs_compat::{Error, ErrorKind, File, Fs, Result};
+
+use super::dbox::metadata::MAGIC;
+use super::dbox::{HEADER_BYTES, read_at};
+use super::extent::{Attachment, BodyExtent};
+use super::legacy::Location;
+
+mod attachment;
+mod compression;
+mod file;
+mod lz4;
+
+use attachment::AttachmentReader;
+use compression::{CompressionFormat, MAGIC_BYTES_MAX};
+pub use file::DecodedFile;
+
+const SKIP_BYTES: usize = 64 * 1024;
+/// A body that looks compressed and has no known decoded size is decompressed once to measure it. If it
+/// exceeds this size, it is treated as uncompressed.
+const UNKNOWN_BYTES_MAX: u64 = 1 << 30;
+
+/// A message that is open for reading.
+pub struct DecodedMessage {
+    body: Body,
+    /// Contiguous ranges that cover the whole message, in order.
+    parts: Vec<DecodedRange>,
+    size: u64,
+}
+
+struct DecodedRange {
+    start: u64,
+    length: u64,
+    source: Source,
+}
+
+enum Source {
+    /// The stored body, starting at this offset in it.
+    Body(u64),
+    Attached(AttachmentReader),
+}
+
+impl DecodedMessage {
+    /// Opens a message of the store at `at`.
+    pub fn open(fs: &dyn Fs, at: &Location, place: &BodyExtent) -> Result<Self> {
+        let stored =
+            StoredRange { file: open_file(fs, at, place)?, offset: place.offset, length: place.stored };
+        stored.check_not_purged()?;
+        let attached = place.attachments.iter().fold(0, |sum: u64, part| sum.saturating_add(part.length));
+        let (body, body_size) = Body::recognise(stored, place.plain.saturating_sub(attached))?;
+        let size = body_size.saturating_add(attached);
+        let parts = lay_out(fs, at, &place.attachments, body_size, size)?;
+        Ok(Self { body, parts, size })
+    }
+
+    /// True if the file starts with the magic of a compression format.
+    pub(crate) fn is_compressed(file: &dyn File) -> Result<bool> {
+        let mut first = [0; MAGIC_BYTES_MAX];
+        let filled = file.read_at(&mut first, 0)?;
+        Ok(CompressionFormat::of(&first[..filled]).is_some())
+    }
+
+    /// Decompresses a whole file to measure it. Returns `None` if it is not compressed or the stream is
+    /// damaged.
+    pub(crate) fn unpacked_size(file: &Arc<dyn File>) -> Result<Option<u64>> {
+        let plain = Self::of_file(Arc::clone(file), file.metadata()?.length)?;
+        Ok(matches!(plain.body, Body::Packed { .. }).then_some(plain.size))
+    }
+
+    /// Opens a range of a file that holds a message verbatim.
+    pub(crate) fn of_range(file: Arc<dyn File>, offset: u64, length: u64) -> Self {
+        let body = Body::AsItIs(StoredRange { file, offset, length });
+        Self { body, parts: vec![DecodedRange { start: 0, length, source: Source::Body(0) }], size: length }
+    }
+
+    /// Opens a file that holds one message. `size` is the decompressed size.
+    pub(crate) fn of_file(file: Arc<dyn File>, size: u64) -> Result<Self> {
+        let length = file.metadata()?.length;
+        let (body, size) = Body::recognise(StoredRange { file, offset: 0, length }, size)?;
+        Ok(Self { body, parts: vec![DecodedRange { start: 0, length: size, source: Source::Body(0) }], size })
+    }
+
+    /// Returns the decoded size in bytes, with the stored line endings.
+    pub fn size(&self) -> u64 {
+        self.size
+    }
+
+    /// Fails if the file ends before the message does, so that the error does not occur midway through
+    /// reading.
+    pub(crate) fn check_length(&self) -> Result<()> {
+        let (Body::AsItIs(stored) | Body::Packed { stored, .. }) = &self.body;
+        if stored.file.metadata()?.length < stored.offset.saturating_add(stored.length) {
+            return Err(invalid(stored.file.path(), "the message ends before it should"));
+        }
+        Ok(())
+    }
+
+    /// Reads up to the buffer's length and returns 0 only at the end. A truncated message is an error.
+    pub fn read_at(&mut self, buffer: &mut [u8], offset: u64) -> Result<usize> {
+        let number = self.parts.partition_point(|part| part.start.saturating_add(part.length) <= offset);
+        let Some(part) = self.parts.get(number) else { return Ok(0) };
+        let skip = offset.saturating_sub(part.start);
+        let rest = usize::try_from(part.length - skip).unwrap_or(usize::MAX).min(buffer.len());
+        let buffer = &mut buffer[..rest];
+        let count = match &part.source {
+            Source::Body(start) => self.body.read_at(buffer, start + skip)?,
+            Source::Attached(attached) => attached.read_at(buffer, skip)?,
+        };
+        if count == 0 && !buffer.is_empty() {
+            return Err(invalid(self.body.path(), "the message ends before it should"));
+        }
+        Ok(count)
+    }
+}
+
+/// Tries the storage in which the file was seen, then the other one, because whole files move between them.
+fn open_file(fs: &dyn Fs, at: &Location, place: &BodyExtent) -> Result<Arc<dyn File>> {
+    let primary = Some(at.root.as_path());
+    let alternative = at.alternative.as_deref();
+    let roots = if place.is_alternative { [alternative, primary] } else { [primary, alternative] };
+    let mut missing = None;
+    for root in roots.into_iter().flatten() {
+        match fs.open(&root.join(&*place.file)) {
+            Ok(file) => return Ok(file.into()),
+            Err(error) if error.is_not_found() => missing = missing.or(Some(error)),
+            Err(error) => return Err(error),
+        }
+    }
+    // Do not report the file as missing if the alternative storage is unmounted.
+    super::dbox::check_mounted(fs, alternative)?;
+    Err(missing
+        .unwrap_or_else(|| invalid(Path::new(&*place.file), "there is no storage directory to search")))
+}
+
+/// Interleaves ranges of the stored body with the external attachments.
+fn lay_out(
+    fs: &dyn Fs,
+    at: &Location,
+    attachments: &[Attachment],
+    body_size: u64,
+    size: u64,
+) -> Result<Vec<DecodedRange>> {
+    let (mut parts, mut start, mut taken) = (Vec::new(), 0, 0);
+    for attachment in attachments {
+        let before = attachment.start.checked_sub(start).filter(|before| *before <= body_size - taken);
+        let before =
+            before.ok_or_else(|| invalid(Path::new(&*attachment.file), "invalid attachment offset"))?;
+        parts.push(DecodedRange { start, length: before, source: Source::Body(taken) });
+        taken += before;
+        let attached = AttachmentReader::open(fs, at, attachment)?;
+        parts.push(DecodedRange {
+            start: attachment.start,
+            length: attachment.length,
+            source: Source::Attached(attached),
+        });
+        start = attachment.start.saturating_add(attachment.length);
+    }
+    parts.push(DecodedRange { start, length: size.saturating_sub(start), source: Source::Body(taken) });
+    parts.retain(|part| part.length > 0);
+    Ok(parts)
+}
+
+/// A range of a file.
+#[derive(Clone)]
+struct StoredRange {
+    file: Arc<dyn File>,
+    offset: u64,
+    length: u64,
+}
+
+impl StoredRange {
+    /// Fails if Roost has purged the message. A purge zeroes its header, body and metadata, and the zeros
+    /// must not be served as the message.
+    fn check_not_purged(&self) -> Result<()> {
+        let is_hole = |at| Ok(read_at(&*self.file, at, MAGIC.len())? == [0; MAGIC.len()]);
+        let Some(header) = self.offset.checked_sub(HEADER_BYTES) else { return Ok(()) };
+        if is_hole(header)? && is_hole(self.offset.saturating_add(self.length))? {
+            let source = std::io::Error::new(std::io::ErrorKind::NotFound, "the message has been purged");
+            return Err(Error {
+                kind: ErrorKind::NotFound,
+                ..Error::new("find message in", self.file.path(), source)
+            });
+        }
+        Ok(())
+    }
+
+    fn read_at(&self, buffer: &mut [u8], offset: u64) -> Result<usize> {
+        let rest = usize::try_from(self.length.saturating_sub(offset)).unwrap_or(usize::MAX);
+        let length = buffer.len().min(rest);
+        self.file.read_at(&mut buffer[..length], self.offset.saturating_add(offset))
+    }
+
+    /// Reads until the buffer is full or the range ends.
+    fn fill(&self, buffer: &mut [u8], offset: u64) -> Result<usize> {
+        let mut filled = 0;
+        while filled < buffer.len() {
+            match self.read_at(&mut buffer[filled..], offset + filled as u64)? {
+                0 => break,
+                count => filled += count,
+            }
+        }
+        Ok(filled)
+    }
+}
+
+/// Reads a file range sequentially.
+struct Stream {
+    stored: StoredRange,
+    at: u64,
+}
+
+impl std::io::Read for Stream {
+    fn read(&mut self, buffer: &mut [u8]) -> std::io::Result<usize> {
+        let count = self.stored.read_at(buffer, self.at).map_err(std::io::Error::other)?;
+        self.at += count as u64;
+        Ok(count)
+    }
+}
+
+/// A stored body, read either verbatim or through a decompressor.
+enum Body {
+    AsItIs(StoredRange),
+    Packed { stored: StoredRange, packing: CompressionFormat, unpacked: Decompressor },
+}
+
+/// A decompression stream and its output position.
+struct Decompressor {
+    stream: Box<dyn std::io::Read + Send>,
+    at: u64,
+}
+
+impl Body {
+    fn path(&self) -> &Path {
+        match self {
+            Self::AsItIs(stored) | Self::Packed { stored, .. } => stored.file.path(),
+        }
+    }
+
+    /// Detects compression. `size` is the decoded size according to the store. Returns the body and its
+    /// actual size.
+    fn recognise(stored: StoredRange, size: u64) -> Result<(Self, u64)> {
+        let mut first = [0; MAGIC_BYTES_MAX];
+        let filled = stored.fill(&mut first, 0)?;
+        let length = stored.length;
+        let Some(packing) = CompressionFormat::of(&first[..filled]) else {
+            return Ok((Self::AsItIs(stored), length));
+        };
+        // A message may just happen to start with a compression magic. Compression usually changes the size,
+        // so if the sizes are equal, test whether the body decompresses.
+        let size = if size == length { unpacked_size(&stored, packing) } else { Some(size) };
+        let Some(size) = size else { return Ok((Self::AsItIs(stored), length)) };
+        let unpacked = unpack(&stored, packing)?;
+        Ok((Self::Packed { stored, packing, unpacked }, size))
+    }
+
+    fn read_at(&mut self, buffer: &mut [u8], offset: u64) -> Result<usize> {
+        match self {
+            Self::AsItIs(stored) => stored.read_at(buffer, offset),
+            Self::Packed { stored, packing, unpacked } => {
+                if offset < unpacked.at {
+                    *unpacked = unpack(stored, *packing)?;
+                }
+                let mut skipped =
+                    vec![0; SKIP_BYTES.min(usize::try_from(offset - unpacked.at).unwrap_or(SKIP_BYTES))];
+                while unpacked.at < offset {
+                    let rest = usize::try_from(offset - unpacked.at).unwrap_or(SKIP_BYTES).min(skipped.len());
+                    if unpacked.read(&mut skipped[..rest], stored)? == 0 {
+                        return Ok(0);
+                    }
+                }
+                unpacked.read(buffer, stored)
+            }
+        }
+    }
+}
+
+impl Decompressor {
+    fn read(&mut self, buffer: &mut [u8], stored: &StoredRange) -> Result<usize> {
+        let read = self.stream.read(buffer);
+        let count = read.map_err(|error| Error::new("unpack message in", stored.file.path(), error))?;
+        self.at += count as u64;
+        Ok(count)
+    }
+}
+
+fn unpack(stored: &StoredRange, packing: CompressionFormat) -> Result<Decompressor> {
+    let stream = packing.decompress(Stream { stored: stored.clone(), at: 0 });
+    let stream = stream.map_err(|error| Error::new("unpack message in", stored.file.path(), error))?;
+    Ok(Decompressor { stream, at: 0 })
+}
+
+/// Returns the decompressed size, or `None` if the body does not decompress.
+fn unpacked_size(stored: &StoredRange, packing: CompressionFormat) -> Option<u64> {
+    let mut unpacked = unpack(stored, packing).ok()?;
+    let mut skipped = vec![0; SKIP_BYTES];
+    while unpacked.read(&mut skipped, stored).ok()? > 0 {
+        if unpacked.at > UNKNOWN_BYTES_MAX {
+            return None;
+        }
+    }
+    Some(unpacked.at)
+}
+
+fn invalid(path: &Path, what: &'static str) -> Error {
+    Error::new("read message in", path, std::io::Error::new(std::io::ErrorKind::InvalidData, what))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,232 @@
+//! Deletes an account at this site: its files, its caches and its witness.
+//!
+//! `ROOT/.roost/deleted/ID` permanently records the time of the last deletion and the greatest UIDVALIDITY,
+//! which a new account must exceed. Two sites exchange an account's changes only while they agree on that
+//! time, so the old mail never reaches a new account of the same name. `ROOT/.roost/deleted/owed-SITE` holds
+//! one file for each deletion that the peer site has not confirmed.
+//!
+//! Invariants:
+//! - Files are destroyed only after the coordination service has removed the witness under this node's epoch.
+//! - The time is recorded last. After a crash, the operator or the peer site repeats the deletion.
+//! - A deletion that arrives late destroys no mail that was saved after it.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use account::Snapshot;
+use auth::UserRecord;
+use model::AccountId;
+use nfs_compat::Fs;
+use rpc::replication::{AccountChange, Change};
+
+use super::files::{self, SetAside};
+use super::{list_notes, on_volume, read_note, write_note};
+use crate::accounts::Account;
+use crate::frontend::backend::Services;
+use crate::telemetry::logging::AUDIT;
+use crate::time;
+
+const DELETED: &str = "the account was deleted";
+
+/// A request to delete an account.
+#[derive(Clone)]
+pub struct Deletion {
+    pub at_us: u64,
+    /// The site where the operator deleted the account, if it is not this one.
+    pub from: Option<String>,
+    /// The peer sites to notify.
+    pub tell: Vec<String>,
+}
+
+/// Unix time in microseconds of the account's last deletion, or 0 if it was never deleted.
+pub async fn time_of(services: &Services, account: AccountId) -> Result<u64, String> {
+    let (fs, path) =
+        (Arc::clone(&services.directory.fs), services.directory.deleted().join(account.to_string()));
+    let note = on_volume(services, move || read_note(&*fs, &path)).await?;
+    note.first().map_or(Ok(0), |line| {
+        line.parse().map_err(|_| format!("the deletion record of {account} is garbled"))
+    })
+}
+
+/// The greatest UIDVALIDITY of the deleted accounts with this id; 0 if there were none. Blocking.
+pub fn uid_validity_of(fs: &dyn Fs, notes: &Path, account: AccountId) -> nfs_compat::Result<u32> {
+    Ok(read_note(fs, &notes.join(account.to_string()))?
+        .get(1)
+        .and_then(|line| line.parse().ok())
+        .unwrap_or(0))
+}
+
+/// Deletes an account that this node owns. Repeating a deletion does nothing.
+pub async fn delete(services: &Arc<Services>, record: &UserRecord, deletion: Deletion) -> Result<(), String> {
+    let _one = services.registry.changing.lock().await;
+    let account = services.unopened(record).await?;
+    if time_of(services, account.id).await? >= deletion.at_us {
+        return Ok(());
+    }
+    let late = if deletion.from.is_some() {
+        late_mail(services, record, deletion.at_us).await?
+    } else {
+        LateMail::None
+    };
+    let (user, at_us, from) = (record.user.as_str(), deletion.at_us, deletion.from.clone());
+    let (fs, notes, of) = (Arc::clone(&services.directory.fs), services.directory.deleted(), record.clone());
+    if late == LateMail::All {
+        return on_volume(services, move || record_deletion(&*fs, notes, &of, &deletion, 0)).await;
+    }
+    let alternative = services.directory.alternative.as_ref();
+    let alternative = alternative.and_then(|root| services.homes.home_below(root, record).ok());
+    services.live.kick(user, DELETED);
+    let (closed, shared) = (Arc::clone(&account), Arc::clone(services));
+    let work = services.threads.run_to_completion(move || {
+        let uid_validity = closed.greatest_uid_validity()?;
+        let (aside, roots) = set_aside(&*fs, &closed, alternative, at_us)?;
+        record_deletion(&*fs, notes, &of, &deletion, uid_validity).map_err(|error| error.to_string())?;
+        shared.directory.deletions.fetch_add(1, Ordering::AcqRel);
+        if late == LateMail::Some {
+            tracing::error!(
+                user = of.user.as_str(),
+                kept_in = ?aside.directories,
+                "mail arrived here after another site had deleted the account. The old account's files are kept: save the new \
+                 messages from them with `roost save`, then remove them"
+            );
+            return Ok(());
+        }
+        aside.remove(&*fs).map_err(|error| format!("the account is deleted, but some of its files remain: {error}"))?;
+        // `remove_dir` leaves a directory that still holds other files.
+        roots.iter().for_each(|root| drop(fs.remove_dir(root)));
+        Ok::<(), String>(())
+    });
+    services.registry.retire(&account, work).await?.map_err(|why| why.to_string())??;
+    services.live.kick(user, DELETED);
+    tracing::info!(target: AUDIT, user, account = %account.id, from, "account deleted");
+    Ok(())
+}
+
+/// Moves the files aside and removes the witness. Also returns the directories that held the files.
+fn set_aside(
+    fs: &dyn Fs,
+    account: &Account,
+    alternative: Option<PathBuf>,
+    at_us: u64,
+) -> Result<(SetAside, Vec<PathBuf>), String> {
+    let failed = |error: nfs_compat::Error| error.to_string();
+    let epoch = account.granted_epoch()?;
+    let home = account.home_for_removal()?;
+    let roots = files::roots(&home, alternative);
+    let paths = files::of_account(fs, &roots).map_err(failed)?;
+    let label = format!("roost-deleted-{at_us}-{}", time::unix_us() % 1_000_000);
+    let aside = SetAside::of(fs, &paths, &label).map_err(failed)?;
+    if let Err(why) = account.forget_witness(epoch) {
+        aside.restore(fs);
+        return Err(why);
+    }
+    Ok((aside, roots))
+}
+
+/// How much of an account's mail was saved after another site deleted the account.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum LateMail {
+    None,
+    Some,
+    /// The account was created after the deletion and never replicated, for example at a newly added site.
+    All,
+}
+
+async fn late_mail(services: &Services, record: &UserRecord, at_us: u64) -> Result<LateMail, String> {
+    let (fs, home) =
+        (Arc::clone(&services.directory.fs), services.homes.home(record).map_err(|error| error.to_string())?);
+    if !on_volume(services, move || fs.exists(&store::paths::Home::journal_in(&home))).await? {
+        return Ok(LateMail::None);
+    }
+    // If the account cannot be opened, assume that it holds newer mail.
+    let Some(snapshot) = services.open_replica(record).await.ok().and_then(|account| account.snapshot())
+    else {
+        return Ok(LateMail::Some);
+    };
+    let at_s = i64::try_from(at_us / 1_000_000).unwrap_or(i64::MAX);
+    on_volume(services, move || Ok(lateness(&snapshot, at_s))).await
+}
+
+fn lateness(snapshot: &Snapshot, at_s: i64) -> LateMail {
+    let views = snapshot.mailboxes.values().filter_map(|entry| entry.view.as_ref());
+    let late = views.flat_map(|view| view.iter()).filter(|message| message.save_date > at_s).count() as u64;
+    let is_unreplicated =
+        snapshot.shown.as_ref().zip(snapshot.last_own).is_some_and(|(shown, own)| {
+            shown.seen.iter().all(|(replica, _)| replica.site() == own.rid().site())
+        });
+    match late {
+        0 if snapshot.unnumbered == 0 => LateMail::None,
+        late if late == snapshot.messages && is_unreplicated => LateMail::All,
+        _ => LateMail::Some,
+    }
+}
+
+fn record_deletion(
+    fs: &dyn Fs,
+    notes: PathBuf,
+    record: &UserRecord,
+    deletion: &Deletion,
+    uid_validity: u32,
+) -> nfs_compat::Result<()> {
+    for site in &deletion.tell {
+        write_unconfirmed(fs, notes.clone(), site, record, deletion.at_us)?;
+    }
+    let id = crate::accounts::homes::account_id(&record.account);
+    let uid_validity = uid_validity.max(uid_validity_of(fs, &notes, id)?);
+    write_note(fs, &notes, &id.to_string(), &[&deletion.at_us.to_string(), &uid_validity.to_string()])
+}
+
+fn write_unconfirmed(
+    fs: &dyn Fs,
+    notes: PathBuf,
+    site: &str,
+    record: &UserRecord,
+    at_us: u64,
+) -> nfs_compat::Result<()> {
+    let name = format!("{}-{at_us}", crate::accounts::homes::account_id(&record.account));
+    let lines = [record.user.as_str(), record.account.as_str(), &at_us.to_string()];
+    write_note(fs, &notes.join(format!("owed-{site}")), &name, &lines)
+}
+
+/// Records that `site` still has to apply the deletion made at `at_us`.
+pub async fn queue_for_site(
+    services: &Services,
+    site: String,
+    record: UserRecord,
+    at_us: u64,
+) -> Result<(), String> {
+    let (fs, notes) = (Arc::clone(&services.directory.fs), services.directory.deleted());
+    on_volume(services, move || write_unconfirmed(&*fs, notes, &site, &record, at_us)).await
+}
+
+/// Lists the deletions that `site` has not confirmed, each with the path of its record.
+pub async fn list_unconfirmed(
+    services: &Services,
+    site: &str,
+) -> Result<Vec<(PathBuf, AccountChange)>, String> {
+    let (fs, notes) =
+        (Arc::clone(&services.directory.fs), services.directory.deleted().join(format!("owed-{site}")));
+    let read = move || {
+        let mut owed = Vec::new();
+        for note in list_notes(&*fs, &notes)? {
+            if let Ok([user, account, at_us]) = <[String; 3]>::try_from(read_note(&*fs, &note)?)
+                && let Ok(at_us) = at_us.parse()
+            {
+                owed.push((note, AccountChange { user, account, change: Change::Delete { at_us } }));
+            }
+        }
+        Ok(owed)
+    };
+    on_volume(services, read).await
+}
+
+/// Removes the record of a deletion that the peer site has confirmed.
+pub async fn mark_confirmed(services: &Services, note: PathBuf) -> Result<(), String> {
+    let fs = Arc::clone(&services.directory.fs);
+    // Another node may also have notified the site and removed the record.
+    on_volume(services, move || {
+        fs.unlink(&note).or_else(|error| if error.is_not_found() { Ok(()) } else { Err(error) })
+    })
+    .await
+}

@@ -1,0 +1,87 @@
+//! Assigns an account to another user name at this site.
+//!
+//! The account keeps its id, so its journal, UIDs and replication are unaffected. The old user name gets a
+//! new, empty account. The home moves only if the user database has different homes for the two users.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use auth::{UserName, UserRecord};
+use store::paths::Home;
+
+use super::on_volume;
+use crate::accounts::homes::account_id;
+use crate::frontend::backend::Services;
+use crate::telemetry::logging::AUDIT;
+
+/// A rename that has been checked.
+pub struct Rename {
+    old: UserRecord,
+    to: UserName,
+    /// The old and new path of the home, if it has to move.
+    homes: Option<(PathBuf, PathBuf)>,
+}
+
+impl Rename {
+    /// Fails with the reason if user `to` cannot be given the account of `old`.
+    pub async fn check(services: &Services, old: UserRecord, to: UserName) -> Result<Self, String> {
+        let found = services.auth.lookup_or_removed(to.as_str()).await.map_err(|error| error.to_string())?;
+        let new = found.ok_or_else(|| format!("{to} is not a user name"))?;
+        if new.account != old.account
+            && (new.user != to || services.registry.has_witness(account_id(&new.account)).await?)
+        {
+            return Err(format!(
+                "{to} has an account already. If it is not needed, run `roost account delete {to} --yes` first"
+            ));
+        }
+        let home = |record: &UserRecord| services.homes.home(record).map_err(|error| error.to_string());
+        let (from, into) = (home(&old)?, home(&UserRecord { account: old.account.clone(), ..new })?);
+        let (fs, paths) = (
+            Arc::clone(&services.directory.fs),
+            [Home::journal_in(&from), Home::journal_in(&into), into.clone()],
+        );
+        let exist = on_volume(services, move || {
+            paths.iter().map(|path| fs.exists(path)).collect::<Result<Vec<_>, _>>()
+        });
+        let homes = match exist.await?[..] {
+            _ if from == into => None,
+            [true, _, false] => Some((from, into)),
+            [false, true, _] => None,
+            [true, ..] => return Err(format!("the home of {to}, {}, exists already", into.display())),
+            _ if services.registry.has_witness(account_id(&old.account)).await? => {
+                return Err(format!(
+                    "the account is not in {}: move its home to {} first",
+                    from.display(),
+                    into.display()
+                ));
+            }
+            _ => None,
+        };
+        Ok(Self { old, to, homes })
+    }
+
+    /// Renames an account that this node owns. The old user name gets the account `successor`.
+    pub async fn apply(self, services: &Services, successor: UserName) -> Result<(), String> {
+        let Self { old, to, homes } = self;
+        let _one = services.registry.changing.lock().await;
+        let account = services.unopened(&old).await?;
+        let directory = Arc::clone(&services.directory);
+        // After a crash between the two writes, the old name still maps to the account, so the command can be
+        // repeated.
+        let accounts = [(to.clone(), old.account.clone()), (old.user.clone(), successor)];
+        let work = services.threads.run_to_completion(move || {
+            if let Some((from, into)) = homes {
+                let (fs, parent) = (&*directory.fs, into.parent().unwrap_or(&into));
+                fs.create_dir_all(parent)?;
+                fs.rename(&from, &into)?;
+                fs.sync_dir(parent)?;
+            }
+            directory.assign(&accounts)
+        });
+        let renamed = services.registry.retire(&account, work).await?;
+        renamed.map_err(|why| why.to_string())?.map_err(|error| error.to_string())?;
+        services.live.kick(old.user.as_str(), super::RENAMED);
+        tracing::info!(target: AUDIT, user = old.user.as_str(), to = to.as_str(), account = %account.id, "account renamed");
+        Ok(())
+    }
+}

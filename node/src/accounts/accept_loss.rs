@@ -1,0 +1,120 @@
+//! Lets the operator inspect or accept data loss in an account whose committed changes are missing from the
+//! volume.
+//!
+//! Invariants:
+//! - A normal open is tried first. If it succeeds, nothing is missing and no loss is accepted.
+//! - A loss is not accepted while this host may still have a stale view of the volume.
+
+use std::time::Duration;
+
+use account::Owner;
+use account::owner::recovery::accept_loss::{LossReport, open_after_restore};
+use tokio::sync::oneshot;
+
+use super::{Account, now};
+use crate::time;
+use crate::volume::monitor::SUSPENDED;
+
+/// The operation that the operator requested.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LossAction {
+    /// Report what is missing.
+    Look,
+    /// Accept the loss and open the account.
+    GoOn,
+    /// Continue after the whole site was restored from a backup, even though nothing appears to be missing.
+    PutBack,
+}
+
+pub struct LossRequest {
+    wanted: LossAction,
+    told: oneshot::Sender<Result<Option<LossStatus>, String>>,
+}
+
+/// The data that an account is missing.
+#[derive(Clone, Debug)]
+pub struct LossStatus {
+    pub missing: LossReport,
+    /// The time left until the data is declared lost.
+    pub looked_for: Option<Duration>,
+    /// True if the loss has been accepted.
+    pub gone_on: bool,
+}
+
+impl Account {
+    /// Reports the account's missing data, or `None` if there is none. Accepts the loss if requested and the
+    /// retry period has ended.
+    pub async fn losses(&self, wanted: LossAction) -> Result<Option<LossStatus>, String> {
+        if self.shared.watch.is_suspended() {
+            return Err(SUSPENDED.into());
+        }
+        let (sender, told) = oneshot::channel();
+        self.schedule(|queue| queue.losing.push(LossRequest { wanted, told: sender }));
+        told.await.unwrap_or_else(|_| Err("the account has moved, or this node is stopping".into()))
+    }
+
+    /// Executes a loss request on the worker thread. Returns the owner to keep.
+    pub(super) fn handle_loss_request(
+        &self,
+        owner: Option<Box<Owner>>,
+        wish: LossRequest,
+    ) -> Option<Box<Owner>> {
+        let opened = owner.map_or_else(|| self.open_owner().ok().flatten(), Some);
+        let (owner, told) = match opened {
+            Some(owner) if wish.wanted == LossAction::PutBack => match self.reopen_after_restore(owner) {
+                Ok(owner) => (Some(owner), Ok(None)),
+                Err(why) => (None, Err(why)),
+            },
+            Some(owner) => (Some(owner), Ok(None)),
+            None => match self.inspect_or_accept_loss(wish.wanted == LossAction::GoOn) {
+                Ok((owner, lack)) => {
+                    let is_lacking = wish.wanted == LossAction::PutBack && lack.is_some();
+                    let why = "something is missing: see `roost account accept-loss USER --dry-run`";
+                    (owner, if is_lacking { Err(why.into()) } else { Ok(lack) })
+                }
+                Err(why) => (None, Err(why)),
+            },
+        };
+        // The caller may have stopped waiting.
+        let _ = wish.told.send(told);
+        owner
+    }
+
+    fn reopen_after_restore(&self, owner: Box<Owner>) -> Result<Box<Owner>, String> {
+        let began = time::now();
+        self.close_owner(Some(owner));
+        let setup = self.setup().map_err(|closed| closed.reason)?;
+        let epoch = setup.tenure.epoch;
+        let owner = open_after_restore(setup, now()).map_err(|error| error.to_string())?;
+        Ok(self.activate(owner, epoch, began))
+    }
+
+    fn inspect_or_accept_loss(
+        &self,
+        go_on: bool,
+    ) -> Result<(Option<Box<Owner>>, Option<LossStatus>), String> {
+        let began = time::now();
+        let setup = self.setup().map_err(|closed| closed.reason)?;
+        let Some(missing) = LossReport::assess(&setup).map_err(|error| error.to_string())? else {
+            return Ok((None, None));
+        };
+        let looked_for = self.opening.time_left();
+        let mut lack = LossStatus { missing, looked_for, gone_on: false };
+        if !go_on || looked_for.is_some() {
+            return Ok((None, Some(lack)));
+        }
+        let epoch = setup.tenure.epoch;
+        let owner = lack.missing.clone().accept(setup, now()).map_err(|error| error.to_string())?;
+        self.opening.reset(&self.shared.metrics);
+        let LossReport { witness, proven_lsn, .. } = &lack.missing;
+        tracing::warn!(
+            user = %self.user,
+            account = %self.id,
+            witnessed = witness.map(|witness| witness.lsn),
+            proven = proven_lsn,
+            "the operator accepted the loss: the account continues with the remaining data"
+        );
+        lack.gone_on = true;
+        Ok((Some(self.activate(owner, epoch, began)), Some(lack)))
+    }
+}

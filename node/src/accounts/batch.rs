@@ -1,0 +1,239 @@
+//! Runs one batch of an account's work on a worker thread: opens the account if needed, commits queued
+//! requests, does background work, and closes it when idle.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use account::api::fencing::{Volume, WatchedVolume};
+use account::owner::admin::verify::BodyVerifier;
+use account::{Owner, Refused, Request, Snapshot};
+use model::Epoch;
+use tokio::sync::oneshot;
+
+use super::{Account, BATCH_MAX, ReplySender, accept_loss, lock, now};
+use crate::accounts::open_retry::AccountUnavailable;
+use crate::pool::Job;
+use crate::time;
+
+/// The work taken from the queue for one run of an account's job.
+struct AccountBatch {
+    waiting: Vec<(Request, ReplySender)>,
+    opening: Vec<oneshot::Sender<Result<Arc<Snapshot>, String>>>,
+    verifying: Vec<oneshot::Sender<BodyVerifier>>,
+    losing: Vec<accept_loss::LossRequest>,
+    tick: bool,
+    reopen: bool,
+    close: Option<oneshot::Sender<()>>,
+    hold: Option<oneshot::Sender<()>>,
+}
+
+impl Job for Account {
+    fn run(self: Arc<Self>) {
+        let turn = self.take_batch();
+        // Take the owner out while it works. A panic then drops it, and the account is reopened from disk.
+        let owner = lock(&self.owner).take();
+        let worked = catch_unwind(AssertUnwindSafe(|| self.run_batch(owner, turn)));
+        match worked {
+            Ok(owner) => *lock(&self.owner) = self.within_budget(owner),
+            Err(why) => self.reset_after_panic(&*why),
+        }
+        self.reschedule();
+    }
+}
+
+impl Account {
+    fn take_batch(&self) -> AccountBatch {
+        let mut queue = lock(&self.queue);
+        let count = queue.waiting.len().min(BATCH_MAX);
+        AccountBatch {
+            waiting: queue.waiting.drain(..count).collect(),
+            opening: std::mem::take(&mut queue.opening),
+            verifying: std::mem::take(&mut queue.verifying),
+            losing: std::mem::take(&mut queue.losing),
+            tick: std::mem::take(&mut queue.tick),
+            reopen: std::mem::take(&mut queue.reopen),
+            close: queue.close.take(),
+            hold: queue.hold.take(),
+        }
+    }
+
+    /// Executes a batch. Returns the owner to keep.
+    fn run_batch(&self, owner: Option<Box<Owner>>, turn: AccountBatch) -> Option<Box<Owner>> {
+        let asked = !turn.waiting.is_empty() || !turn.opening.is_empty() || !turn.verifying.is_empty();
+        let needed = asked || turn.reopen;
+        let owner = if turn.opening.is_empty() { owner } else { self.drop_if_fenced(owner) };
+        let owner = turn.losing.into_iter().fold(owner, |owner, wish| self.handle_loss_request(owner, wish));
+        let owner = match owner {
+            None if needed => self.open_owner(),
+            owner => Ok(owner),
+        };
+        self.notify_openers(turn.opening, owner.as_ref().err());
+        let (mut owner, waiting) = match owner {
+            Ok(owner) => (owner, turn.waiting),
+            Err(closed) => {
+                refuse(turn.waiting, &closed.reason);
+                (None, Vec::new())
+            }
+        };
+        if let Some(open) = &mut owner {
+            if !waiting.is_empty() {
+                self.commit(open, waiting);
+            }
+            for sender in turn.verifying {
+                // The caller may have stopped waiting.
+                let _ = sender.send(open.verify(now()));
+            }
+            if turn.tick && open.is_healthy() {
+                self.tick(open);
+            }
+            self.finish_batch(open);
+        }
+        if owner.as_ref().is_some_and(|open| !open.is_healthy()) {
+            tracing::error!(user = %self.user, account = %self.id, "the owner's state is no longer reliable; the account will be reopened from disk");
+            if self.shared.volume == Volume::Shared {
+                self.shared.tenures.release(self.id);
+            }
+            self.mark_closed();
+            owner = None;
+            // Reopen now, so that data missing from the volume is reported even without a request.
+            if turn.tick {
+                self.schedule_reopen(Duration::ZERO);
+            }
+        }
+        owner = self.drop_if_fenced(owner);
+        let idle = turn.tick && self.is_idle(time::unix_us());
+        if idle || turn.close.is_some() {
+            self.close_owner(owner.take());
+        }
+        if let Some(sender) = turn.hold {
+            if let Some(open) = &mut owner {
+                open.hand_over(now());
+                self.finish_batch(open);
+            }
+            lock(&self.queue).held = true;
+            // The handover stopped waiting, so the bucket stays and the account resumes.
+            if sender.send(()).is_err() {
+                lock(&self.queue).held = false;
+            }
+        }
+        if let Some(sender) = turn.close {
+            lock(&self.queue).closed = true;
+            // The caller may have stopped waiting.
+            let _ = sender.send(());
+        }
+        owner
+    }
+
+    /// Drops the owner if its epoch has ended. The next owner does the pending write-back.
+    pub(super) fn drop_if_fenced(&self, owner: Option<Box<Owner>>) -> Option<Box<Owner>> {
+        let deposed = owner.is_some() && self.epoch_is_over();
+        if deposed {
+            tracing::warn!(user = %self.user, "the session with the coordination service was lost: opening again");
+            self.mark_closed();
+        }
+        owner.filter(|_| !deposed)
+    }
+
+    fn notify_openers(
+        &self,
+        opening: Vec<oneshot::Sender<Result<Arc<Snapshot>, String>>>,
+        closed: Option<&AccountUnavailable>,
+    ) {
+        if let Some(AccountUnavailable { reason, is_told: false }) = closed {
+            tracing::error!(user = %self.user, account = %self.id, %reason, "account cannot be opened");
+        }
+        for sender in opening {
+            let answer = match closed {
+                None => self.snapshot().ok_or_else(|| "not open".into()),
+                Some(closed) => Err(closed.reason.clone()),
+            };
+            // The caller may have stopped waiting.
+            let _ = sender.send(answer);
+        }
+    }
+
+    /// Publishes the snapshot, reports events, and records when background work is next due.
+    pub(super) fn finish_batch(&self, owner: &mut Owner) {
+        self.publish(owner);
+        self.count_heals(owner);
+        self.times.wanted_us.store(owner.wants_tick().unwrap_or(u64::MAX), Ordering::Relaxed);
+        self.times.stalls.store(owner.stalls(), Ordering::Relaxed);
+        self.times.unnumbered.store(owner.snapshot().unnumbered as u64, Ordering::Relaxed);
+        self.report_replication_events(owner);
+    }
+
+    /// Clears the published state after the owner has been dropped.
+    pub(super) fn mark_closed(&self) {
+        *lock(&self.reader) = None;
+        self.epoch.store(0, Ordering::Relaxed);
+        self.times.hollow.store(0, Ordering::Relaxed);
+        self.snapshot.send_replace(None);
+    }
+
+    /// Whether the account has background work to do.
+    pub(super) fn is_due(&self, now_us: u64) -> bool {
+        let open = self.snapshot.borrow().is_some();
+        let stalled = self.shared.volume == Volume::Shared
+            && self.times.stalls.load(Ordering::Relaxed) != self.shared.watch.stalls();
+        let wanted = stalled || now_us >= self.times.wanted_us.load(Ordering::Relaxed);
+        open && (wanted
+            || self.needs_uids()
+            || self.has_read_failures()
+            || self.rescan_is_due(now_us)
+            || self.is_idle(now_us)
+            || self.wastes_slot(now_us)
+            || self.epoch_is_over())
+    }
+
+    pub(super) fn rescan_is_due(&self, now_us: u64) -> bool {
+        let since_us = now_us.saturating_sub(self.times.looked_us.load(Ordering::Relaxed));
+        self.shared.observe_us > 0 && since_us >= self.shared.observe_us && self.watched.is_any_selected()
+    }
+
+    fn is_idle(&self, now_us: u64) -> bool {
+        self.watched.sessions() == 0 && (self.times.is_idle(now_us) || self.is_surplus(now_us))
+    }
+
+    /// Whether the account's data may be sent to clients (L-LE1, L-LE2). On a shared volume, this node must
+    /// hold its lease and the epoch under which the account was opened.
+    pub fn may_serve(&self) -> bool {
+        self.shared.volume == Volume::Private
+            || (self.epoch.load(Ordering::Relaxed) != 0 && !self.epoch_is_over())
+    }
+
+    /// Whether this node has lost the epoch under which the owner was opened.
+    pub(super) fn epoch_is_over(&self) -> bool {
+        let epoch = self.epoch.load(Ordering::Relaxed);
+        epoch != 0 && !self.shared.tenures.holds(self.id, Epoch::from_u64(epoch))
+    }
+
+    /// Completes the write-back and drops the in-memory state.
+    pub(super) fn close_owner(&self, owner: Option<Box<Owner>>) {
+        if let Some(mut owner) = owner {
+            owner.close(now());
+            self.count_heals(&mut owner);
+        }
+        self.mark_closed();
+    }
+
+    /// Queues the account again if more work arrived during the batch.
+    fn reschedule(&self) {
+        let mut queue = lock(&self.queue);
+        let asked = !queue.waiting.is_empty() || !queue.opening.is_empty() || !queue.verifying.is_empty();
+        let asked = asked || !queue.losing.is_empty();
+        let due = asked || queue.tick || queue.reopen || queue.close.is_some() || queue.hold.is_some();
+        let more = !queue.held && due;
+        queue.scheduled = more;
+        if more && let (Some(pool), Some(this)) = (self.pool.upgrade(), self.this.upgrade()) {
+            pool.queue(this);
+        }
+    }
+}
+
+fn refuse(waiting: Vec<(Request, ReplySender)>, reason: &str) {
+    for (_, sender) in waiting {
+        let _ = sender.send(Err(Refused::Unavailable(reason.to_owned())));
+    }
+}

@@ -1,0 +1,190 @@
+//! Per-account cache files in `state_dir/cache`: parsed message fields, and the paged index of a large
+//! account.
+//!
+//! Invariants:
+//! - Caches can be rebuilt, so they must not take space that the node's own state needs. Idle ones are
+//!   evicted when the caches exceed a tenth of the disk, or when less than a tenth is free.
+//! - The files of a moved or deleted account are removed after [`UNUSED_MAX`].
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use account::owner::state::paging::{PageUnreadable, PagingOptions, SPILLED_MESSAGES_MIN};
+use account::reader::cache::FieldCache;
+use model::AccountId;
+use nfs_compat::{EntryKind, Fs, Space};
+use store::index::spill::SpillFile;
+use tokio::runtime::{Handle, RuntimeFlavor};
+use tokio::sync::{Semaphore, watch};
+
+use crate::time;
+
+/// Maximum sessions that may block on the mail volume to load index pages. This is half of the runtime's
+/// spare threads: if none were left, the lease could not be renewed.
+const WAITING_MAX: usize = 256;
+const PRUNE_INTERVAL: Duration = Duration::from_secs(3600);
+const UNUSED_MAX: Duration = Duration::from_secs(30 * 24 * 3600);
+/// A file used this recently is never evicted, because its account is probably still open.
+const RECENT_USE: Duration = Duration::from_secs(3600);
+/// The disk size divided by this is both the cache limit and the minimum free space.
+const DISK_DIVISOR: u64 = 10;
+
+struct CacheFileUsage {
+    path: PathBuf,
+    bytes: u64,
+    /// When the account was last opened or the file was last written.
+    used: SystemTime,
+}
+
+/// Prunes the cache directory hourly until shutdown.
+pub async fn prune_periodically(fs: Arc<dyn Fs>, directory: PathBuf, mut ended: watch::Receiver<bool>) {
+    loop {
+        let (fs, at) = (Arc::clone(&fs), directory.clone());
+        let looked = tokio::task::spawn_blocking(move || prune(&*fs, &at, now())).await;
+        match looked {
+            Ok(Ok(0)) => {}
+            Ok(Ok(octets)) => tracing::info!(octets, "evicted account cache files"),
+            Ok(Err(error)) => tracing::warn!(%error, "cannot prune the account caches; retrying in an hour"),
+            Err(error) => tracing::error!(%error, "the cache pruning task failed; retrying in an hour"),
+        }
+        tokio::select! {
+            () = tokio::time::sleep(PRUNE_INTERVAL) => {}
+            _ = ended.wait_for(|ended| *ended) => return,
+        }
+    }
+}
+
+/// Returns the field cache and paging settings for an account that is being opened.
+pub fn of_account(
+    fs: &Arc<dyn Fs>,
+    directory: &Path,
+    account: AccountId,
+) -> (Arc<FieldCache>, PagingOptions) {
+    let (fields, path) = (directory.join(format!("{account}.cache")), pages(directory, account));
+    // Mark the files as used. A failure only causes early eviction.
+    [&fields, &path].into_iter().for_each(|path| drop(fs.set_modified(path, now())));
+    let spilling = PagingOptions { fs: Arc::clone(fs), path, messages_min: SPILLED_MESSAGES_MIN, may_block };
+    (Arc::new(FieldCache::new(Arc::clone(fs), fields)), spilling)
+}
+
+/// Removes a deleted account's cache files. A leftover file is never used again and expires after [`UNUSED_MAX`].
+pub fn remove(fs: &dyn Fs, directory: &Path, account: AccountId) {
+    for path in [directory.join(format!("{account}.cache")), pages(directory, account)] {
+        drop(fs.unlink(&path));
+    }
+}
+
+/// Runs blocking work after moving this worker's other tasks to another thread.
+fn may_block(work: &mut dyn FnMut()) {
+    static WAITING: Semaphore = Semaphore::const_new(WAITING_MAX);
+    match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
+        Ok(RuntimeFlavor::MultiThread) => {
+            let Ok(_waits) = WAITING.try_acquire() else {
+                tracing::error!(
+                    "too many sessions wait for the mail volume to load index pages; ending this one"
+                );
+                std::panic::resume_unwind(Box::new(PageUnreadable))
+            };
+            tokio::task::block_in_place(work);
+        }
+        Ok(_) | Err(_) => work(),
+    }
+}
+
+/// Invalidates the account's page file. Most accounts have none.
+pub fn invalidate_pages(fs: &dyn Fs, directory: &Path, account: AccountId) {
+    SpillFile::invalidate(fs, &pages(directory, account));
+}
+
+fn pages(directory: &Path, account: AccountId) -> PathBuf {
+    directory.join(format!("{account}.pages"))
+}
+
+fn now() -> SystemTime {
+    SystemTime::UNIX_EPOCH + Duration::from_micros(time::unix_us())
+}
+
+fn prune(fs: &dyn Fs, directory: &Path, now: SystemTime) -> nfs_compat::Result<u64> {
+    let mut known = Vec::new();
+    for entry in fs.read_dir(directory)?.into_iter().filter(|entry| entry.kind == EntryKind::File) {
+        let path = directory.join(&entry.name);
+        if let Ok(metadata) = fs.metadata(&path) {
+            known.push(CacheFileUsage { path, bytes: metadata.length, used: metadata.modified });
+        }
+    }
+    let mut octets = 0;
+    for surplus in surplus(known, fs.space(directory)?, now) {
+        fs.unlink(&surplus.path)?;
+        octets += surplus.bytes;
+    }
+    Ok(octets)
+}
+
+/// Selects the files to evict, least recently used first.
+fn surplus(mut known: Vec<CacheFileUsage>, space: Space, now: SystemTime) -> Vec<CacheFileUsage> {
+    known.sort_by_key(|known| known.used);
+    let mut bytes: u64 = known.iter().map(|known| known.bytes).sum();
+    let mut free = space.available_bytes;
+    let mut is_surplus = |known: &mut CacheFileUsage| {
+        let since = now.duration_since(known.used).unwrap_or_default();
+        let is_much = bytes > space.total_bytes / DISK_DIVISOR || free < space.total_bytes / DISK_DIVISOR;
+        let goes = since > UNUSED_MAX || (is_much && since > RECENT_USE);
+        if goes {
+            bytes -= known.bytes;
+            free += known.bytes;
+        }
+        goes
+    };
+    known.extract_if(.., |known| is_surplus(known)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const DAY: Duration = Duration::from_secs(24 * 3600);
+    const NOW: Duration = Duration::from_secs(1_800_000_000);
+
+    fn evicted(files: &[(u64, Duration)], available_bytes: u64) -> Vec<u64> {
+        let now = SystemTime::UNIX_EPOCH + NOW;
+        let known = files.iter().map(|(bytes, ago)| CacheFileUsage {
+            path: PathBuf::new(),
+            bytes: *bytes,
+            used: now - *ago,
+        });
+        let space = Space { available_bytes, total_bytes: 1000 };
+        surplus(known.collect(), space, now).iter().map(|known| known.bytes).collect()
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn sessions_that_wait_for_a_volume_that_hangs_never_take_all_threads() {
+        let volume = Arc::new(std::sync::RwLock::new(()));
+        let hangs = volume.write().unwrap();
+        let mut sessions = tokio::task::JoinSet::new();
+        for volume in vec![Arc::clone(&volume); WAITING_MAX + 1] {
+            sessions.spawn(async move { may_block(&mut || drop(volume.read())) });
+        }
+        let first = tokio::time::timeout(Duration::from_secs(60), sessions.join_next());
+        let first = tokio::task::block_in_place(|| Handle::current().block_on(first));
+        drop(hangs);
+        assert!(first.unwrap().unwrap().unwrap_err().into_panic().is::<PageUnreadable>());
+        assert_eq!(sessions.join_all().await.len(), WAITING_MAX);
+    }
+
+    #[test]
+    fn files_unused_for_a_month_are_evicted() {
+        assert_eq!(evicted(&[(1, 31 * DAY), (2, DAY), (3, 40 * DAY)], 900), [3, 1]);
+    }
+
+    #[test]
+    fn eviction_starts_with_the_oldest_file_and_stops_at_the_limit() {
+        assert_eq!(evicted(&[(50, DAY), (40, 3 * DAY), (30, 2 * DAY)], 900), [40]);
+        assert_eq!(evicted(&[(10, DAY), (20, 3 * DAY), (30, 2 * DAY)], 60), [20, 30]);
+    }
+
+    #[test]
+    fn recently_used_files_are_never_evicted() {
+        assert_eq!(evicted(&[(500, Duration::ZERO), (1, DAY)], 0), [1]);
+    }
+}

@@ -1,0 +1,143 @@
+//! Maps a user to an account id and a home directory.
+
+use std::path::{Component, Path, PathBuf};
+
+use auth::{UserName, UserRecord};
+use config::{MailLayout, MailLocation, UserPath};
+use model::AccountId;
+use store::dovecot::Layout;
+use store::location::ConfiguredLocation;
+
+use crate::server::options;
+
+/// The namespace for account ids. All sites that replicate with each other derive ids from the same name.
+const FEDERATION: &str = "roost";
+
+/// Resolves homes from `mail.root` and the validated `mail.account_dir` pattern.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Homes {
+    root: PathBuf,
+    pattern: String,
+}
+
+/// An account's location according to the user database.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AccountLocation {
+    pub home: PathBuf,
+    /// The user's own mail location, which overrides `mail.location`.
+    pub mail: Option<String>,
+}
+
+/// Why a user's home or mail location cannot be resolved.
+#[derive(Debug, thiserror::Error)]
+pub enum HomePathError {
+    #[error("user {0} has no domain, and mail.account_dir asks for one")]
+    NoDomain(String),
+    #[error("the home of user {0} would leave the mail root")]
+    Outside(String),
+    #[error("the name of user {0} would lead out of mail.location: rename the user")]
+    Astray(String),
+    #[error("userdb_mail of user {0}: {1}")]
+    Location(String, String),
+}
+
+impl Homes {
+    pub fn new(root: PathBuf, pattern: String) -> Self {
+        Self { root, pattern }
+    }
+
+    pub fn root(&self) -> &Path {
+        &self.root
+    }
+
+    /// The account's home. A home in the user database takes precedence, and a relative one is below the mail
+    /// root.
+    pub fn home(&self, record: &UserRecord) -> Result<PathBuf, HomePathError> {
+        self.home_of(&record.user, &record.account, record.home.as_deref())
+    }
+
+    pub fn location(&self, record: &UserRecord) -> Result<AccountLocation, HomePathError> {
+        Ok(AccountLocation { home: self.home(record)?, mail: record.mail.clone() })
+    }
+
+    /// Resolves a home from the individual fields of a user record.
+    pub fn home_of(
+        &self,
+        user: &UserName,
+        account: &UserName,
+        home: Option<&Path>,
+    ) -> Result<PathBuf, HomePathError> {
+        if let Some(home) = home {
+            return Ok(self.root.join(home));
+        }
+        let relative = self.expand(account)?;
+        let inside = Path::new(&relative).components().all(|part| matches!(part, Component::Normal(_)));
+        if inside && !relative.is_empty() {
+            Ok(self.root.join(relative))
+        } else {
+            Err(HomePathError::Outside(user.as_str().to_owned()))
+        }
+    }
+
+    /// Maps the home to another root. A home outside the mail root keeps its full path below that root.
+    pub fn home_below(&self, other: &Path, record: &UserRecord) -> Result<PathBuf, HomePathError> {
+        let home = self.home(record)?;
+        let parts = home.strip_prefix(&self.root).unwrap_or(&home).components();
+        if parts.clone().any(|part| part == Component::ParentDir) {
+            return Err(HomePathError::Outside(record.user.as_str().to_owned()));
+        }
+        Ok(other.join(parts.filter(|part| *part != Component::RootDir).collect::<PathBuf>()))
+    }
+
+    fn expand(&self, user: &UserName) -> Result<String, HomePathError> {
+        let mut path = self.pattern.replace("{user}", user.as_str()).replace("{local}", user.local());
+        if path.contains("{domain}") {
+            let domain = user.domain().ok_or_else(|| HomePathError::NoDomain(user.as_str().to_owned()))?;
+            path = path.replace("{domain}", domain);
+        }
+        let hash = account_id(user).to_string();
+        for digits in 1..=8 {
+            path = path.replace(&format!("{{hash:{digits}}}"), &hash[..digits]);
+        }
+        Ok(path)
+    }
+}
+
+impl AccountLocation {
+    /// The store named by the user's own mail location, or otherwise by `mail.location`.
+    pub fn configured_store(
+        &self,
+        configured: Option<&MailLocation>,
+        user: &str,
+    ) -> Result<Option<ConfiguredLocation>, HomePathError> {
+        let own = self.mail.as_deref().map(MailLocation::of_user).transpose();
+        let own = own.map_err(|why| HomePathError::Location(user.to_owned(), why))?;
+        own.as_ref().or(configured).map(|location| resolve_location(location, &self.home, user)).transpose()
+    }
+}
+
+fn resolve_location(
+    location: &MailLocation,
+    home: &Path,
+    user: &str,
+) -> Result<ConfiguredLocation, HomePathError> {
+    let path =
+        |path: &UserPath| path.expand(home, user).ok_or_else(|| HomePathError::Astray(user.to_owned()));
+    let layout = location.layout.map(|layout| match layout {
+        MailLayout::MaildirPlusPlus => Layout::MaildirPlusPlus,
+        MailLayout::Fs => Layout::Directories,
+        MailLayout::Index => Layout::Guids,
+    });
+    let alternative = location.alternative.as_ref().map(path).transpose()?;
+    Ok(ConfiguredLocation {
+        kind: options::kind(location.driver),
+        layout,
+        root: path(&location.root)?,
+        alternative,
+    })
+}
+
+/// Derives an account's id from its account name, which may differ from the user name.
+pub fn account_id(name: &UserName) -> AccountId {
+    AccountId::derive(FEDERATION, name.as_str(), 0)
+}

@@ -1,0 +1,174 @@
+//! Locates an account's store: in its home, or at the location given by the user database or `mail.location`.
+//!
+//! Invariants:
+//! - Only the owner resolves the location. The first result is recorded in the home (`store::location`).
+//! - An account is not opened while its recorded store is missing.
+//! - An account that has had mail keeps its store. One that never had any is reinitialized when the location
+//!   names another store.
+
+use account::api::fencing::Volume;
+use account::{Owner, Request, Setup};
+use auth::UserName;
+use auth::passdb::AccountStorage as _;
+use model::{Epoch, Uid};
+use nfs_compat::EntryKind;
+use store::dovecot::Location;
+use store::location::ConfiguredLocation;
+use store::paths::Home;
+
+use super::{Account, now};
+use crate::account_admin::deletion;
+use crate::account_admin::files::{ROOST_DIRS, SetAside};
+use crate::accounts::caches;
+use crate::accounts::homes::account_id;
+use crate::time;
+
+impl Account {
+    pub(super) fn find_home(&self) -> Result<Home, String> {
+        let (fs, failed) = (&*self.shared.fs, |error: nfs_compat::Error| error.to_string());
+        let mut home = Home::recognise(fs, &self.place.home).map_err(failed)?;
+        let is_new = !home.has_journal(fs).map_err(failed)?;
+        if is_new {
+            let deleted = deletion::uid_validity_of(fs, &self.shared.directory.deleted(), self.id);
+            self.past.known.exceed_uid_validity(deleted.map_err(failed)?);
+        }
+        self.check_name(is_new)?;
+        match self.configured_location() {
+            Ok(Some(stated)) => {
+                if self.place.mail.is_some() && home.configured_store().is_none() && is_new {
+                    stated.create(fs).map_err(failed)?;
+                }
+                home = stated.apply(fs, &self.place.home, self.id, &self.shared.claims).map_err(failed)?;
+            }
+            Err(why) if is_new => return Err(why),
+            // An unsupported location does not affect an account that already has a store.
+            Ok(None) | Err(_) => {}
+        }
+        home.check_mounted(fs).map(|()| home).map_err(failed)
+    }
+
+    fn configured_location(&self) -> Result<Option<ConfiguredLocation>, String> {
+        self.place
+            .configured_store(self.shared.location.as_ref(), &self.user)
+            .map_err(|error| error.to_string())
+    }
+
+    /// Fails if the user was given another account since the lookup, so that no second account is created for a new name.
+    fn check_name(&self, is_new: bool) -> Result<(), String> {
+        let (directory, failed) = (&self.shared.directory, |error: nfs_compat::Error| error.to_string());
+        if is_new && self.shared.volume == Volume::Shared {
+            directory.refresh().map_err(failed)?;
+        }
+        let renamed = UserName::parse(&self.user, None).ok().and_then(|user| directory.renamed(&user));
+        if renamed.is_some_and(|account| account_id(&account) != self.id) {
+            return Err("the user has just been renamed".to_owned());
+        }
+        Ok(())
+    }
+
+    /// Whether the account has never had mail and its location now names a different store. Otherwise warns
+    /// if an empty account has an unconfigured store nearby.
+    pub(super) fn should_switch_store(&self, home: &Home, owner: &mut Owner) -> bool {
+        let is_unused = |owner: &Owner| {
+            let snapshot = owner.snapshot();
+            let mut views = snapshot.mailboxes.values().filter_map(|entry| entry.view.as_ref());
+            snapshot.messages == 0
+                && snapshot.unnumbered == 0
+                && views.all(|view| view.uid_next == Uid::FIRST)
+        };
+        if home.configured_store().is_some() || !is_unused(owner) {
+            return false;
+        }
+        let (fs, claims) = (&*self.shared.fs, &self.shared.claims);
+        match self.configured_location() {
+            Ok(Some(stated)) if stated.is_unused(fs, home, self.id, claims).unwrap_or(false) => {
+                // Another program may have delivered into the old store.
+                owner.commit(now(), vec![Request::Observe { mailbox: None }]).iter().all(Result::is_ok)
+                    && is_unused(owner)
+            }
+            Ok(_) | Err(_) => {
+                self.warn_of_nearby_store();
+                false
+            }
+        }
+    }
+
+    fn warn_of_nearby_store(&self) {
+        let (fs, home) = (&*self.shared.fs, &self.place.home);
+        let is_known = |name: &std::ffi::OsStr| {
+            ROOST_DIRS.iter().chain(&["mail", "sieve", "cur", "new", "tmp"]).any(|known| name == *known)
+        };
+        let inside = fs.read_dir(home).unwrap_or_default().into_iter().filter(|entry| {
+            entry.kind != EntryKind::File
+                && !is_known(&entry.name)
+                && !entry.name.as_encoded_bytes().starts_with(b".")
+        });
+        let mut inside = inside
+            .map(|entry| home.join(entry.name))
+            .filter(|path| matches!(Location::recognise(fs, path), Ok(Some(_))));
+        // Probe the parent instead of listing it, because it may hold many homes.
+        let parent = || {
+            home.parent().filter(|parent| {
+                ["cur", "new"].iter().all(|name| fs.exists(&parent.join(name)).unwrap_or(false))
+            })
+        };
+        if let Some(store) = inside.next().or_else(|| parent().map(ToOwned::to_owned)) {
+            tracing::warn!(
+                user = self.user,
+                store = %store.display(),
+                "the account is empty, but there is a mail store beside it. If that is this user's mail, name it in mail.location or \
+                 userdb_mail before the account gets a message"
+            );
+        }
+    }
+
+    /// Moves the journal and the empty store aside, so that the next open adopts the configured store.
+    pub(super) fn reinitialize(&self, setup: &Setup) -> Result<(), String> {
+        self.forget_witness(setup.tenure.epoch)?;
+        // Move the journal last, so that an earlier crash leaves the same empty account.
+        let paths: Vec<_> = ROOST_DIRS.iter().rev().map(|name| self.place.home.join(name)).collect();
+        let aside = SetAside::of(&*self.shared.fs, &paths, &format!("roost-unused-{}", time::unix_s()));
+        let kept_in = aside.map_err(|error| error.to_string())?.directories;
+        tracing::info!(
+            user = self.user,
+            ?kept_in,
+            "the account never had mail; reinitializing it with the store that its location names"
+        );
+        Ok(())
+    }
+
+    /// The epoch under which this node owns the account. Blocking.
+    pub fn granted_epoch(&self) -> Result<Epoch, String> {
+        self.shared.tenures.epoch(self.id)
+    }
+
+    /// The greatest UIDVALIDITY that the account has assigned at this site. Blocking.
+    pub fn greatest_uid_validity(&self) -> Result<u32, String> {
+        let witness = self.shared.witness.read(self.id).map_err(|error| error.to_string())?;
+        Ok(witness.map_or(0, |witness| witness.heights.uid_validity))
+    }
+
+    /// The home of an account that is to be deleted. Its store may be gone. Blocking.
+    pub fn home_for_removal(&self) -> Result<Home, String> {
+        let (fs, home) = (&*self.shared.fs, &self.place.home);
+        let whose = journal::account_of(fs, &Home::journal_in(home)).map_err(|error| error.to_string())?;
+        if let Some(other) = whose.filter(|whose| *whose != self.id) {
+            return Err(format!(
+                "{} is the home of another account, {other}: nothing was deleted",
+                home.display()
+            ));
+        }
+        let found = match self.configured_location() {
+            Ok(Some(stated)) => stated.apply(fs, home, self.id, &self.shared.claims),
+            Ok(None) | Err(_) => Home::recognise(fs, home),
+        };
+        found.map_err(|error| error.to_string())
+    }
+
+    /// Removes the account's witness and this node's caches of it. Blocking.
+    pub fn forget_witness(&self, epoch: Epoch) -> Result<(), String> {
+        self.shared.tenures.forget(self.id, epoch)?;
+        caches::remove(&*self.shared.fs, &self.shared.caches, self.id);
+        Ok(())
+    }
+}

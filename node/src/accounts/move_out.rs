@@ -1,0 +1,125 @@
+//! Removes accounts from the registry when their bucket moves to another node, or when they are renamed or
+//! deleted.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use model::AccountId;
+use tokio::sync::oneshot;
+
+use super::{Account, Registry, lock};
+use crate::accounts::homes::AccountLocation;
+
+/// Time limit for an account to finish its work and write-back.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
+
+impl Registry {
+    /// Pauses a bucket's accounts and waits for their work in progress. Returns how many are open.
+    pub async fn pause_bucket(&self, bucket: u16) -> usize {
+        let accounts = {
+            let mut accounts = lock(&self.open);
+            accounts.leaving.insert(bucket);
+            accounts.in_bucket(bucket)
+        };
+        let holding = accounts.iter().map(|account| {
+            let (sender, held) = oneshot::channel();
+            account.schedule(|queue| queue.hold = Some(sender));
+            held
+        });
+        // An owner that died has no work in progress.
+        let _ = futures::future::join_all(holding).await;
+        accounts.iter().filter(|account| account.snapshot.borrow().is_some()).count()
+    }
+
+    /// Closes the account if its user name or location has changed, so that the next use reopens it. Returns
+    /// the old user name, which may still have sessions.
+    pub async fn rename(&self, id: AccountId, user: &str, place: &AccountLocation) -> Option<String> {
+        let is_other = |account: &&Arc<Account>| account.user != user || account.place != *place;
+        let other = || lock(&self.open).open.get(&id).filter(is_other).cloned();
+        other()?;
+        let _one = self.renaming.lock().await;
+        let old = other()?;
+        self.retire(&old, std::future::ready(())).await.ok()?;
+        tracing::info!(account = %id, before = old.user, user, "the account's user name or location has changed; it will be reopened");
+        Some(old.user.clone())
+    }
+
+    /// Closes an account and runs `work` while it cannot be opened. The next use creates a new [`Account`].
+    pub async fn retire<T>(
+        &self,
+        account: &Arc<Account>,
+        work: impl Future<Output = T>,
+    ) -> Result<T, String> {
+        let (sender, closed) = oneshot::channel();
+        account.schedule(|queue| queue.close = Some(sender));
+        // An account cannot close during a handover or while its volume hangs.
+        if !matches!(tokio::time::timeout(CLOSE_TIMEOUT, closed).await, Ok(Ok(()))) {
+            return Err("the account cannot be closed now".to_owned());
+        }
+        let done = work.await;
+        let mut accounts = lock(&self.open);
+        if accounts.open.get(&account.id).is_some_and(|open| Arc::ptr_eq(open, account)) {
+            accounts.open.remove(&account.id);
+        }
+        drop(accounts);
+        account.mark_moved();
+        Ok(done)
+    }
+
+    /// Whether the account exists at this site.
+    pub async fn has_witness(&self, account: AccountId) -> Result<bool, String> {
+        let witness = Arc::clone(&self.shared.witness);
+        let read = tokio::task::spawn_blocking(move || witness.read(account)).await;
+        Ok(read.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?.is_some())
+    }
+
+    /// Whether an account in this paused bucket is waiting for committed changes to appear on the volume.
+    pub fn is_retrying_open(&self, bucket: u16) -> bool {
+        lock(&self.open).in_bucket(bucket).iter().any(|account| account.opening.time_left().is_some())
+    }
+
+    /// Buckets with an account that is open, or about to be.
+    pub fn used_buckets(&self) -> BTreeSet<u16> {
+        lock(&self.open).open.keys().map(|id| id.bucket()).collect()
+    }
+
+    /// Returns those of `buckets` that have no open or opening account, and blocks opening in them until
+    /// [`Self::unblock`].
+    pub fn block_unused(&self, buckets: &BTreeSet<u16>) -> BTreeSet<u16> {
+        let mut accounts = lock(&self.open);
+        let used: BTreeSet<u16> = accounts.open.keys().map(|id| id.bucket()).collect();
+        let unused: BTreeSet<u16> = buckets.difference(&used).copied().collect();
+        accounts.leaving.extend(&unused);
+        unused
+    }
+
+    /// Allows accounts in these buckets to be opened again, if this node still owns them.
+    pub fn unblock(&self, buckets: &BTreeSet<u16>) {
+        lock(&self.open).leaving.retain(|bucket| !buckets.contains(bucket));
+    }
+
+    /// Removes a bucket's accounts after a successful handover.
+    pub fn release_bucket(&self, bucket: u16) {
+        let gone = {
+            let mut accounts = lock(&self.open);
+            accounts.leaving.remove(&bucket);
+            let gone = accounts.in_bucket(bucket);
+            accounts.open.retain(|id, _| id.bucket() != bucket);
+            gone
+        };
+        gone.iter().for_each(|account| account.mark_moved());
+    }
+
+    /// Resumes a bucket's accounts after a cancelled handover.
+    pub fn resume_bucket(&self, bucket: u16) {
+        let accounts = {
+            let mut accounts = lock(&self.open);
+            accounts.leaving.remove(&bucket);
+            accounts.in_bucket(bucket)
+        };
+        for account in accounts {
+            account.schedule(|queue| (queue.hold, queue.held) = (None, false));
+        }
+    }
+}

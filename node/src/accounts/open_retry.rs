@@ -1,0 +1,165 @@
+//! Retries opening an account whose committed changes are not visible, because this host may have a stale
+//! view of the volume.
+//!
+//! Invariants:
+//! - No thread sleeps. Between attempts, requests are refused immediately, and the pool schedules the next
+//!   attempt.
+//! - An account that is behind its witness is logged once when that is detected, and once when it goes
+//!   offline.
+
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use account::api::open_retry::{OpenRetry, RETRY_PERIOD, RetryVerdict};
+use account::{OpenError, Owner, Setup, Shortfall};
+
+use crate::telemetry::metrics::Metrics;
+use crate::time;
+
+/// Attempts per call. A failed attempt revalidates the NFS client cache, which fixes most stale views.
+const ATTEMPTS: usize = 2;
+
+/// The retry state of one account, and the origin of its clock.
+pub struct AccountOpener {
+    patience: Mutex<OpenRetry>,
+    start: Instant,
+}
+
+impl Default for AccountOpener {
+    fn default() -> Self {
+        Self { patience: Mutex::default(), start: time::now() }
+    }
+}
+
+/// Why an account is not open.
+#[derive(Debug)]
+pub struct AccountUnavailable {
+    pub reason: String,
+    /// True if the reason has already been logged.
+    pub is_told: bool,
+}
+
+impl From<String> for AccountUnavailable {
+    fn from(reason: String) -> Self {
+        Self { reason, is_told: false }
+    }
+}
+
+impl AccountOpener {
+    /// Opens the account. If it is behind its witness, calls `again` with the delay until the next attempt.
+    pub fn open(
+        &self,
+        setup: &Setup,
+        metrics: &Metrics,
+        again: impl FnOnce(Duration),
+    ) -> Result<Owner, AccountUnavailable> {
+        let mut patience = self.patience.lock().unwrap_or_else(PoisonError::into_inner);
+        let now = || time::now().duration_since(self.start);
+        if !patience.may_attempt(now()) {
+            return Err(unavailable_error(&patience, &setup.user));
+        }
+        let mut found = None;
+        for _ in 0..ATTEMPTS {
+            match Owner::open(setup.clone(), time::wall()) {
+                Ok(owner) => {
+                    report_opened(&setup.user, &mut patience, now(), metrics);
+                    return Ok(owner);
+                }
+                Err(OpenError::Behind(shortfall)) => {
+                    if found.is_none() && !patience.is_waiting() {
+                        report_stale_view(&setup.user, &shortfall, metrics);
+                    }
+                    if let Err(error) = shortfall.revalidate(&*setup.fs) {
+                        tracing::debug!(user = setup.user, %error, "cannot revalidate cached files with the file server");
+                    }
+                    found = Some(shortfall);
+                }
+                Err(error @ OpenError::Durability(_)) => {
+                    return Err(format!("offline (durability): {error}. {}", advice(&setup.user)).into());
+                }
+                Err(
+                    error @ (OpenError::Witness(_)
+                    | OpenError::Newer(_)
+                    | OpenError::Fs(_)
+                    | OpenError::NotStored(_)),
+                ) => return Err(error.to_string().into()),
+            }
+        }
+        if let Some(shortfall) = found {
+            let was_lost = patience.is_lost();
+            match patience.record_shortfall(shortfall.witness, now()) {
+                RetryVerdict::Again(wait) => again(wait),
+                RetryVerdict::Lost if was_lost => {}
+                RetryVerdict::Lost => report_data_loss(setup, &shortfall, metrics),
+            }
+        }
+        Err(unavailable_error(&patience, &setup.user))
+    }
+
+    /// The time left until the missing changes are declared lost. `None` if the account is not waiting.
+    pub fn time_left(&self) -> Option<Duration> {
+        let patience = self.patience.lock().unwrap_or_else(PoisonError::into_inner);
+        patience.remaining(time::now().duration_since(self.start))
+    }
+
+    /// Clears the retry state, because the loss was accepted or the account moved to another node.
+    pub fn reset(&self, metrics: &Metrics) {
+        let mut patience = self.patience.lock().unwrap_or_else(PoisonError::into_inner);
+        if patience.is_lost() {
+            metrics.durability_offline.dec();
+        }
+        patience.record_success();
+    }
+}
+
+fn unavailable_error(patience: &OpenRetry, user: &str) -> AccountUnavailable {
+    let reason = if patience.is_lost() {
+        format!("offline (durability): acknowledged changes are missing on the volume. {}", advice(user))
+    } else {
+        "the volume does not show the account's last changes yet; this node looks again".to_owned()
+    };
+    AccountUnavailable { reason, is_told: true }
+}
+
+/// What an operator can do for an account that is offline.
+fn advice(user: &str) -> String {
+    format!(
+        "Bring the account's .roost directory back from the newest backup or snapshot that has them, and it opens by \
+         itself; or go on without them: `roost account accept-loss {user} --dry-run` says what that means. If the home was \
+         removed on purpose, run `roost account delete {user} --yes`"
+    )
+}
+
+fn report_stale_view(user: &str, shortfall: &Shortfall, metrics: &Metrics) {
+    metrics.stale_views.inc();
+    tracing::warn!(%user, "old view of the volume; retrying for up to {} s: {shortfall}", RETRY_PERIOD.as_secs());
+}
+
+fn report_opened(user: &str, patience: &mut OpenRetry, now: Duration, metrics: &Metrics) {
+    if patience.is_lost() {
+        metrics.durability_offline.dec();
+    }
+    if let Some(since) = patience.record_success() {
+        let seconds = now.saturating_sub(since).as_secs_f64();
+        tracing::warn!(%user, seconds, "the volume shows the account's last changes again: it is open");
+    }
+}
+
+fn report_data_loss(setup: &Setup, shortfall: &Shortfall, metrics: &Metrics) {
+    metrics.durability_offline.inc();
+    tracing::error!(
+        user = setup.user,
+        account = %setup.account,
+        epoch = %shortfall.witness.epoch,
+        segment = shortfall.witness.segment,
+        length = shortfall.witness.length,
+        hash = format!("{:016x}", shortfall.witness.hash),
+        lsn = shortfall.witness.lsn,
+        file = %shortfall.file.display(),
+        "ALARM: account offline (durability): the file server lost acknowledged changes: \
+         {shortfall}. The account stays closed without them. What to do: compare the file with \
+         what another node reads (`ls -l`); check that the export is `sync` and which server or \
+         disk failed or was rolled back. {}",
+        advice(&setup.user)
+    );
+}

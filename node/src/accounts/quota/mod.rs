@@ -1,0 +1,268 @@
+//! Computes each user's quota. Dovecot-style fields in the user database override `[quota]`. If `[quota]`
+//! sets no limit, the limits from the previous server's `maildirsize` take its place.
+//!
+//! Invariants:
+//! - A limit that a user's rules do not mention keeps its default. An invalid rule is ignored and logged
+//!   once; it never locks a user out.
+//! - The user database is read on every login, delivery or command for the account. The result applies from
+//!   the next message, in all sessions.
+
+mod rule;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use account::Refused;
+use account::snapshot::quota::{MailboxAllowance, Quota, QuotaAmount, QuotaLimits};
+use config::Config;
+use model::MailboxName;
+use session::refused::LmtpReply;
+use store::dovecot::MaildirQuota;
+
+use crate::accounts::Account;
+use crate::delivery::DeliveryError;
+use rule::{Limit, QuotaValue, Rule};
+
+/// Optional prefix of user database fields.
+const PREFIX: &str = "userdb_";
+/// Maximum rules per user: `quota_rule`, `quota_rule2` and so on.
+const RULES_MAX: usize = 100;
+
+/// The default quota settings.
+pub struct Quotas {
+    all: Quota,
+    grace_percent: u32,
+    /// Whether exceeding the quota is a temporary failure for the MTA.
+    pub full_tempfail: bool,
+}
+
+/// One account's limits.
+#[derive(Default)]
+pub struct AccountQuota {
+    pub allowance: Arc<QuotaLimits>,
+    /// The rule errors that were last logged.
+    told: Mutex<Vec<String>>,
+}
+
+impl Quotas {
+    pub fn new(config: &Config) -> Self {
+        let quota = &config.quota;
+        let all = Quota {
+            bytes: limit(quota.storage.0),
+            messages: limit(quota.messages.into()),
+            ..Quota::default()
+        };
+        Self { all, grace_percent: quota.grace_percent, full_tempfail: quota.full_tempfail }
+    }
+
+    /// Updates an account's quota from its user database `fields`. Called whenever the account is looked up
+    /// for use.
+    pub fn apply(&self, account: &Account, user: &str, fields: &BTreeMap<String, String>) {
+        let former = account.snapshot().and_then(|snapshot| snapshot.metadata.former.quota());
+        let (own, (quota, mistakes)) = (&account.quota, self.resolve(fields, former));
+        if *own.allowance.current() != quota {
+            own.allowance.set(quota);
+        }
+        let mut told = own.told.lock().unwrap_or_else(PoisonError::into_inner);
+        if *told != mistakes {
+            for mistake in &mistakes {
+                tracing::warn!(user, "ignoring an invalid quota rule in the user database: {mistake}");
+            }
+            *told = mistakes;
+        }
+    }
+
+    /// Returns a user's quota and the errors in their rules.
+    fn resolve(
+        &self,
+        fields: &BTreeMap<String, String>,
+        former: Option<MaildirQuota>,
+    ) -> (Quota, Vec<String>) {
+        let (mut quota, mut mistakes) = (self.all.clone(), Vec::new());
+        if let Some(former) = former.filter(|_| !quota.is_limited()) {
+            (quota.bytes, quota.messages) = (limit(former.bytes), limit(former.messages));
+        }
+        let mut shares: BTreeMap<MailboxName, Vec<Limit>> = BTreeMap::new();
+        for (key, text) in quota_fields(fields) {
+            match Rule::parse(&key, text) {
+                Ok(Rule { mailbox: Some(mailbox), limits }) => {
+                    shares.entry(mailbox).or_default().extend(limits)
+                }
+                Ok(Rule { mailbox: None, limits }) => limits.iter().for_each(|of| limit_all(&mut quota, of)),
+                Err(why) => mistakes.push(format!("{key}={text}: {why}")),
+            }
+        }
+        quota.grace_bytes = quota.bytes.map_or(0, |bytes| percent(bytes, self.grace_percent.into()));
+        // Per-mailbox percentages depend on the final account limits.
+        quota.mailboxes = shares.into_iter().map(|(name, limits)| share(&quota, name, &limits)).collect();
+        (quota, mistakes)
+    }
+
+    /// Turns an over-quota error into a temporary failure if `full_tempfail` is set.
+    pub fn apply_tempfail(&self, why: DeliveryError) -> DeliveryError {
+        match why {
+            DeliveryError::Refused(Refused::OverQuota { .. }) if self.full_tempfail => {
+                let text = "Quota exceeded, try again later".to_owned();
+                DeliveryError::Told(LmtpReply { code: 452, enhanced: "4.2.2", text })
+            }
+            why @ (DeliveryError::Refused(_) | DeliveryError::Told(_)) => why,
+        }
+    }
+}
+
+/// In Dovecot, 0 means unlimited.
+fn limit(number: u64) -> Option<u64> {
+    (number > 0).then_some(number)
+}
+
+fn percent(of: u64, percent: u64) -> u64 {
+    let part = u128::from(of) * u128::from(percent) / 100;
+    u64::try_from(part).unwrap_or(u64::MAX)
+}
+
+/// A user's quota fields, in the order in which they apply.
+fn quota_fields(fields: &BTreeMap<String, String>) -> Vec<(String, &str)> {
+    let field = |key: String| {
+        let text = fields.get(&format!("{PREFIX}{key}")).or_else(|| fields.get(&key))?;
+        Some((key, text.as_str()))
+    };
+    // Numbered rules end at the first gap.
+    let further = (2..=RULES_MAX).map_while(|number| field(format!("quota_rule{number}")));
+    let rules = field("quota_rule".to_owned()).into_iter().chain(further);
+    let settings = [rule::STORAGE_SIZE, rule::MESSAGE_COUNT].into_iter();
+    rules.chain(settings.filter_map(|key| field(key.to_owned()))).collect()
+}
+
+fn limit_all(quota: &mut Quota, of: &Limit) {
+    match of {
+        Limit::Bytes(number) => quota.bytes = limit(number.resolve(quota.bytes)),
+        Limit::Messages(number) => quota.messages = limit(number.resolve(quota.messages)),
+        Limit::Ignored => (quota.bytes, quota.messages) = (None, None),
+    }
+}
+
+/// A mailbox's extra allowance on top of the account's limits.
+fn share(quota: &Quota, name: MailboxName, limits: &[Limit]) -> (MailboxName, MailboxAllowance) {
+    let mut more = QuotaAmount::default();
+    for limit in limits {
+        match limit {
+            Limit::Bytes(number) => more.bytes = number.resolve(quota.bytes),
+            Limit::Messages(number) => more.messages = number.resolve(quota.messages),
+            Limit::Ignored => return (name, MailboxAllowance::Uncounted),
+        }
+    }
+    (name, MailboxAllowance::More(more))
+}
+
+impl QuotaValue {
+    /// Returns the absolute value, or the percentage of `limit`.
+    fn resolve(self, limit: Option<u64>) -> u64 {
+        match self {
+            Self::Plain(number) => number,
+            Self::Percent(part) => limit.map_or(0, |limit| percent(limit, part)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn fields(text: &[(&str, &str)]) -> BTreeMap<String, String> {
+        text.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
+    }
+
+    fn quotas() -> Quotas {
+        let all = Quota { bytes: Some(1000), ..Quota::default() };
+        Quotas { all, grace_percent: 10, full_tempfail: false }
+    }
+
+    fn limits(text: &[(&str, &str)]) -> (Option<u64>, Option<u64>) {
+        let (quota, mistakes) = quotas().resolve(&fields(text), None);
+        assert_eq!(mistakes, Vec::<String>::new());
+        (quota.bytes, quota.messages)
+    }
+
+    #[test]
+    fn user_rules_override_the_configured_defaults() {
+        assert_eq!(limits(&[]), (Some(1000), None));
+        assert_eq!(limits(&[("userdb_quota_rule", "*:storage=1G")]), (Some(1 << 30), None));
+        assert_eq!(limits(&[("quota_rule", "*:bytes=5k:messages=10")]), (Some(5120), Some(10)));
+        // The default unit of `storage` is kilobytes.
+        assert_eq!(limits(&[("quota_rule", "*:storage=7")]), (Some(7168), None));
+        assert_eq!(limits(&[("quota_rule", "*:storage=0")]), (None, None));
+        assert_eq!(limits(&[("quota_rule", "*:messages=10")]), (Some(1000), Some(10)));
+        let both = [("userdb_quota_rule", "*:storage=1M"), ("userdb_quota_rule2", "*:messages=3")];
+        assert_eq!(limits(&both), (Some(1 << 20), Some(3)));
+        // Dovecot 2.4.
+        let settings = [("userdb_quota_storage_size", "2M"), ("userdb_quota_message_count", "8")];
+        assert_eq!(limits(&settings), (Some(2 << 20), Some(8)));
+        assert_eq!(limits(&[("quota_storage_size", "unlimited")]), (None, None));
+    }
+
+    #[test]
+    fn maildirsize_applies_only_without_other_limits() {
+        let limits = |quotas: &Quotas, text| {
+            let (quota, _) = quotas.resolve(&fields(text), Some(MaildirQuota { bytes: 70, messages: 0 }));
+            (quota.bytes, quota.messages)
+        };
+        let unlimited = Quotas { all: Quota::default(), ..quotas() };
+        assert_eq!(limits(&unlimited, &[]), (Some(70), None));
+        assert_eq!(limits(&unlimited, &[("quota_rule", "*:storage=0")]), (None, None));
+        assert_eq!(limits(&quotas(), &[]), (Some(1000), None));
+    }
+
+    #[test]
+    fn mailbox_rules_add_an_allowance_or_exempt_the_mailbox() {
+        let rules = [
+            ("quota_rule", "Trash:storage=+10%%"),
+            ("quota_rule2", "*:storage=100M"),
+            ("quota_rule3", "Spam:ignore"),
+            ("quota_rule4", "Sent:bytes=+5"),
+            ("quota_rule5", "Sent:messages=+2"),
+        ];
+        let (quota, mistakes) = quotas().resolve(&fields(&rules), None);
+        let share = |name| quota.mailboxes[&MailboxName::new(name).unwrap()];
+        assert_eq!(mistakes, Vec::<String>::new());
+        assert_eq!(share("Trash"), MailboxAllowance::More(QuotaAmount { bytes: 10 << 20, messages: 0 }));
+        assert_eq!(share("Spam"), MailboxAllowance::Uncounted);
+        assert_eq!(share("Sent"), MailboxAllowance::More(QuotaAmount { bytes: 5, messages: 2 }));
+        assert_eq!((quota.bytes, quota.grace_bytes), (Some(100 << 20), 10 << 20));
+    }
+
+    #[test]
+    fn an_invalid_rule_is_reported_and_ignored() {
+        for text in [
+            "",
+            "*",
+            "storage=1G",
+            "*:storage=",
+            "*:storage=lots",
+            "*:storage=1X",
+            "*:storage=-1",
+            "*:storage=10%",
+            "*:storage=+1G",
+            "*:messages=3:storage=99999999999T",
+            "*:backend=1000S",
+            "Trash/*:ignore",
+            "Trash:storage=-10%",
+            "a//b:ignore",
+        ] {
+            let (quota, mistakes) = quotas().resolve(&fields(&[("quota_rule", text)]), None);
+            assert_eq!((quota.bytes, quota.messages), (Some(1000), None), "{text}");
+            assert!(quota.mailboxes.is_empty(), "{text}");
+            assert!(mistakes.len() == 1 && mistakes[0].starts_with("quota_rule="), "{text}: {mistakes:?}");
+        }
+    }
+
+    #[test]
+    fn full_tempfail_makes_over_quota_a_temporary_failure() {
+        let over =
+            || DeliveryError::Refused(Refused::OverQuota { what: "bytes", used: 1, limit: 1, more: 1 });
+        let code = |quotas: &Quotas| quotas.apply_tempfail(over()).reply().code;
+        assert_eq!(code(&quotas()), 552);
+        let patient = Quotas { full_tempfail: true, ..quotas() };
+        assert_eq!(code(&patient), 452);
+        assert_eq!(patient.apply_tempfail(DeliveryError::Refused(Refused::Deposed)).reply().code, 451);
+    }
+}

@@ -1,0 +1,152 @@
+//! Checks for a rollback before a node first serves an account.
+//!
+//! If this site was restored from a backup, it could reassign UIDs that clients already know. Only the peer
+//! sites can detect that, so the node first learns which of this site's changes they have seen. For a new
+//! account, it also agrees with them on the initial mailboxes.
+//!
+//! Invariants:
+//! - Clients do not wait for an unresponsive site. A rollback is not ruled out until that site reports,
+//!   because it may be the only one that had every change.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU16, Ordering};
+use std::time::Duration;
+
+use account::owner::replica::{SyncReply, SyncRequest};
+use account::{Reply, Request};
+use model::{MailboxName, SiteId, VersionVector};
+use tokio::sync::watch;
+
+use super::Account;
+use crate::sites::Replicator;
+use crate::time;
+
+/// Maximum wait for the peer sites' reports, which normally take one round trip.
+const WAIT: Duration = Duration::from_secs(1);
+/// Maximum wait for the peer sites to send back changes that were lost here.
+pub const RETURN_WAIT: Duration = Duration::from_secs(10);
+/// The first use of an account waits at most this long for the peer sites to agree on its mailboxes.
+const AGREEMENT_WAIT: Duration = Duration::from_secs(3);
+
+/// Progress of the rollback check since this node began serving the account.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum RollbackWait {
+    Unheard,
+    /// A peer site has changes that were made and lost here, and is sending them back.
+    Returning,
+    /// Nothing was lost, or requests no longer wait for it.
+    Settled,
+}
+
+/// The rollback check of one account on this node.
+pub(super) struct RollbackCheck {
+    /// The state that requests wait on.
+    awaited: watch::Sender<RollbackWait>,
+    /// The peer sites that have reported no lost changes, with one bit per site slot.
+    told: AtomicU16,
+    /// The rollback state shared with the account's owner.
+    pub(super) known: Arc<account::owner::replica::rollback::RollbackState>,
+    /// Held during the agreement on new mailboxes, so that concurrent first uses wait for the same one.
+    agreeing: tokio::sync::Mutex<()>,
+}
+
+impl RollbackCheck {
+    /// The initial state when this node begins serving an account.
+    pub(super) fn new(sites: &Replicator, user: &str) -> Self {
+        let (awaited, known) = match sites.replicates(user) {
+            false => (RollbackWait::Settled, account::owner::replica::rollback::RollbackState::confirmed()),
+            true if sites.has_strict_uids => {
+                (RollbackWait::Unheard, account::owner::replica::rollback::RollbackState::strict())
+            }
+            true => (RollbackWait::Unheard, account::owner::replica::rollback::RollbackState::default()),
+        };
+        let (told, agreeing) = Default::default();
+        Self { awaited: watch::Sender::new(awaited), told, known: Arc::new(known), agreeing }
+    }
+}
+
+impl Account {
+    /// Gives a replicated account its missing INBOX and configured mailboxes: those of a peer site if one has them, and otherwise
+    /// new ones, which the peers acknowledge before a client sees them.
+    pub async fn agree_on_mailboxes(self: &Arc<Self>) -> Result<(), String> {
+        let (known, sites) = (&self.past.known, &self.shared.sites);
+        let until = time::now() + AGREEMENT_WAIT;
+        let _agreeing = self.past.agreeing.lock().await;
+        if !known.needs_agreement() {
+            return Ok(());
+        }
+        let has_heard_peers = sites.agree(self, &VersionVector::default(), until).await;
+        let done = match self.request(Request::Exchange(SyncRequest::FirstUse { has_heard_peers })).await {
+            Ok(done) => done,
+            // Mail stays readable while nothing can be committed, and the next use tries again.
+            Err(_) if self.snapshot().is_some_and(|shown| shown.by_name(&MailboxName::inbox()).is_some()) => {
+                return Ok(());
+            }
+            Err(refused) => return Err(refused.to_string()),
+        };
+        if let Reply::Exchanged(SyncReply::Joined { version, .. }) = done.reply {
+            sites.agree(self, &version, until).await;
+        }
+        known.end_agreement();
+        Ok(())
+    }
+
+    /// Records that a peer site has changes that were made and lost here.
+    pub fn on_rollback_detected(&self) {
+        self.past.awaited.send_replace(RollbackWait::Returning);
+    }
+
+    /// Records that `site` has no changes that are lost here, or has returned them all.
+    pub fn on_no_rollback(&self, site: SiteId) {
+        let bit = 1 << site.slot();
+        let told = self.past.told.fetch_or(bit, Ordering::AcqRel) | bit;
+        let answering: Vec<bool> = self.shared.sites.unreported_peers(&self.user, told).collect();
+        // Messages may have been waiting for UIDs.
+        if answering.is_empty() && self.past.known.confirm() {
+            self.schedule(|queue| queue.tick = true);
+        }
+        if !answering.contains(&true) {
+            self.end_rollback_wait();
+        }
+    }
+
+    /// Releases the waiting requests. Until all sites have reported, new changes use identifiers and UIDs
+    /// that cannot collide with lost ones (`account::owner::replica::rollback`).
+    pub fn end_rollback_wait(&self) {
+        let was = self.past.awaited.send_replace(RollbackWait::Settled);
+        if was != RollbackWait::Settled && self.past.known.withholds_uids() {
+            tracing::warn!(
+                user = self.user,
+                "new mail is not shown until the peer sites have reported what they have seen of \
+                 this account, because replication.strict_uids is set. It is still accepted and \
+                 stored. If a site stays unreachable, restart the nodes here without that setting"
+            );
+        }
+    }
+
+    /// Waits for the rollback check, if the request depends on it and a peer site is reachable.
+    pub(super) async fn wait_for_rollback_check(&self, request: &Request) {
+        if *self.past.awaited.borrow() == RollbackWait::Settled || !shows_or_changes(request) {
+            return;
+        }
+        let mut past = self.past.awaited.subscribe();
+        let heard = tokio::time::timeout(WAIT, async {
+            tokio::select! {
+                heard = past.wait_for(|past| *past != RollbackWait::Unheard) => heard.is_ok_and(|past| *past == RollbackWait::Returning),
+                () = self.shared.sites.wait_until_all_down() => false,
+            }
+        });
+        if heard.await == Ok(true) {
+            // Continue after the timeout even if the changes have not been returned.
+            let _ =
+                tokio::time::timeout(RETURN_WAIT, past.wait_for(|past| *past == RollbackWait::Settled)).await;
+        }
+        self.end_rollback_wait();
+    }
+}
+
+/// Whether a request must wait for the rollback check. Replication requests must not, because they complete
+/// it.
+fn shows_or_changes(request: &Request) -> bool {
+    !matches!(request, Request::Exchange(_) | Request::Settle | Request::Explain(_))
+}

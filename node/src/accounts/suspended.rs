@@ -1,0 +1,48 @@
+//! Handles account requests while the mail volume is unresponsive or full.
+
+use account::api::fencing::WatchedVolume;
+use account::api::{AccountResponse, Reply};
+use account::{Refused, Request};
+
+use super::{Account, Registry, lock};
+use crate::volume::monitor::SUSPENDED;
+
+impl Registry {
+    /// Whether free space has fallen into the reserve, so that new mail must be refused.
+    pub fn is_full(&self) -> bool {
+        self.shared.watch.space().is_some_and(|space| self.shared.limits.full(space).is_some())
+    }
+
+    /// Reports a failed write to the volume monitor.
+    pub fn report_write_failure(&self) {
+        self.shared.watch.report_write_failure();
+    }
+
+    /// Refuses all queued requests that have not started.
+    pub fn refuse_waiting(&self) {
+        self.accounts().iter().for_each(|account| account.refuse_waiting());
+    }
+}
+
+impl Account {
+    /// The reply to a request while the volume is suspended. A rescan (`looks`) gets the current snapshot,
+    /// and other requests are refused.
+    pub(super) fn reply_while_suspended(&self, looks: bool) -> Result<AccountResponse, Refused> {
+        let known = self.snapshot().filter(|_| looks && self.may_serve());
+        let known = known.map(|snapshot| AccountResponse { reply: Reply::Done, snapshot });
+        known.ok_or_else(|| Refused::Unavailable(SUSPENDED.to_owned()))
+    }
+
+    /// Replies to the queued requests that have not started.
+    fn refuse_waiting(&self) {
+        for (request, sender) in std::mem::take(&mut lock(&self.queue).waiting) {
+            // The caller may have stopped waiting.
+            let _ = sender.send(self.reply_while_suspended(is_rescan(&request)));
+        }
+    }
+}
+
+/// Whether the request only scans for external changes.
+pub(super) fn is_rescan(request: &Request) -> bool {
+    matches!(request, Request::Discover | Request::Observe { .. })
+}

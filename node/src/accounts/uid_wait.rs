@@ -1,0 +1,56 @@
+//! Waits briefly for a mailbox's home site to assign UIDs to new messages. If that site is unreachable, UIDs
+//! are assigned locally so that clients are not blocked (R-U2, R-U3).
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use account::api::AccountResponse;
+use account::{Owner, Refused, Request};
+
+use super::{Account, now};
+
+/// Maximum time that a client waits for UIDs. The home site normally replies in one round trip.
+const WAIT: Duration = Duration::from_secs(1);
+
+/// Whether the client expects new messages to be visible in the reply. Deliveries do not wait for UIDs.
+pub(super) fn waits_for_uids(request: &Request) -> bool {
+    let appends = request.added().is_some_and(|append| !append.create);
+    appends || matches!(request, Request::Copy { .. } | Request::Move { .. } | Request::Observe { .. })
+}
+
+impl Account {
+    /// Updates the response with a snapshot in which all messages have UIDs, if one arrives in time.
+    pub(super) async fn wait_for_uids(&self, done: AccountResponse) -> AccountResponse {
+        if done.snapshot.unnumbered == 0 {
+            return done;
+        }
+        let mut snapshots = self.watch();
+        let shown = snapshots.wait_for(|held| held.as_ref().is_none_or(|held| held.unnumbered == 0));
+        match tokio::time::timeout(WAIT, shown).await {
+            Ok(Ok(held)) => match held.as_ref() {
+                Some(snapshot) => AccountResponse { snapshot: std::sync::Arc::clone(snapshot), ..done },
+                None => done,
+            },
+            Ok(Err(_)) | Err(_) => done,
+        }
+    }
+
+    /// Whether the account has sessions and messages that are still without UIDs.
+    pub(super) fn needs_uids(&self) -> bool {
+        self.watched.sessions() > 0 && self.times.unnumbered.load(Ordering::Relaxed) > 0
+    }
+
+    /// Assigns UIDs locally if the home site does not respond and the account has sessions.
+    pub(super) fn assign_fallback_uids(&self, owner: &mut Owner) {
+        if self.watched.sessions() == 0 || !owner.is_healthy() || !owner.has_assignable_uids() {
+            return;
+        }
+        for refused in owner.commit(now(), vec![Request::Number]).into_iter().filter_map(Result::err) {
+            log(&self.user, &refused);
+        }
+    }
+}
+
+fn log(user: &str, refused: &Refused) {
+    tracing::warn!(user, %refused, "cannot assign UIDs to new messages");
+}

@@ -1,0 +1,252 @@
+//! Stores the owners' witnesses and epochs in the coordination service.
+//!
+//! The `account` crate makes blocking calls from worker threads. This module translates them into the
+//! buckets, subkeys and opaque values of `locking`.
+
+use account::api::fencing::{HighWaterMarks, Witness, WitnessError, Witnessed};
+use locking::{BucketOwner, Locking, QuorumStatus, Record, Subkey, Value};
+use model::{AccountId, Epoch};
+use tokio::runtime::Handle;
+
+use crate::accounts::EpochSource;
+
+/// Version of the witness encoding. The little-endian fields are version, epoch, segment, length, hash and
+/// lsn, followed by the high-water marks for UID, UIDVALIDITY, modseq and incarnation.
+const VERSION: u8 = 2;
+const VALUE_BYTES: usize = FIRST_BYTES + 4 + 4 + 8 + 4;
+/// Version 1 has no high-water marks.
+const FIRST_VERSION: u8 = 1;
+const FIRST_BYTES: usize = 1 + 8 + 2 + 4 + 8 + 8;
+
+/// Witnesses and epochs kept by Raft.
+pub struct RaftWitness {
+    locking: Locking,
+    runtime: Handle,
+    #[cfg(feature = "seeded-bugs")]
+    before: crate::seeded_bugs::PreviousWitnesses<VALUE_BYTES>,
+}
+
+impl RaftWitness {
+    pub fn new(locking: Locking, runtime: Handle) -> Self {
+        Self {
+            locking,
+            runtime,
+            #[cfg(feature = "seeded-bugs")]
+            before: crate::seeded_bugs::PreviousWitnesses::default(),
+        }
+    }
+}
+
+impl RaftWitness {
+    fn record(&self, account: AccountId, epoch: Epoch, witnessed: Witnessed) -> Result<Record, WitnessError> {
+        let (bucket, subkey) = key(account);
+        let value = encode(&witnessed);
+        #[cfg(feature = "seeded-bugs")]
+        let value = self.before.write(account, value);
+        let value = Value::new(&value).ok_or(WitnessError::Unknown)?;
+        Ok(Record { bucket, epoch, subkey, value, counter: witnessed.lsn })
+    }
+}
+
+impl EpochSource for RaftWitness {
+    fn epoch(&self, account: AccountId) -> Result<Epoch, String> {
+        #[cfg(feature = "seeded-bugs")]
+        if crate::seeded_bugs::has(crate::seeded_bugs::Bug::TrustOExcl) {
+            return Ok(Epoch::new(1, 1));
+        }
+        let granted = self.runtime.block_on(self.locking.grant(account.bucket()));
+        granted.map_err(|error| match self.locking.owner(account.bucket()) {
+            BucketOwner::Node(node) => format!("node {node} owns this account: ask there"),
+            BucketOwner::Here(_) | BucketOwner::Nobody => error.to_string(),
+        })
+    }
+
+    fn release(&self, account: AccountId) {
+        // A failure is only logged: keeping the bucket locks out no client, and the next grant still raises
+        // its epoch.
+        if let Err(error) = self.runtime.block_on(self.locking.release(account.bucket())) {
+            tracing::warn!(%account, %error, "cannot release the account's epoch");
+        }
+    }
+
+    fn forget(&self, account: AccountId, epoch: Epoch) -> Result<(), String> {
+        let (bucket, subkey) = key(account);
+        let forgotten = self.runtime.block_on(self.locking.forget(bucket, epoch, subkey));
+        forgotten.map_err(|error| format!("the account's witness cannot be removed: {error}"))
+    }
+
+    fn quorum_status(&self, account: AccountId) -> QuorumStatus {
+        self.locking.quorum_status(account.bucket())
+    }
+
+    fn holds(&self, account: AccountId, epoch: Epoch) -> bool {
+        #[cfg(feature = "seeded-bugs")]
+        if crate::seeded_bugs::has(crate::seeded_bugs::Bug::LeaseIgnored) {
+            return self.locking.held(account.bucket()) == Some(epoch);
+        } else if crate::seeded_bugs::has(crate::seeded_bugs::Bug::EpochCheck) {
+            return self.locking.may_read();
+        } else if crate::seeded_bugs::has(crate::seeded_bugs::Bug::TrustFlock) {
+            return !matches!(self.locking.owner(account.bucket()), BucketOwner::Node(_));
+        } else if crate::seeded_bugs::has(crate::seeded_bugs::Bug::TrustOExcl) {
+            return true;
+        }
+        // L-LE2: without a lease, local state cannot be trusted and nothing can be acknowledged.
+        self.locking.may_read() && self.locking.held(account.bucket()) == Some(epoch)
+    }
+}
+
+impl Witness for RaftWitness {
+    fn read(&self, account: AccountId) -> Result<Option<Witnessed>, WitnessError> {
+        let (bucket, subkey) = key(account);
+        let read = self.runtime.block_on(self.locking.read_witness(bucket, &subkey));
+        let Some(witness) = read.map_err(|_| WitnessError::Unknown)? else { return Ok(None) };
+        #[cfg(feature = "seeded-bugs")]
+        let witness = locking::Witness {
+            value: Value::new(&self.before.read(account, witness.value.as_bytes()))
+                .ok_or(WitnessError::Unknown)?,
+            ..witness
+        };
+        decode(witness.value.as_bytes()).map(Some).ok_or_else(|| {
+            tracing::error!(%account, "the witness was written by a newer version: run that, or one after it");
+            WitnessError::Unknown
+        })
+    }
+
+    fn accept(&self, account: AccountId, tenure: Epoch, witnessed: Witnessed) -> Result<(), WitnessError> {
+        #[cfg(feature = "seeded-bugs")]
+        if crate::seeded_bugs::has(crate::seeded_bugs::Bug::AckBeforeWitness) {
+            let (record, locking) = (self.record(account, tenure, witnessed)?, self.locking.clone());
+            self.runtime.spawn(async move {
+                tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+                drop(locking.submit(record));
+            });
+            return Ok(());
+        }
+        let answer = self.locking.submit(self.record(account, tenure, witnessed)?).wait();
+        #[cfg(feature = "seeded-bugs")]
+        if crate::seeded_bugs::has(crate::seeded_bugs::Bug::EpochCheck)
+            && answer == Err(locking::WitnessError::StaleEpoch)
+        {
+            return Ok(());
+        }
+        answer.map_err(|error| match error {
+            locking::WitnessError::StaleEpoch => WitnessError::StaleEpoch,
+            locking::WitnessError::Backwards | locking::WitnessError::Unknown => WitnessError::Unknown,
+        })
+    }
+
+    fn note(&self, account: AccountId, tenure: Epoch, witnessed: Witnessed) {
+        if let Ok(record) = self.record(account, tenure, witnessed) {
+            self.locking.witness_locally(record);
+        }
+    }
+}
+
+/// An account's witness, as stored in the coordination service.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct AcceptedWitness {
+    /// The epoch under which the witness was accepted.
+    pub epoch: Epoch,
+    pub witnessed: Witnessed,
+}
+
+/// Performs a linearizable read of an account's witness. Returns `None` if the account is new or a newer
+/// version wrote the witness.
+pub async fn witness(
+    locking: &Locking,
+    account: AccountId,
+) -> Result<Option<AcceptedWitness>, locking::NoAnswer> {
+    let (bucket, subkey) = key(account);
+    let found = locking.read_witness(bucket, &subkey).await?;
+    Ok(found.and_then(|found| {
+        let witnessed = decode(found.value.as_bytes())?;
+        Some(AcceptedWitness { epoch: found.epoch, witnessed })
+    }))
+}
+
+/// The highest mod-sequence in this node's copy of the account's witness, or 0 if it has none. More recently
+/// changed accounts have higher values. Does not block or contact other nodes.
+pub fn last_change(locking: &Locking, account: AccountId) -> u64 {
+    let (bucket, subkey) = key(account);
+    let known = locking.known_witness(bucket, &subkey).and_then(|known| decode(known.value.as_bytes()));
+    known.map_or(0, |witnessed| witnessed.heights.modseq)
+}
+
+/// The last journal LSN in this node's copy of the account's witness, or 0 if it has none. Does not block.
+pub fn last_record(locking: &Locking, account: AccountId) -> u64 {
+    let (bucket, subkey) = key(account);
+    let known = locking.known_witness(bucket, &subkey).and_then(|known| decode(known.value.as_bytes()));
+    known.map_or(0, |witnessed| witnessed.lsn)
+}
+
+/// Bucket and subkey of an account.
+pub(crate) fn key(account: AccountId) -> (u16, Subkey) {
+    (account.bucket(), *account.as_bytes())
+}
+
+/// Encodes a witness for the coordination service.
+pub(crate) fn value(witnessed: &Witnessed) -> Option<Value> {
+    Value::new(&encode(witnessed))
+}
+
+fn encode(witnessed: &Witnessed) -> [u8; VALUE_BYTES] {
+    let mut value = [0; VALUE_BYTES];
+    value[0] = VERSION;
+    value[1..9].copy_from_slice(&witnessed.epoch.get().to_le_bytes());
+    value[9..11].copy_from_slice(&witnessed.segment.to_le_bytes());
+    value[11..15].copy_from_slice(&witnessed.length.to_le_bytes());
+    value[15..23].copy_from_slice(&witnessed.hash.to_le_bytes());
+    value[23..31].copy_from_slice(&witnessed.lsn.to_le_bytes());
+    value[31..35].copy_from_slice(&witnessed.heights.uid.to_le_bytes());
+    value[35..39].copy_from_slice(&witnessed.heights.uid_validity.to_le_bytes());
+    value[39..47].copy_from_slice(&witnessed.heights.modseq.to_le_bytes());
+    value[47..51].copy_from_slice(&witnessed.heights.incarnation.to_le_bytes());
+    value
+}
+
+fn decode(value: &[u8]) -> Option<Witnessed> {
+    let is_known =
+        matches!((value.first()?, value.len()), (&VERSION, VALUE_BYTES) | (&FIRST_VERSION, FIRST_BYTES));
+    // Fields that an older version did not write decode as 0, which means unknown.
+    let number = |from: usize, length: usize| {
+        let bytes = value.get(from..from + length).unwrap_or_default();
+        bytes.iter().rev().fold(0u64, |number, byte| number << 8 | u64::from(*byte))
+    };
+    is_known.then(|| Witnessed {
+        epoch: Epoch::from_u64(number(1, 8)),
+        segment: number(9, 2) as u16,
+        length: number(11, 4) as u32,
+        hash: number(15, 8),
+        lsn: number(23, 8),
+        heights: HighWaterMarks {
+            uid: number(31, 4) as u32,
+            uid_validity: number(35, 4) as u32,
+            modseq: number(39, 8),
+            incarnation: number(47, 4) as u32,
+        },
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_witness_survives_its_encoding() {
+        let witnessed = Witnessed {
+            epoch: Epoch::new(3, 9),
+            segment: 7,
+            length: 1 << 30,
+            hash: u64::MAX - 5,
+            lsn: 1 << 47,
+            heights: HighWaterMarks { uid: 5, uid_validity: u32::MAX, modseq: 1 << 52, incarnation: 7 },
+        };
+        let value = encode(&witnessed);
+        assert_eq!(decode(&value), Some(witnessed));
+        let mut first = value[..FIRST_BYTES].to_vec();
+        first[0] = FIRST_VERSION;
+        assert_eq!(decode(&first), Some(Witnessed { heights: HighWaterMarks::default(), ..witnessed }));
+        assert_eq!(decode(&[1, 2, 3]), None);
+        assert_eq!(decode(&[]), None);
+    }
+}

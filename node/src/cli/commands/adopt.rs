@@ -1,0 +1,259 @@
+//! `roost adopt`
+
+use std::path::{Path, PathBuf};
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use account::Request;
+use auth::UserRecord;
+use clap::Args;
+use nfs_compat::{DiskFs, EntryKind, Fs};
+use serde_json::json;
+use store::dovecot::{self, LegacyStore, Location, MaildirQuota, StoreKind};
+use store::location::ConfiguredLocation;
+use store::paths::Home;
+
+use super::dsync::{self, DsyncCommand};
+use crate::accounts::homes::AccountLocation;
+use crate::cli::Globals;
+use crate::cli::exit::{Exit, Failure, print_line};
+use crate::cli::output::Context;
+use crate::cli::paths::{absolute_argument, normalize};
+use crate::cli::select_users::{find_user, open};
+use crate::cli::table::table;
+use crate::time;
+
+const PROGRESS_EVERY: Duration = Duration::from_millis(200);
+
+/// Serve another server's mail store in place
+///
+/// A Maildir, mdbox or sdbox in an account's home is adopted automatically at the first login. This command
+/// adopts it now and reports what it contains. The old store is not changed unless `mail.purge_adopted` is
+/// set. An mbox is copied into the account, as with `roost dsync sync`.
+#[derive(Debug, Args)]
+pub(crate) struct AdoptArgs {
+    /// Path of a Maildir, an mdbox or sdbox directory, an mbox file, or a directory of mbox files
+    path: PathBuf,
+    #[arg(long)]
+    pub(crate) user: String,
+    /// Only report what would be adopted; works without a running server
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+}
+
+impl AdoptArgs {
+    /// The arguments to send to the node. The path is made absolute, because the node has a different working
+    /// directory.
+    pub(crate) fn to_arguments(&self) -> Result<Vec<String>, Failure> {
+        let mut words =
+            vec!["adopt".to_owned(), format!("--user={}", self.user), absolute_argument(&self.path)?];
+        words.extend(self.dry_run.then(|| "--dry-run".to_owned()));
+        Ok(words)
+    }
+}
+
+pub(crate) async fn run(context: &Context, args: &AdoptArgs) -> Result<Exit, Failure> {
+    let services = &context.running.services;
+    let record = find_user(context, &args.user).await?;
+    let place = services.homes.location(&record).map_err(|error| Failure::usage(error.to_string()))?;
+    let stated = place.configured_store(context.running.config.mail.location.as_ref(), record.user.as_str());
+    let home = place.home;
+    let stated = stated.map_err(|error| Failure::usage(error.to_string()))?;
+    let (fs, path, place) = (Arc::clone(&context.running.fs), args.path.clone(), home.clone());
+    let read = services.threads.run_command(move || inspect_store(&*fs, &place, &path, stated)).await?;
+    let InspectedStore { kind, store, quota, is_served, is_in_place } = read?;
+    let Some(kind) = kind else { return mbox(context, args, &store).await };
+    if !args.dry_run && !is_served {
+        if !is_in_place {
+            let to = home.join(name(kind));
+            let (from, to) = (args.path.display(), to.display());
+            let message = format!(
+                "{from} is not in the account's home: move it to {to} and adopt it there, or name it in mail.location"
+            );
+            return Err(Failure::usage(message));
+        }
+        let total = store.mailboxes.iter().map(|mailbox| mailbox.messages.len() as u64).sum();
+        open_with_progress(context, record.clone(), total).await?;
+    }
+    if !args.dry_run {
+        // Rescan to resume an adoption that a read error interrupted, even if the account is already open.
+        open(context, record, false).await?.account.request(Request::Observe { mailbox: None }).await?;
+    }
+    let (text, value) = describe(name(kind), &store, quota, args.dry_run, is_served);
+    context.respond(text, value).await
+}
+
+/// Performs a dry run without a server. The user database is not consulted: the store or its parent directory
+/// is assumed to be the home.
+pub(crate) fn dry_run_offline(args: &AdoptArgs, globals: &Globals) -> Result<Exit, Failure> {
+    let (fs, path) = (DiskFs::new(), PathBuf::from(absolute_argument(&args.path)?));
+    let home = if fs.exists(&Home::journal_in(&path)).unwrap_or(false) {
+        &path
+    } else {
+        path.parent().unwrap_or(&path)
+    };
+    let location =
+        crate::server::load_config(&globals.config_file()).ok().and_then(|config| config.mail.location);
+    let stated = AccountLocation { home: home.to_owned(), mail: None }
+        .configured_store(location.as_ref(), &args.user)
+        .ok()
+        .flatten();
+    let InspectedStore { kind, store, quota, is_served, .. } = inspect_store(&fs, home, &path, stated)?;
+    let (text, value) = describe(kind.map_or("mbox", name), &store, quota, true, is_served);
+    print_line(if globals.json { format!("{value:#}") } else { text.trim_end().to_owned() });
+    Ok(Exit::Ok)
+}
+
+fn describe(
+    format: &str,
+    store: &LegacyStore,
+    quota: Option<MaildirQuota>,
+    dry_run: bool,
+    is_served: bool,
+) -> (String, serde_json::Value) {
+    let said = if is_served {
+        "The account is served already: nothing is taken over from here any more.\n"
+    } else if dry_run {
+        "This would be kept:\n"
+    } else {
+        "Clients find this as it was:\n"
+    };
+    let limits = quota.map_or_else(String::new, |MaildirQuota { bytes, messages }| {
+        format!("maildirsize: {bytes} bytes, {messages} messages (0: no limit), unless [quota] or a quota_rule says otherwise\n")
+    });
+    let mut value = json(format, store, dry_run, is_served);
+    value["quota"] = json!(quota.map(|quota| json!({ "storage": quota.bytes, "messages": quota.messages })));
+    (format!("{said}{}{limits}", text(store)), value)
+}
+
+/// Opens the account, which adopts the store, and reports progress.
+async fn open_with_progress(context: &Context, record: UserRecord, total: u64) -> Result<(), Failure> {
+    let (account, user) = (context.running.services.unopened(&record).await, record.user.as_str());
+    let account = account.map_err(|why| Failure::try_again(format!("{user}: {why}")))?;
+    let mut opening = pin!(open(context, record, false));
+    loop {
+        let opened = tokio::time::timeout(PROGRESS_EVERY, &mut opening).await.ok().transpose()?;
+        context.out.progress(account.messages.load(Ordering::Relaxed), total, "messages", "adopt").await?;
+        if opened.is_some() {
+            return Ok(());
+        }
+    }
+}
+
+/// Copies an mbox into the account, because mbox cannot be served in place.
+async fn mbox(context: &Context, args: &AdoptArgs, store: &LegacyStore) -> Result<Exit, Failure> {
+    if args.dry_run {
+        let said = format!("This mbox would be copied into the account:\n{}", text(store));
+        return context.respond(said, json("mbox", store, true, false)).await;
+    }
+    dsync::run(context, &DsyncCommand::for_store(&args.user, &args.path)?).await
+}
+
+/// The result of inspecting a store before adoption.
+struct InspectedStore {
+    /// `None` for an mbox.
+    kind: Option<StoreKind>,
+    store: LegacyStore,
+    quota: Option<MaildirQuota>,
+    /// Whether the account has a journal of its own.
+    is_served: bool,
+    /// Whether the store is at a path that the owner checks when it opens the account.
+    is_in_place: bool,
+}
+
+fn inspect_store(
+    fs: &dyn Fs,
+    home: &Path,
+    path: &Path,
+    stated: Option<ConfiguredLocation>,
+) -> Result<InspectedStore, Failure> {
+    let failed = |error: nfs_compat::Error| Failure::try_again(error.to_string());
+    let nothing = || Failure::usage(format!("{} is not a Maildir, mdbox, sdbox or mbox", path.display()));
+    let is_file = match fs.metadata(path) {
+        Err(error) if error.is_not_found() => return Err(nothing()),
+        there => there.map_err(failed)?.kind == EntryKind::File,
+    };
+    let stated = stated.filter(|stated| is_same(fs, &stated.root, path));
+    let found = match &stated {
+        _ if is_file => None,
+        Some(stated) => stated.find(fs).map_err(failed)?,
+        None => Location::recognise(fs, path).map_err(failed)?,
+    };
+    let Some(mut found) = found else {
+        let store =
+            dovecot::read_mbox(fs, path, &time::local_to_unix).map_err(failed)?.ok_or_else(nothing)?;
+        return Ok(InspectedStore { kind: None, store, quota: None, is_served: false, is_in_place: false });
+    };
+    let attachments = path.with_file_name("attachments");
+    found.attachments = fs.exists(&attachments).map_err(failed)?.then_some(attachments);
+    let mut store = dovecot::read(fs, &found).map_err(failed)?;
+    let quota = MaildirQuota::read(fs, path).unwrap_or_else(|error| {
+        store.damage.push(error.to_string());
+        None
+    });
+    let is_served = fs.exists(&Home::recognise(fs, home).map_err(failed)?.journal()).map_err(failed)?;
+    let is_own =
+        ["", "Maildir", "mdbox", "sdbox", "mail"].iter().any(|name| is_same(fs, &home.join(name), path));
+    Ok(InspectedStore {
+        kind: Some(found.kind),
+        store,
+        quota,
+        is_served,
+        is_in_place: is_own || stated.is_some(),
+    })
+}
+
+/// Whether two paths refer to the same directory, possibly through links. The ctime is compared too, because
+/// inode numbers repeat across volumes.
+fn is_same(fs: &dyn Fs, one: &Path, other: &Path) -> bool {
+    let identity = |path| fs.metadata(path).ok().map(|found| (found.inode, found.changed));
+    normalize(one) == normalize(other) || identity(one).is_some_and(|found| Some(found) == identity(other))
+}
+
+fn name(kind: StoreKind) -> &'static str {
+    match kind {
+        StoreKind::Mdbox => "mdbox",
+        StoreKind::Sdbox => "sdbox",
+        StoreKind::Maildir => "Maildir",
+    }
+}
+
+fn text(store: &LegacyStore) -> String {
+    let rows: Vec<_> = store
+        .mailboxes
+        .iter()
+        .map(|mailbox| {
+            let validity =
+                mailbox.uid_validity.map_or_else(|| "lost".to_owned(), |validity| validity.to_string());
+            let count = mailbox.messages.len().to_string();
+            [count, validity, mailbox.uid_next.to_string(), mailbox.name.to_string()]
+        })
+        .collect();
+    let mut text = table(["MESSAGES", "UIDVALIDITY", "UIDNEXT", "MAILBOX"], &rows);
+    for damage in &store.damage {
+        text.push_str(&format!("damaged: {damage}\n"));
+    }
+    text
+}
+
+fn json(format: &str, store: &LegacyStore, dry_run: bool, is_served: bool) -> serde_json::Value {
+    let mailboxes = store.mailboxes.iter().map(|mailbox| {
+        json!({
+            "name": mailbox.name.as_str(),
+            "messages": mailbox.messages.len(),
+            "uidvalidity": mailbox.uid_validity,
+            "uidnext": mailbox.uid_next,
+            "highestmodseq": mailbox.highest_modseq,
+        })
+    });
+    json!({
+        "format": format,
+        "mailboxes": mailboxes.collect::<Vec<_>>(),
+        "subscriptions": store.subscriptions.iter().map(|name| name.as_str()).collect::<Vec<_>>(),
+        "damage": store.damage,
+        "dry_run": dry_run,
+        "served_before": is_served,
+    })
+}

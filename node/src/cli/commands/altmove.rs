@@ -1,0 +1,159 @@
+//! `roost altmove`
+
+use std::sync::Arc;
+
+use account::Now;
+use account::inspect::altmove;
+use auth::UserRecord;
+use clap::Args;
+use futures::FutureExt as _;
+use serde_json::json;
+use store::format::dbox::altmove::{AltMove, AltMoveDirection, AltMoveProgress, recognise_volume};
+
+use crate::cli::exit::{Exit, Failure};
+use crate::cli::output::Context;
+use crate::cli::per_user::{UserOutcome, for_each_user};
+use crate::cli::select_users::{UserPosition, UserSelector, open, resolve_users};
+use crate::cli::target::{CommandTarget, OutputShape};
+use crate::time;
+use crate::time::format;
+
+/// Number of files processed between progress updates.
+const FILES_AT_A_TIME: u32 = 16;
+
+/// Move old mail to the alternative storage, or back
+///
+/// Applies to accounts in an mdbox or sdbox that Roost writes. A file moves to `mail.alternative` if all its
+/// messages were saved before WHEN. Clients are not affected, and an interrupted run can be repeated. A file
+/// with a damaged message is not moved, and the command then exits with 65.
+#[derive(Debug, Args)]
+#[command(override_usage = "roost altmove [OPTIONS] <USER> <--before <WHEN>|--reverse>\n       \
+                            roost altmove [OPTIONS] -A <--before <WHEN>|--reverse>")]
+pub(crate) struct AltmoveArgs {
+    #[command(flatten)]
+    whom: UserSelector,
+    #[arg(value_name = "USER", required_unless_present_any = ["all", "pattern"])]
+    user: Option<String>,
+    /// Move mail saved before this time (a date, or an age such as "90d")
+    #[arg(long, value_name = "WHEN", required_unless_present = "reverse")]
+    before: Option<String>,
+    /// Move all mail back to the primary storage
+    #[arg(short, long, conflicts_with = "before")]
+    reverse: bool,
+}
+
+impl AltmoveArgs {
+    pub(crate) fn target(&self) -> CommandTarget<'_> {
+        let words = self.user.as_slice();
+        CommandTarget::Chosen {
+            whom: &self.whom,
+            words,
+            place: UserPosition::First,
+            shape: OutputShape::MapIfJson,
+        }
+    }
+}
+
+pub(crate) async fn run(context: &Context, args: &AltmoveArgs) -> Result<Exit, Failure> {
+    let chosen = resolve_users(context, &args.whom, args.user.as_slice(), UserPosition::First).await?;
+    let before = args.before.as_ref().map(|typed| {
+        format::parse(typed, time::unix_s()).ok_or_else(|| {
+            Failure::usage(format!(
+                "invalid time {typed}; use a date such as 2026-02-01 or an age such as 90d"
+            ))
+        })
+    });
+    let (before, many) = (before.transpose()?, chosen.many);
+    let turn = |record: UserRecord| {
+        async move {
+            let user = record.user.as_str().to_owned();
+            let way = move_direction(context, &record, before).await?;
+            match move_files(context, record, way, many).await? {
+                Some(moved) => Ok(Some(summarize(&user, &moved, args.reverse))),
+                None if many => Ok(None),
+                None => {
+                    let why = "only an mdbox or sdbox that Roost writes has an alternative storage";
+                    Err(Failure::new(Exit::Data, format!("{user} gets new mail into a Maildir: {why}")))
+                }
+            }
+        }
+        .boxed()
+    };
+    for_each_user(context, chosen, "altmove", turn).await
+}
+
+/// Moves go to the alternative storage if `before` is given, and back otherwise. Moving back needs no path,
+/// because each store records where its files are.
+async fn move_direction(
+    context: &Context,
+    record: &UserRecord,
+    before: Option<i64>,
+) -> Result<AltMoveDirection, Failure> {
+    let Some(before_unix_s) = before else { return Ok(AltMoveDirection::Back) };
+    let (config, services) = (&context.running.config, &context.running.services);
+    // Stores record this path, so it must not depend on the working directory.
+    let Some(Ok(alternative)) = config.mail.alternative.as_ref().map(std::path::absolute) else {
+        return Err(Failure::new(Exit::Config, "there is no alternative storage: set mail.alternative"));
+    };
+    let home = services.homes.home_below(&alternative, record);
+    let home = home.map_err(|error| Failure::usage(error.to_string()))?;
+    let (fs, root, site) =
+        (Arc::clone(&context.running.fs), config.mail.root.clone(), config.cluster.site.clone());
+    let recognise = move || recognise_volume(&*fs, &root, &alternative, &site);
+    services.threads.run_command(recognise).await?.map_err(failed)?;
+    Ok(AltMoveDirection::Out { home, before_unix_s })
+}
+
+/// Moves one account's files. Returns `None` for a Maildir account.
+async fn move_files(
+    context: &Context,
+    record: UserRecord,
+    way: AltMoveDirection,
+    many: bool,
+) -> Result<Option<AltMoveProgress>, Failure> {
+    let threads = &context.running.services.threads;
+    let one = open(context, record, many).await?;
+    // Marks the account as in use for the duration of the move.
+    let _session = one.account.watched.join();
+    // Take the snapshot before the reader, because the account may be reopened in between.
+    let snapshot = one.snapshot()?;
+    let reader = one.reader()?;
+    let plan = move || altmove::plan(&snapshot, &reader, &way, Now { unix_us: time::unix_us() });
+    let Some(mut moving) = threads.run_command(plan).await?.map_err(failed)? else { return Ok(None) };
+    let total = moving.remaining();
+    while moving.remaining() > 0 {
+        moving = threads.run_command(move || move_batch(moving)).await?.map_err(failed)?;
+        if !many {
+            context.out.progress(total - moving.remaining(), total, "files", "altmove").await?;
+        }
+    }
+    Ok(Some(moving.moved().clone()))
+}
+
+fn move_batch(mut moving: AltMove) -> nfs_compat::Result<AltMove> {
+    for _ in 0..FILES_AT_A_TIME {
+        moving.step()?;
+    }
+    Ok(moving)
+}
+
+fn failed(error: nfs_compat::Error) -> Failure {
+    Failure::new(Exit::Disk, error.to_string())
+}
+
+fn summarize(
+    user: &str,
+    AltMoveProgress { files, bytes, damaged }: &AltMoveProgress,
+    is_back: bool,
+) -> UserOutcome {
+    let way = if is_back { "back from" } else { "to" };
+    let mut text = format!("{user}: {files} files of {bytes} bytes moved {way} the alternative storage\n");
+    let damaged: Vec<_> = damaged.iter().map(|file| file.display().to_string()).collect();
+    for file in &damaged {
+        text.push_str(&format!(
+            "{user}: {file} stays, a message in it is damaged: see `roost verify {user}`\n"
+        ));
+    }
+    let exit = if damaged.is_empty() { Exit::Ok } else { Exit::Data };
+    UserOutcome { text, value: json!({ "files": files, "bytes": bytes, "damaged": damaged }), exit }
+}

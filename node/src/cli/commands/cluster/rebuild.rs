@@ -1,0 +1,39 @@
+//! `roost cluster rebuild`
+
+use serde_json::json;
+
+use crate::cli::Globals;
+use crate::cli::exit::{Exit, Failure, eprint_line, print_line};
+use crate::server::load_config;
+
+pub(crate) fn run(globals: &Globals, as_json: bool) -> Result<Exit, Failure> {
+    let config = load_config(&globals.config_file())
+        .map_err(|mistakes| Failure::new(Exit::Config, mistakes.join("\n")))?;
+    let mut tell = |line: String| eprint_line(line);
+    let rebuilt = crate::server::rebuild_cluster::run(&config, &mut tell)
+        .map_err(|error| Failure::new(Exit::Software, format!("{error:#}")))?;
+    for (home, why) in &rebuilt.skipped {
+        eprint_line(format_args!("skipped {}: {why}", home.display()));
+    }
+    let skipped = rebuilt.skipped.len();
+    if as_json {
+        print_line(json!({
+            "incarnation": rebuilt.incarnation, "accounts": rebuilt.accounts, "empty": rebuilt.empty,
+            "skipped": rebuilt.skipped.iter().map(|(home, why)| json!({ "home": home, "why": why })).collect::<Vec<_>>(),
+        }));
+    } else {
+        print_line(format_args!(
+            "rebuilt from {} accounts, {} of them empty, {skipped} skipped",
+            rebuilt.accounts, rebuilt.empty
+        ));
+        print_line(if rebuilt.others.is_empty() {
+            "now start this node: `roost serve`".to_owned()
+        } else {
+            format!(
+                "now start this node, and with empty state_dirs the nodes {:?}: they follow it as soon as they are a majority",
+                rebuilt.others
+            )
+        });
+    }
+    Ok(if skipped > 0 { Exit::Data } else { Exit::Ok })
+}

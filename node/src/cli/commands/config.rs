@@ -1,0 +1,106 @@
+//! `roost config check|show|reload`
+
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand};
+use config::Config;
+use serde_json::{Value, json};
+
+use crate::cli::Globals;
+use crate::cli::exit::{Exit, Failure, eprint_line, print_line};
+use crate::cli::output::Context;
+use crate::cli::preflight::{self, PreflightReport};
+use crate::server::load_config;
+use crate::server::reload;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum ConfigCommand {
+    /// Check a configuration, and the users, certificates and files that it refers to
+    ///
+    /// When run as root, it checks access as the user in node.run_as. Exits with 78 if a node could not run
+    /// with this configuration.
+    Check(FileArgs),
+    /// Print the configuration in effect
+    Show(ShowArgs),
+    /// Reload a node's configuration and report which changes need a restart
+    Reload,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct FileArgs {
+    /// Configuration file to read [default: same as --config]
+    #[arg(value_name = "FILE")]
+    file: Option<PathBuf>,
+    /// Skip the checks of users and files, for example for another machine's configuration
+    #[arg(long)]
+    syntax_only: bool,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct ShowArgs {
+    /// Configuration file to read [default: same as --config]
+    #[arg(value_name = "FILE")]
+    file: Option<PathBuf>,
+    /// Print every key with its default and description
+    #[arg(long)]
+    defaults: bool,
+}
+
+pub(crate) fn check(args: &FileArgs, globals: &Globals) -> Result<Exit, Failure> {
+    let file = args.file.clone().unwrap_or_else(|| globals.config_file());
+    let PreflightReport { mistakes, warnings, users, locked_out, weak_hashes } = match load_config(&file) {
+        Ok(_) if args.syntax_only => PreflightReport::default(),
+        Ok(config) => preflight::examine(&config),
+        Err(mistakes) => PreflightReport { mistakes, ..PreflightReport::default() },
+    };
+    let ok = mistakes.is_empty();
+    if globals.json {
+        let value = json!({
+            "ok": ok, "mistakes": mistakes, "warnings": warnings, "users": users, "locked_out": locked_out, "weak_hashes": weak_hashes,
+        });
+        print_line(format_args!("{value:#}"));
+    } else {
+        mistakes.iter().for_each(eprint_line);
+        warnings.iter().for_each(|warning| eprint_line(format_args!("warning: {warning}")));
+        if ok {
+            print_line(format_args!("{}: ok", file.display()));
+        }
+    }
+    Ok(if ok { Exit::Ok } else { Exit::Config })
+}
+
+pub(crate) fn show(args: &ShowArgs, globals: &Globals) -> Result<Exit, Failure> {
+    let (json, file) = (globals.json, args.file.clone().unwrap_or_else(|| globals.config_file()));
+    let config = if args.defaults { Ok(Config::default()) } else { load_config(&file) };
+    let config = config.map_err(|mistakes| Failure::new(Exit::Config, mistakes.join("\n")))?;
+    let text = config::show(&config, args.defaults);
+    if json {
+        let table: Value = toml::from_str(&text).map_err(|error| {
+            Failure::new(Exit::Software, format!("cannot parse the generated TOML: {error}"))
+        })?;
+        print_line(format_args!("{table:#}"));
+    } else {
+        print_line(text.trim_end());
+    }
+    Ok(Exit::Ok)
+}
+
+pub(crate) async fn reload(context: &Context) -> Result<Exit, Failure> {
+    let reloaded = reload::apply(&context.running);
+    let reloaded = reloaded.map_err(|mistakes| {
+        Failure::new(Exit::Config, format!("{}\nthe configuration stays as it was", mistakes.join("\n")))
+    })?;
+    let mut text = String::new();
+    for key in &reloaded.applied {
+        text.push_str(&format!("{key}: applied\n"));
+    }
+    for key in &reloaded.needs_restart {
+        text.push_str(&format!("{key}: changed; takes effect when the node is restarted\n"));
+    }
+    if text.is_empty() {
+        text.push_str("nothing has changed; users and certificates are read again by themselves\n");
+    }
+    context
+        .respond(text, json!({ "applied": reloaded.applied, "needs_restart": reloaded.needs_restart }))
+        .await
+}

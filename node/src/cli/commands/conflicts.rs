@@ -1,0 +1,52 @@
+//! `roost replication conflicts`: lists conflicting changes that two sites made to an account concurrently.
+
+use account::owner::migrate::import::{Import, ImportOutcome};
+use account::owner::replica::conflicts::{CONFLICTS_PREFIX, ConflictRecord, decode};
+use account::{Reply, Request};
+use clap::Args;
+use model::SiteId;
+use serde_json::{Value, json};
+
+use crate::cli::exit::{Exit, Failure};
+use crate::cli::output::Context;
+use crate::cli::select_users::{find_user, open};
+use crate::time::format;
+
+#[derive(Debug, Args)]
+pub(crate) struct ConflictsArgs {
+    pub(crate) user: String,
+}
+
+pub(crate) async fn run(context: &Context, args: &ConflictsArgs) -> Result<Exit, Failure> {
+    let one = open(context, find_user(context, &args.user).await?, false).await?;
+    // Each site writes its own conflict list, and all lists are replicated to every site.
+    let recall = Import::Recall { prefix: CONFLICTS_PREFIX.to_owned() };
+    let Reply::Imported(ImportOutcome::Recalled(lists)) =
+        one.account.request(Request::Import(recall)).await?.reply
+    else {
+        return Err(Failure::new(Exit::Software, "internal error: unexpected reply from the account"));
+    };
+    let mut all: Vec<ConflictRecord> = lists.values().flat_map(|list| decode(list)).collect();
+    all.sort_by_key(|noted| noted.unix_ms);
+    let site = |site| context.running.sites.site_name(site);
+    let line = |noted: &ConflictRecord| {
+        let moment = format::text(i64::try_from(noted.unix_ms / 1000).unwrap_or(i64::MAX));
+        format!("{moment} {}\n", noted.line(&site))
+    };
+    let text = if all.is_empty() {
+        format!("no two sites have changed the same thing of {} at once\n", one.name())
+    } else {
+        all.iter().map(line).collect()
+    };
+    let values: Vec<_> = all.iter().map(|noted| value(noted, &site)).collect();
+    context.respond(text, json!({ "user": one.name(), "conflicts": values })).await
+}
+
+fn value(noted: &ConflictRecord, site: &dyn Fn(SiteId) -> String) -> Value {
+    let ConflictRecord { unix_ms, row, mailbox, message, times, ours, theirs, became } = noted;
+    let deeds = [ours, theirs].map(|deed| json!({ "site": site(deed.site), "did": deed.what }));
+    json!({
+        "unix_ms": unix_ms, "row": row, "mailbox": mailbox, "uid": message.and_then(|message| message.uid),
+        "entry": message.map(|message| message.entry.to_string()), "times": times, "sites": deeds, "became": became,
+    })
+}

@@ -1,0 +1,270 @@
+//! `roost fetch`
+//!
+//! The default format prints one `field: value` per line. A multi-line value starts on the line after
+//! `field:`, and a line with a form feed separates messages. This format streams message data in chunks, so
+//! message size does not matter.
+
+use std::sync::Arc;
+
+use account::snapshot::uidl::UidlFormat;
+use auth::UserRecord;
+use clap::{Args, ValueEnum};
+use serde_json::json;
+
+use crate::cli::exit::{Exit, Failure};
+use crate::cli::fields::{self, FetchFieldValue, FetchSource, Field};
+use crate::cli::output::{BlockingOutput, Context};
+use crate::cli::query::ParsedQuery;
+use crate::cli::select_messages::{MailboxMatches, SearchedMailboxes, current_mailboxes, expunged, search};
+use crate::cli::select_users::{SelectedAccount, UserPosition, UserSelector, open, resolve_users};
+use crate::cli::target::{CommandTarget, OutputShape};
+use crate::time;
+
+/// Print fields of messages
+#[derive(Debug, Args)]
+#[command(override_usage = "roost fetch [OPTIONS] <USER> <FIELDS> <QUERY>...\n       \
+                            roost fetch [OPTIONS] -A <FIELDS> <QUERY>...")]
+pub(crate) struct FetchArgs {
+    #[command(flatten)]
+    whom: UserSelector,
+    /// Output format; pager prints one line per field, the others one line per message
+    #[arg(short = 'f', long, value_enum, default_value = "pager")]
+    format: Layout,
+    /// Fetch expunged messages that `roost undelete` can restore, under their former UIDs
+    #[arg(long)]
+    expunged: bool,
+    /// The user, fields such as 'uid flags hdr.subject text', then IMAP search keys and MAILBOX NAME
+    #[arg(value_names = ["USER", "FIELDS", "QUERY"], num_args = 1.., required = true)]
+    words: Vec<String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum Layout {
+    Pager,
+    /// `field=value field=value`
+    Flow,
+    /// Tab-separated values with a header line
+    Tab,
+    Json,
+}
+
+impl FetchArgs {
+    pub(crate) fn target(&self) -> CommandTarget<'_> {
+        let shape = if self.format == Layout::Json { OutputShape::List } else { OutputShape::ListIfJson };
+        CommandTarget::Chosen { whom: &self.whom, words: &self.words, place: UserPosition::First, shape }
+    }
+}
+
+pub(crate) async fn run(context: &Context, args: &FetchArgs) -> Result<Exit, Failure> {
+    let chosen = resolve_users(context, &args.whom, &args.words, UserPosition::First).await?;
+    let Some((names, query)) = chosen.rest.split_first() else {
+        return Err(Failure::usage("specify FIELDS, such as 'uid flags hdr.subject'"));
+    };
+    let mut wanted = fields::parse(names)?;
+    if chosen.many && !wanted.iter().any(|(_, field)| *field == Field::User) {
+        wanted.insert(0, ("user".into(), Field::User));
+    }
+    let typed = ParsedQuery::parse(query, time::unix_s())?;
+    let layout = if context.json { Layout::Json } else { args.format };
+    let uidl = Arc::new(UidlFormat::read(&context.running.config.quirks.pop3_uidl_format));
+    let mut printer = Printer {
+        out: context.out.blocking(),
+        layout,
+        fields: wanted,
+        uidl,
+        printed: u64::from(context.has_prior_output() && layout != Layout::Json),
+    };
+    let mut exit = Exit::Ok;
+    let many = chosen.many;
+    for record in chosen.users {
+        let fetched = match mailboxes(context, record, many, args.expunged).await {
+            Ok((one, mailboxes)) => {
+                let typed = typed.clone();
+                let task = move || {
+                    let fetched = fetch(&one, &mailboxes, &typed, &mut printer);
+                    (printer, fetched)
+                };
+                let (back, fetched) = context.running.services.threads.run_command(task).await?;
+                printer = back;
+                fetched
+            }
+            Err(failure) => Err(failure),
+        };
+        match fetched {
+            Ok(Exit::Ok) => {}
+            Ok(other) => exit = other,
+            Err(failure) if many => {
+                context.out.warn(&failure).await?;
+                exit = if exit == Exit::Ok { failure.exit } else { exit };
+            }
+            Err(failure) => return Err(failure),
+        }
+    }
+    if layout == Layout::Json {
+        context.out.print(if printer.printed == 0 { "[]\n" } else { "\n]\n" }).await?;
+    }
+    Ok(exit)
+}
+
+async fn mailboxes(
+    context: &Context,
+    record: UserRecord,
+    many: bool,
+    are_expunged: bool,
+) -> Result<(SelectedAccount, SearchedMailboxes), Failure> {
+    let one = open(context, record, many).await?;
+    let mailboxes = if are_expunged { expunged(context, &one).await? } else { current_mailboxes(&one)? };
+    Ok((one, mailboxes))
+}
+
+/// Prints one user's matching messages. A message whose fields cannot be read is reported and skipped.
+fn fetch(
+    one: &SelectedAccount,
+    mailboxes: &SearchedMailboxes,
+    typed: &ParsedQuery,
+    printer: &mut Printer,
+) -> Result<Exit, Failure> {
+    let reader = one.reader()?;
+    let uidl = Arc::clone(&printer.uidl);
+    let mut exit = Exit::Ok;
+    for MailboxMatches { name, view, messages } in search(mailboxes, &reader, typed)? {
+        for message in &messages {
+            let mut source = FetchSource {
+                user: one.name(),
+                name: &name,
+                view: &view,
+                message,
+                reader: &reader,
+                uidl: &uidl,
+                body: None,
+            };
+            let fields = printer.fields.clone();
+            let values = fields.iter().map(|(_, field)| source.value(field)).collect::<Result<Vec<_>, _>>();
+            match values {
+                Ok(values) => printer.message(&mut source, &values)?,
+                Err(failure) => {
+                    printer.out.warn(&failure)?;
+                    exit = failure.exit;
+                }
+            }
+        }
+    }
+    Ok(exit)
+}
+
+struct Printer {
+    out: BlockingOutput,
+    layout: Layout,
+    fields: Vec<(String, Field)>,
+    /// The configured POP3 UIDL format.
+    uidl: Arc<UidlFormat>,
+    printed: u64,
+}
+
+impl Printer {
+    fn message(&mut self, source: &mut FetchSource<'_>, values: &[FetchFieldValue]) -> Result<(), Failure> {
+        match self.layout {
+            Layout::Pager => self.pager(source, values)?,
+            Layout::Flow => {
+                let pairs = self.fields.iter().zip(values);
+                let pairs =
+                    pairs.map(|((name, _), value)| Ok(format!("{name}={}", one_line(source, value)?)));
+                let line = pairs.collect::<Result<Vec<_>, Failure>>()?.join(" ");
+                self.out.print(format!("{line}\n"))?;
+            }
+            Layout::Tab => {
+                if self.printed == 0 {
+                    let names: Vec<_> = self.fields.iter().map(|(name, _)| name.as_str()).collect();
+                    self.out.print(format!("{}\n", names.join("\t")))?;
+                }
+                let cells = values.iter().map(|value| one_line(source, value));
+                self.out.print(format!("{}\n", cells.collect::<Result<Vec<_>, _>>()?.join("\t")))?;
+            }
+            Layout::Json => {
+                let mut object = serde_json::Map::new();
+                for ((name, _), value) in self.fields.iter().zip(values) {
+                    let value = match value {
+                        FetchFieldValue::Number(number) => json!(number),
+                        FetchFieldValue::List(list) => json!(list),
+                        FetchFieldValue::Text(text) => json!(text),
+                        FetchFieldValue::Octets { .. } => {
+                            json!(String::from_utf8_lossy(&read_all(source, value)?))
+                        }
+                        FetchFieldValue::Missing => serde_json::Value::Null,
+                    };
+                    object.insert(name.clone(), value);
+                }
+                let before = if self.printed == 0 { "[" } else { "," };
+                self.out.print(format!("{before}\n  {}", serde_json::Value::Object(object)))?;
+            }
+        }
+        self.printed += 1;
+        Ok(())
+    }
+
+    fn pager(&self, source: &mut FetchSource<'_>, values: &[FetchFieldValue]) -> Result<(), Failure> {
+        if self.printed > 0 {
+            self.out.print("\u{c}\n")?;
+        }
+        for ((name, _), value) in self.fields.iter().zip(values) {
+            if let FetchFieldValue::Octets { offset, length } = value {
+                self.out.print(format!("{name}:\n"))?;
+                self.octets(source, *offset, *length)?;
+            } else {
+                self.out.print(format!("{name}: {}\n", one_line(source, value)?))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Streams a byte range unchanged, and adds a final newline if it has none.
+    fn octets(&self, source: &mut FetchSource<'_>, mut offset: u64, mut left: u64) -> Result<(), Failure> {
+        let mut last = b'\n';
+        while left > 0 {
+            let octets = source.read(offset, left)?;
+            let Some(end) = octets.last() else { break };
+            last = *end;
+            offset += octets.len() as u64;
+            left -= octets.len() as u64;
+            self.out.print(octets)?;
+        }
+        if last != b'\n' {
+            self.out.print("\n")?;
+        }
+        Ok(())
+    }
+}
+
+/// Formats a value on one line. Control characters are escaped as in JSON, and no quotes are added.
+fn one_line(source: &mut FetchSource<'_>, value: &FetchFieldValue) -> Result<String, Failure> {
+    let text = match value {
+        FetchFieldValue::Text(text) => text.clone(),
+        FetchFieldValue::Number(number) => number.to_string(),
+        FetchFieldValue::List(list) => list.join(" "),
+        FetchFieldValue::Octets { .. } => String::from_utf8_lossy(&read_all(source, value)?).into_owned(),
+        FetchFieldValue::Missing => String::new(),
+    };
+    let escape = |character: char| match character {
+        '\n' => "\\n".to_owned(),
+        '\r' => "\\r".to_owned(),
+        '\t' => "\\t".to_owned(),
+        character if character.is_control() => format!("\\u{:04x}", u32::from(character)),
+        character => character.to_string(),
+    };
+    Ok(text.chars().map(escape).collect())
+}
+
+/// Reads a whole byte range into memory, for the formats that cannot stream.
+fn read_all(source: &mut FetchSource<'_>, value: &FetchFieldValue) -> Result<Vec<u8>, Failure> {
+    let mut octets = Vec::new();
+    if let FetchFieldValue::Octets { offset, length } = value {
+        while (octets.len() as u64) < *length {
+            let more = source.read(offset + octets.len() as u64, length - octets.len() as u64)?;
+            if more.is_empty() {
+                break;
+            }
+            octets.extend_from_slice(&more);
+        }
+    }
+    Ok(octets)
+}

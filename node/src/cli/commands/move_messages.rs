@@ -1,0 +1,79 @@
+//! `roost move`
+
+use account::Request;
+use account::api::Reply;
+use clap::Args;
+use futures::FutureExt as _;
+use model::MailboxName;
+use serde_json::json;
+
+use crate::cli::exit::{Exit, Failure};
+use crate::cli::output::Context;
+use crate::cli::query::ParsedQuery;
+use crate::cli::select_messages::{CHANGE_BATCH, search_account};
+use crate::cli::select_users::{
+    SelectedAccount, UserOutput, UserPosition, UserSelector, for_each_account, resolve_users,
+};
+use crate::cli::target::{CommandTarget, OutputShape};
+use crate::time;
+
+/// Move messages to a mailbox of the same user
+#[derive(Debug, Args)]
+#[command(override_usage = "roost move [OPTIONS] <USER> <MAILBOX> <QUERY>...\n       \
+                            roost move [OPTIONS] -A <MAILBOX> <QUERY>...")]
+pub(crate) struct MoveArgs {
+    #[command(flatten)]
+    whom: UserSelector,
+    /// The user, the mailbox to move to, then IMAP search keys and MAILBOX NAME
+    #[arg(value_names = ["USER", "MAILBOX", "QUERY"], num_args = 1.., required = true)]
+    words: Vec<String>,
+}
+
+impl MoveArgs {
+    pub(crate) fn target(&self) -> CommandTarget<'_> {
+        CommandTarget::Chosen {
+            whom: &self.whom,
+            words: &self.words,
+            place: UserPosition::First,
+            shape: OutputShape::MapIfJson,
+        }
+    }
+}
+
+pub(crate) async fn run(context: &Context, args: &MoveArgs) -> Result<Exit, Failure> {
+    let chosen = resolve_users(context, &args.whom, &args.words, UserPosition::First).await?;
+    let Some((mailbox, query)) = chosen.rest.split_first() else {
+        return Err(Failure::usage("specify the destination MAILBOX"));
+    };
+    let to = MailboxName::new(mailbox).map_err(|error| Failure::usage(format!("{mailbox}: {error}")))?;
+    let typed = ParsedQuery::parse(query, time::unix_s())?;
+    for_each_account(context, chosen, |one| {
+        let (typed, to) = (typed.clone(), to.clone());
+        async move { relocate(&one, &typed, &to).await }.boxed()
+    })
+    .await
+}
+
+async fn relocate(
+    one: &SelectedAccount,
+    typed: &ParsedQuery,
+    to: &MailboxName,
+) -> Result<UserOutput, Failure> {
+    if one.snapshot()?.by_name(to).is_none_or(|entry| entry.view.is_none()) {
+        return Err(Failure::no_mailbox(to.as_str()));
+    }
+    let mut moved = 0;
+    for found in search_account(one, typed).await? {
+        // Skip messages that are already in the destination.
+        if found.name == *to {
+            continue;
+        }
+        for uids in found.uids().chunks(CHANGE_BATCH) {
+            let request = Request::Move { from: (&*found.view).into(), uids: uids.to_vec(), to: to.clone() };
+            if let Reply::Copied { uids, .. } = one.account.request(request).await?.reply {
+                moved += uids.len();
+            }
+        }
+    }
+    Ok(UserOutput { text: one.line(&format!("{moved} moved")), value: json!({ "moved": moved }) })
+}

@@ -1,0 +1,57 @@
+//! `roost pw`
+
+use auth::Scheme;
+use auth::scheme;
+use clap::Args;
+use serde_json::json;
+
+use crate::cli::exit::{Exit, Failure, print_line};
+use crate::cli::prompt;
+
+/// Hash a password, for a user database: {SCHEME}hash
+#[derive(Debug, Args)]
+pub(crate) struct PwArgs {
+    /// Hash scheme; `-s list` lists the available ones
+    #[arg(short = 's', long, value_name = "SCHEME", default_value = "ARGON2ID")]
+    scheme: String,
+    /// Password to hash; if omitted, prompt for it or read it from standard input
+    #[arg(short = 'p', long, value_name = "PASSWORD")]
+    password: Option<String>,
+}
+
+pub(crate) fn run(args: &PwArgs, json: bool) -> Result<Exit, Failure> {
+    let names = || Scheme::all().map(Scheme::name).collect::<Vec<_>>();
+    if args.scheme.eq_ignore_ascii_case("list") {
+        if json {
+            print_line(format_args!("{:#}", json!(names())));
+        } else {
+            print_line(format_args!("{}", names().join(" ")));
+        }
+        return Ok(Exit::Ok);
+    }
+    let Some(scheme) = Scheme::from_name(args.scheme.trim_matches(['{', '}'])) else {
+        let advice = format!("unknown scheme {}; expected one of {}", args.scheme, names().join(", "));
+        return Err(Failure::usage(advice));
+    };
+    let password = match &args.password {
+        Some(password) => password.clone(),
+        None => ask_twice()?,
+    };
+    let hash = scheme::hash(scheme, &password).map_err(|error| Failure::usage(error.to_string()))?;
+    if json {
+        print_line(format_args!("{:#}", json!({ "hash": hash })));
+    } else {
+        print_line(hash);
+    }
+    Ok(Exit::Ok)
+}
+
+/// Reads the password. On a terminal it prompts twice, because typos are invisible.
+fn ask_twice() -> Result<String, Failure> {
+    use std::io::IsTerminal as _;
+    let password = prompt::password("Password: ")?;
+    if std::io::stdin().is_terminal() && prompt::password("Retype password: ")? != password {
+        return Err(Failure::usage("the passwords do not match"));
+    }
+    Ok(password)
+}

@@ -1,0 +1,353 @@
+//! `roost release`
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use account::reader::Reader;
+use account::{MailboxView, MessageView, ReadError, Snapshot};
+use auth::UserRecord;
+use clap::{Args, ValueEnum};
+use model::{MailboxId, MailboxName};
+use nfs_compat::Fs;
+use serde_json::json;
+use store::body::Body;
+use store::dovecot::release::{Mailbox, Message, Release, ReleaseError, ReleaseFormat, SCRIPTS};
+use store::dovecot::{Guids, MaildirQuota};
+
+use crate::cli::exit::{Exit, Failure};
+use crate::cli::output::{BlockingOutput, Context};
+use crate::cli::paths::{absolute_argument, normalize};
+use crate::cli::select_messages::unreadable;
+use crate::cli::select_users::{find_user, open};
+use crate::time;
+
+/// Maximum number of missing messages listed in the error text.
+const LISTED_MAX: usize = 50;
+/// Messages between progress updates.
+const PROGRESS_EVERY: u64 = 100;
+
+/// Export an account as a store that Dovecot can open
+///
+/// Clients of a Dovecot 2.3 or 2.4 that serves DIR see the same mailboxes, UIDs, flags and UIDLs. The account
+/// is not changed and Roost keeps serving it, so prevent further changes to it and point Dovecot to DIR. DIR
+/// contains the file `roost-release-unfinished` until the export is complete and durable. Messages whose
+/// files are missing are listed and skipped, and the command then exits with 65.
+#[derive(Debug, Args)]
+pub(crate) struct ReleaseArgs {
+    pub(crate) user: String,
+    /// Output format, as named in Dovecot's mail_location
+    #[arg(long, value_name = "FORMAT")]
+    to: Format,
+    /// A new or empty directory on the node that owns the account
+    dir: PathBuf,
+}
+
+/// Store formats, named as in Dovecot's `mail_location`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum Format {
+    Maildir,
+    Mdbox,
+    Sdbox,
+}
+
+impl From<Format> for ReleaseFormat {
+    fn from(format: Format) -> Self {
+        match format {
+            Format::Maildir => Self::Maildir,
+            Format::Mdbox => Self::Mdbox,
+            Format::Sdbox => Self::Sdbox,
+        }
+    }
+}
+
+impl ReleaseArgs {
+    /// The arguments to send to the node. The path is made absolute, because the node has a different working
+    /// directory.
+    pub(crate) fn to_arguments(&self) -> Result<Vec<String>, Failure> {
+        let (format, dir) = (self.format(), absolute_argument(&self.dir)?);
+        Ok(["release", "--to", &format, "--", &self.user, &dir].map(str::to_owned).into())
+    }
+
+    fn format(&self) -> String {
+        self.to.to_possible_value().map_or_else(String::new, |value| value.get_name().to_owned())
+    }
+}
+
+pub(crate) async fn run(context: &Context, args: &ReleaseArgs) -> Result<Exit, Failure> {
+    let services = &context.running.services;
+    let record = find_user(context, &args.user).await?;
+    let home = services.homes.home(&record).map_err(|error| Failure::usage(error.to_string()))?;
+    // The home is scanned for mail, so an export inside it could end up being served.
+    if normalize(&args.dir).starts_with(normalize(&home)) {
+        let message = format!("choose a directory outside of the account's own home {}", home.display());
+        return Err(Failure::usage(message));
+    }
+    let one = open(context, record.clone(), false).await?;
+    let (snapshot, reader) = (one.snapshot()?, one.reader()?);
+    if snapshot.unnumbered > 0 {
+        let message =
+            format!("{} messages are still waiting for their UIDs from another site", snapshot.unnumbered);
+        return Err(Failure::try_again(message));
+    }
+    let (fs, root, to) = (Arc::clone(&context.running.fs), args.dir.clone(), args.to.into());
+    let account = Arc::clone(&one.account);
+    let guids = legacy_guids(context, &record).await?;
+    let all = ReleaseSource {
+        snapshot: Arc::clone(&snapshot),
+        reader,
+        guids,
+        latest: Box::new(move || account.snapshot()),
+    };
+    let out = context.out.blocking();
+    let (left_out, ReleaseDetails { needs_fs_layout, active_script }) =
+        services.threads.run_command(move || release(fs, (&root, to), &all, &out)).await??;
+    let mailboxes = views(&snapshot).count();
+    let messages = snapshot.messages.saturating_sub(left_out.expunged + left_out.lost.len() as u64);
+    let format = args.format();
+    let dir = args.dir.display();
+    let uses: Vec<_> = snapshot
+        .mailboxes
+        .iter()
+        .filter_map(|(name, entry)| {
+            Some((name.as_str(), entry.view.as_ref().and(entry.special_use)?.as_str()))
+        })
+        .collect();
+    let (option, setting, why) = if needs_fs_layout {
+        (
+            ":LAYOUT=fs",
+            ", mailbox_list_layout = fs",
+            "Folders are directories in each other: Maildir++ cannot hold all their names.\n",
+        )
+    } else {
+        ("", "", "")
+    };
+    let scripts = (!snapshot.scripts.all.is_empty()).then(|| args.dir.join(SCRIPTS));
+    let text = format!(
+        "{messages} messages in {mailboxes} mailboxes are in {dir} now.\n{why}Dovecot 2.3 opens them with mail_location = {format}:{dir}{option}\n\
+         Dovecot 2.4 with mail_driver = {format}, mail_path = {dir}{setting} and no mail_inbox_path\n{}{}",
+        special_uses(&uses),
+        scripts
+            .as_ref()
+            .map_or_else(String::new, |scripts| sieve_instructions(scripts, active_script.as_deref()))
+    );
+    let value = json!({
+        "format": format, "dir": dir.to_string(), "mailboxes": mailboxes, "messages": messages, "lost": left_out.lost,
+        "special_use": uses.into_iter().collect::<BTreeMap<_, _>>(),
+        "mail_location": format!("{format}:{dir}{option}"), "scripts": scripts, "active_script": active_script,
+    });
+    let said = context.respond(text, value).await?;
+    if left_out.lost.is_empty() {
+        return Ok(said);
+    }
+    let (count, mut lost) = (left_out.lost.len(), left_out.lost);
+    if count > LISTED_MAX {
+        lost.truncate(LISTED_MAX);
+        lost.push("and more: --json lists them all".to_owned());
+    }
+    let lost = lost.join("\n");
+    Err(Failure::new(
+        Exit::Data,
+        format!("the files of {count} messages are gone, so these were not exported:\n{lost}"),
+    ))
+}
+
+/// Reads the GUIDs that the legacy server gave to the user's messages. The account must be open.
+pub(crate) async fn legacy_guids(context: &Context, record: &UserRecord) -> Result<Guids, Failure> {
+    let (services, fs) = (&context.running.services, Arc::clone(&context.running.fs));
+    let home = services.homes.home(record).map_err(|error| Failure::usage(error.to_string()))?;
+    let guids = services.threads.run_command(move || Guids::read(&*fs, &home)).await?;
+    guids.map_err(|error| Failure::new(Exit::Disk, error.to_string()))
+}
+
+/// Returns a Dovecot configuration snippet for special-use mailboxes, because Dovecot does not keep that
+/// attribute in the store.
+fn special_uses(uses: &[(&str, &str)]) -> String {
+    let block = |(name, purpose): &(&str, &str)| {
+        let name = name.replace('\\', "\\\\");
+        // Dovecot refuses to start if a block name contains a quote, but accepts one in a value.
+        let head = name.replace('"', "'");
+        let value = name.replace('"', "\\\"");
+        let named = if head == name { String::new() } else { format!("    name = \"{value}\"\n") };
+        format!("  mailbox \"{head}\" {{\n{named}    special_use = {purpose}\n  }}\n")
+    };
+    let blocks: String = uses.iter().map(block).collect();
+    if blocks.is_empty() {
+        return blocks;
+    }
+    format!(
+        "Special use is not part of the store. Dovecot's configuration needs:\nnamespace inbox \
+         {{\n{blocks}}}\n"
+    )
+}
+
+/// Returns instructions for installing the Sieve scripts, which Dovecot expects in the home and not in the
+/// store.
+fn sieve_instructions(scripts: &Path, active: Option<&str>) -> String {
+    let link = active.map_or_else(String::new, |name| {
+        format!(", and make .dovecot.sieve there a link to sieve/{name}.sieve")
+    });
+    format!("Sieve scripts are in {}: move that into the user's home as sieve{link}\n", scripts.display())
+}
+
+/// Details of the export that the operator needs to configure Dovecot.
+struct ReleaseDetails {
+    needs_fs_layout: bool,
+    /// The name of the active script in the export.
+    active_script: Option<String>,
+}
+
+/// The account data to export.
+struct ReleaseSource {
+    snapshot: Arc<Snapshot>,
+    reader: Reader,
+    guids: Guids,
+    /// Returns the account's current snapshot.
+    latest: Box<dyn Fn() -> Option<Arc<Snapshot>> + Send>,
+}
+
+/// Messages that were not exported.
+#[derive(Default)]
+struct SkippedMessages {
+    /// Number of messages expunged during the export.
+    expunged: u64,
+    /// Messages that were not expunged but whose files are missing.
+    lost: Vec<String>,
+}
+
+/// Writes the whole account. Blocking.
+fn release(
+    fs: Arc<dyn Fs>,
+    (root, to): (&Path, ReleaseFormat),
+    all: &ReleaseSource,
+    out: &BlockingOutput,
+) -> Result<(SkippedMessages, ReleaseDetails), Failure> {
+    let now = u32::try_from(time::unix_s()).unwrap_or(u32::MAX);
+    let names = views(&all.snapshot).map(|(name, _)| name);
+    let begun = Release::begin(fs, root, to, names, now)?;
+    write_contents(begun, all, out).map_err(|failure| {
+        let root = root.display();
+        let message =
+            format!("{failure}; {root} is incomplete: remove it before you release the account again");
+        Failure::new(failure.exit, message)
+    })
+}
+
+fn write_contents(
+    mut release: Release,
+    all: &ReleaseSource,
+    out: &BlockingOutput,
+) -> Result<(SkippedMessages, ReleaseDetails), Failure> {
+    let (mut left_out, mut done, mut used) = (SkippedMessages::default(), 0, (0, 0));
+    let snapshot = &all.snapshot;
+    for (name, view) in views(snapshot) {
+        let orders = snapshot.metadata.former.pop3_orders(view);
+        let mut mailbox = release.mailbox(&export_mailbox(snapshot, name, view, !orders.is_empty()))?;
+        for message in view.iter() {
+            match all.open(view.id, &message) {
+                Ok(Some(body)) => {
+                    let (guid, order) = (all.guids.of(message.message), orders.get(&message.uid).copied());
+                    mailbox.push(&export_message(&message, &guid, order), &body)?;
+                    used = (used.0 + message.size, used.1 + 1);
+                }
+                Ok(None) => left_out.expunged += 1,
+                Err(ReadError::Gone) => left_out.lost.push(format!("{name}, UID {}", message.uid)),
+                Err(error) => return Err(unreadable(name, &message, error)),
+            }
+            done += 1;
+            if done % PROGRESS_EVERY == 0 {
+                out.progress(done, snapshot.messages, "messages", "release")?;
+            }
+        }
+        mailbox.finish()?;
+    }
+    let quota = snapshot.quota.current();
+    if quota.is_limited() {
+        release.quota(
+            MaildirQuota { bytes: quota.bytes.unwrap_or(0), messages: quota.messages.unwrap_or(0) },
+            used,
+        )?;
+    }
+    let mut written = ReleaseDetails { needs_fs_layout: release.needs_fs_layout(), active_script: None };
+    for script in &snapshot.scripts.all {
+        let called = release.script(&script.name, &script.text)?;
+        if script.active {
+            written.active_script = Some(called);
+        }
+    }
+    let subscriptions: Vec<MailboxName> = snapshot.subscriptions.iter().cloned().collect();
+    release.finish(&subscriptions)?;
+    Ok((left_out, written))
+}
+
+impl ReleaseSource {
+    /// Opens a message's body, even if the message has moved since the snapshot. Returns `None` if it was
+    /// expunged and its file, which is kept for only a few minutes, is gone.
+    fn open(&self, mailbox: MailboxId, message: &MessageView) -> Result<Option<Body>, ReadError> {
+        match self.reader.open(mailbox, message) {
+            Err(ReadError::Gone) => {}
+            opened => return opened.map(Some),
+        }
+        let latest = (self.latest)().ok_or(ReadError::Gone)?;
+        let place = views(&latest).find_map(|(_, view)| {
+            let known = view.iter().find(|known| known.entry == message.entry)?;
+            Some((view.id, known.clone()))
+        });
+        place.map(|(mailbox, known)| self.reader.open(mailbox, &known)).transpose()
+    }
+}
+
+/// The selectable mailboxes, excluding names that are only parents of others.
+fn views(snapshot: &Snapshot) -> impl Iterator<Item = (&MailboxName, &Arc<MailboxView>)> {
+    snapshot.mailboxes.iter().filter_map(|(name, entry)| Some((name, entry.view.as_ref()?)))
+}
+
+fn export_mailbox(
+    snapshot: &Snapshot,
+    name: &MailboxName,
+    view: &MailboxView,
+    has_pop3_orders: bool,
+) -> Mailbox {
+    let keywords: BTreeSet<_> = view.flags_from(0).flat_map(|marks| marks.keywords().to_vec()).collect();
+    Mailbox {
+        name: name.clone(),
+        guid: snapshot.metadata.former.guid(view),
+        uid_validity: view.uid_validity,
+        uid_next: view.uid_next,
+        highest_modseq: view.highest_modseq.0,
+        first_recent: view.recent.load(Ordering::Acquire).saturating_add(1),
+        keywords: keywords.into_iter().collect(),
+        has_pop3_uidls: view.iter().any(|message| message.uidl.is_some()),
+        has_pop3_orders,
+        access: snapshot.access.get(view.id).cloned().unwrap_or_default(),
+    }
+}
+
+fn export_message<'a>(message: &'a MessageView, guid: &'a str, pop3_order: Option<u32>) -> Message<'a> {
+    Message {
+        uid: message.uid,
+        flags: message.flags,
+        keywords: message.keywords.as_deref().unwrap_or_default(),
+        modseq: message.modseq.0,
+        id: message.message,
+        guid,
+        pop3_order,
+        internal_date: message.internal_date,
+        save_date: message.save_date,
+        wire_size: message.wire_size,
+        pop3_uidl: message.uidl.as_deref(),
+        base: &message.base,
+    }
+}
+
+impl From<ReleaseError> for Failure {
+    fn from(why: ReleaseError) -> Self {
+        let exit = match &why {
+            ReleaseError::NotEmpty(_) | ReleaseError::Unfinished(_) => Exit::CannotCreate,
+            ReleaseError::Name { .. } => Exit::Data,
+            ReleaseError::Failed(_) => Exit::Disk,
+        };
+        Self::new(exit, why.to_string())
+    }
+}

@@ -1,0 +1,87 @@
+//! `roost save`
+
+use account::Request;
+use account::api::{Append, NewMessage, Reply};
+use clap::Args;
+use model::MailboxName;
+use serde_json::json;
+use std::sync::Arc;
+use store::spool::{Incoming, Spooled};
+
+use crate::cli::exit::{Exit, Failure};
+use crate::cli::output::Context;
+use crate::cli::select_users::{find_user, open};
+use crate::cli::target::CommandTarget;
+
+/// Read a message from standard input and store it in a mailbox
+#[derive(Debug, Args)]
+pub(crate) struct SaveArgs {
+    #[arg(value_name = "USER")]
+    user: String,
+    /// Destination mailbox
+    #[arg(short = 'm', long, value_name = "MAILBOX", default_value = "INBOX")]
+    mailbox: String,
+}
+
+impl SaveArgs {
+    pub(crate) fn target(&self) -> CommandTarget<'_> {
+        CommandTarget::User(&self.user)
+    }
+}
+
+pub(crate) async fn run(context: &mut Context, args: &SaveArgs) -> Result<Exit, Failure> {
+    let mailbox = MailboxName::new(&args.mailbox);
+    let mailbox = mailbox.map_err(|error| Failure::usage(format!("{}: {error}", args.mailbox)))?;
+    let record = find_user(context, &args.user).await?;
+    let one = open(context, record, false).await?;
+    let body = Arc::new(receive(context).await?);
+    let message = NewMessage { body, flags: Vec::new(), internal_date: None };
+    let append = Append { mailbox: mailbox.clone(), create: false, messages: vec![message], delivery: None };
+    let done = one.account.request(Request::Append(append)).await?;
+    let Reply::Appended { uid_validity, uids, .. } = done.reply else {
+        return Err(Failure::new(Exit::Software, "internal error: unexpected reply from the account"));
+    };
+    let uid = uids.first().map_or(0, |uid| uid.get());
+    let text = format!("saved to {mailbox}, UID {uid}\n");
+    let value = json!({ "mailbox": mailbox.as_str(), "uidvalidity": uid_validity.get(), "uid": uid });
+    context.respond(text, value).await
+}
+
+/// Spools standard input. Fails if the stream is interrupted, so that a partial message is never saved.
+async fn receive(context: &mut Context) -> Result<Spooled, Failure> {
+    let limit = context.running.config.limits.message_size.0;
+    let mut incoming = context.running.services.spool.begin();
+    let Some(input) = &mut context.input else {
+        return Err(Failure::new(Exit::Data, "standard input is not available"));
+    };
+    loop {
+        let next = input.next().await;
+        let Some(octets) = next.map_err(|error| Failure::try_again(format!("nothing was saved: {error}")))?
+        else {
+            break;
+        };
+        if incoming.size().saturating_add(octets.len() as u64) > limit {
+            let message =
+                format!("the message is larger than limits.message_size, {limit} bytes: nothing was saved");
+            return Err(Failure::new(Exit::CannotCreate, message));
+        }
+        incoming = context
+            .running
+            .services
+            .threads
+            .run_command(move || -> Result<Incoming, Failure> {
+                incoming.write(&octets).map_err(spool_failed)?;
+                Ok(incoming)
+            })
+            .await??;
+    }
+    if incoming.size() == 0 {
+        return Err(Failure::new(Exit::Data, "there is no message on standard input"));
+    }
+    context.running.services.threads.run_command(move || incoming.finish().map_err(spool_failed)).await?
+}
+
+fn spool_failed(error: nfs_compat::Error) -> Failure {
+    let exit = if error.is_full() { Exit::CannotCreate } else { Exit::Disk };
+    Failure::new(exit, format!("nothing was saved: {error}"))
+}

@@ -1,0 +1,50 @@
+//! `roost serve`
+
+use std::io::Read as _;
+
+use clap::Args;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::getpid;
+
+use crate::cli::Globals;
+use crate::cli::exit::{Exit, Failure};
+use crate::server::load_config;
+use crate::telemetry::logging;
+
+/// Run a node in the foreground, configured by --config FILE
+///
+/// Logs to standard error. Once it is serving, it logs "ready" and sends READY=1 to systemd. SIGTERM drains
+/// and stops the node. SIGHUP reloads the configuration.
+#[derive(Debug, Args)]
+pub(crate) struct ServeArgs {
+    /// Stop when standard input closes, which means that the parent process has exited
+    #[arg(long, hide = true)]
+    until_stdin_ends: bool,
+}
+
+pub(crate) fn run(args: &ServeArgs, globals: &Globals) -> Result<Exit, Failure> {
+    let file = globals.config_file();
+    let config = load_config(&file).map_err(|mistakes| Failure::new(Exit::Config, mistakes.join("\n")))?;
+    logging::start(config.log.level, config.log.format);
+    if args.until_stdin_ends {
+        std::thread::Builder::new().name("parent".into()).spawn(stop_with_parent)?;
+    }
+    match crate::server::run(config, file) {
+        Ok(()) => Ok(Exit::Ok),
+        Err(error) => {
+            tracing::error!("{error:#}");
+            let is_config = error.is::<crate::volume::startup_check::UnsafeVolume>()
+                || error.is::<crate::server::Misconfigured>();
+            Ok(if is_config { Exit::Config } else { Exit::Software })
+        }
+    }
+}
+
+/// Sends SIGTERM to this process when standard input closes. The pipe closes however the parent exits.
+fn stop_with_parent() {
+    let mut ignored = [0; 64];
+    while std::io::stdin().read(&mut ignored).is_ok_and(|count| count > 0) {}
+    if let Err(error) = kill(getpid(), Signal::SIGTERM) {
+        tracing::error!(%error, "standard input closed, but sending SIGTERM failed; the node keeps running");
+    }
+}

@@ -1,0 +1,95 @@
+//! `roost uid show`
+
+use account::Request;
+use account::api::Reply;
+use account::owner::replica::{SyncReply, SyncRequest};
+use account::snapshot::MailboxView;
+use clap::{Args, Subcommand};
+use model::MailboxName;
+use serde_json::json;
+
+use crate::cli::exit::{Exit, Failure};
+use crate::cli::output::Context;
+use crate::cli::select_users::{SelectedAccount, find_user, open};
+use crate::cli::target::CommandTarget;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum UidCommand {
+    /// Print UIDVALIDITY, UIDNEXT and the UIDs of a mailbox
+    Show(ShowArgs),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct ShowArgs {
+    #[arg(value_name = "USER")]
+    user: String,
+    #[arg(value_name = "MAILBOX")]
+    mailbox: String,
+}
+
+impl UidCommand {
+    pub(crate) fn target(&self) -> CommandTarget<'_> {
+        let Self::Show(args) = self;
+        CommandTarget::User(&args.user)
+    }
+}
+
+pub(crate) async fn show(context: &Context, args: &ShowArgs) -> Result<Exit, Failure> {
+    let name = MailboxName::new(&args.mailbox);
+    let name = name.map_err(|error| Failure::usage(format!("{}: {error}", args.mailbox)))?;
+    let one = open(context, find_user(context, &args.user).await?, false).await?;
+    let snapshot = one.snapshot()?;
+    let Some(view) = snapshot.by_name(&name).and_then(|entry| entry.view.as_ref()) else {
+        return Err(Failure::no_mailbox(name.as_str()));
+    };
+    let mut runs: Vec<(u32, u32)> = Vec::new();
+    for message in view.iter() {
+        let uid = message.uid.get();
+        match runs.last_mut() {
+            Some((_, last)) if *last + 1 == uid => *last = uid,
+            Some(_) | None => runs.push((uid, uid)),
+        }
+    }
+    let run = |(first, last): &(u32, u32)| {
+        if first == last { first.to_string() } else { format!("{first}:{last}") }
+    };
+    let uids = runs.iter().map(run).collect::<Vec<_>>().join(",");
+    let home = home(context, &one, view).await?;
+    let numbered = home.as_ref().map_or_else(String::new, |(site, up_to)| {
+        format!(
+            "numbered by site {site}, which counts up to {up_to}; others ask it, or take numbers above that\n"
+        )
+    });
+    let text = format!(
+        "mailbox {name}\nid {}\nuidvalidity {}\nuidnext {}\nhighestmodseq {}\nmessages {}\n{numbered}uids {uids}\n",
+        view.id,
+        view.uid_validity,
+        view.uid_next,
+        view.highest_modseq,
+        view.len()
+    );
+    let value = json!({
+        "mailbox": name.as_str(), "id": view.id.to_string(), "uidvalidity": view.uid_validity.get(),
+        "uidnext": view.uid_next.get(), "highestmodseq": view.highest_modseq.0, "messages": view.len(), "uids": uids,
+        "home": home.map(|(site, up_to)| json!({ "site": site, "up_to": up_to })),
+    });
+    context.respond(text, value).await
+}
+
+/// Returns the mailbox's home site and the upper limit of the UIDs that it assigns. Returns `None` if there
+/// is no peer site, or none knows this mailbox yet.
+async fn home(
+    context: &Context,
+    one: &SelectedAccount,
+    view: &MailboxView,
+) -> Result<Option<(String, u32)>, Failure> {
+    if context.running.config.replication.site.is_empty() {
+        return Ok(None);
+    }
+    let done = one.account.request(Request::Exchange(SyncRequest::State)).await?;
+    let Reply::Exchanged(SyncReply::State(state)) = done.reply else {
+        return Err(Failure::new(Exit::Software, "internal error: unexpected reply from the account"));
+    };
+    let home = state.mailbox(view.id).and_then(|mailbox| mailbox.home(view.uid_validity));
+    Ok(home.map(|(site, up_to)| (context.running.sites.site_name(site), up_to)))
+}

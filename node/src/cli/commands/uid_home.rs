@@ -1,0 +1,73 @@
+//! `roost replication home`
+
+use account::Request;
+use account::api::Reply;
+use clap::Args;
+use futures::FutureExt as _;
+use serde_json::json;
+
+use crate::cli::exit::{Exit, Failure};
+use crate::cli::output::Context;
+use crate::cli::select_users::{UserOutput, UserPosition, UserSelector, for_each_account, resolve_users};
+use crate::cli::target::{CommandTarget, OutputShape};
+
+#[derive(Debug, Args)]
+#[command(
+    override_usage = "roost replication home [OPTIONS] <USER> <SITE>\n       roost replication home [OPTIONS] -A <SITE>"
+)]
+pub(crate) struct HomeArgs {
+    #[command(flatten)]
+    whom: UserSelector,
+    /// The user, and the site that should take over assigning UIDs for the mailboxes whose home is this site
+    #[arg(value_names = ["USER", "SITE"], num_args = 1..=2, required = true)]
+    words: Vec<String>,
+}
+
+impl HomeArgs {
+    pub(crate) fn target(&self) -> CommandTarget<'_> {
+        CommandTarget::Chosen {
+            whom: &self.whom,
+            words: &self.words,
+            place: UserPosition::First,
+            shape: OutputShape::MapIfJson,
+        }
+    }
+}
+
+pub(crate) async fn run(context: &Context, args: &HomeArgs) -> Result<Exit, Failure> {
+    let chosen = resolve_users(context, &args.whom, &args.words, UserPosition::First).await?;
+    let [name] = &chosen.rest[..] else {
+        return Err(Failure::usage("specify the SITE that should assign UIDs to new messages"));
+    };
+    let sites = &context.running.sites;
+    let name = name.clone();
+    let Some(to) = sites.slot_of(&name) else {
+        return Err(Failure::usage(format!("site {name} is not among [[replication.site]] here")));
+    };
+    if !sites.may_be_home(to) {
+        let why = format!("site {name} may not be home here (replication.site.may)");
+        return Err(Failure::usage(why));
+    }
+    for_each_account(context, chosen, |one| {
+        let name = name.clone();
+        async move {
+            let done = one.account.request(Request::MoveHomes { to }).await?;
+            let Reply::HomesMoved { moved, staying } = done.reply else {
+                return Err(Failure::new(
+                    Exit::Software,
+                    "internal error: unexpected reply from the account",
+                ));
+            };
+            let stay = match staying {
+                0 => String::new(),
+                _ => format!(
+                    "; {staying} stay until all sites have heard that they are numbered here: try again"
+                ),
+            };
+            let text = one.line(&format!("{moved} mailboxes are numbered at site {name} from now on{stay}"));
+            Ok(UserOutput { text, value: json!({ "site": name, "moved": moved, "staying": staying }) })
+        }
+        .boxed()
+    })
+    .await
+}

@@ -1,0 +1,93 @@
+//! `roost mailbox list --deleted` and `roost mailbox undelete`
+
+use account::owner::admin::restore::{Restore, Restored};
+use account::owner::ops::deleted_mailboxes::RetainedMailbox;
+use account::{Reply, Request};
+use futures::FutureExt as _;
+use serde_json::json;
+
+use super::mailbox::{matches_patterns, parse_names};
+use crate::cli::exit::{Exit, Failure};
+use crate::cli::output::Context;
+use crate::cli::select_users::{SelectedAccount, SelectedUsers, UserOutput, for_each_account};
+use crate::time::format;
+
+pub(crate) async fn list(context: &Context, chosen: SelectedUsers) -> Result<Exit, Failure> {
+    let patterns = chosen.rest.clone();
+    for_each_account(context, chosen, |one| {
+        let patterns = patterns.clone();
+        async move {
+            let held = retained_mailboxes(&one).await?;
+            let held: Vec<_> = held.iter().filter(|held| matches_patterns(&patterns, &held.name)).collect();
+            let text = held.iter().map(|held| one.line(&line(held))).collect();
+            let value = |held: &&RetainedMailbox| {
+                let RetainedMailbox { mailbox, name, deleted, kept_until, messages, bytes } = held;
+                json!({
+                    "mailbox": name.as_str(), "guid": mailbox.to_string(), "deleted": deleted, "kept_until": kept_until,
+                    "messages": messages, "bytes": bytes,
+                })
+            };
+            Ok(UserOutput { text, value: held.iter().map(value).collect() })
+        }
+        .boxed()
+    })
+    .await
+}
+
+fn line(held: &RetainedMailbox) -> String {
+    let RetainedMailbox { mailbox, name, deleted, kept_until, messages, bytes } = held;
+    let [deleted, kept_until] = [deleted, kept_until].map(|unix_s| format::text(*unix_s));
+    format!(
+        "{name}: {messages} messages, {bytes} bytes, deleted {deleted}, kept until {kept_until}, guid {mailbox}"
+    )
+}
+
+pub(crate) async fn run(context: &Context, chosen: SelectedUsers) -> Result<Exit, Failure> {
+    let words = chosen.rest.clone();
+    let (Some(wanted), true) = (words.first().cloned(), words.len() <= 2) else {
+        return Err(Failure::usage("specify the deleted MAILBOX and optionally a NEW name for it"));
+    };
+    let new = parse_names(&words[1..])?.pop();
+    for_each_account(context, chosen, |one| {
+        let (wanted, new) = (wanted.clone(), new.clone());
+        async move {
+            let is_it =
+                |held: &RetainedMailbox| held.name.as_str() == wanted || held.mailbox.to_string() == wanted;
+            let held =
+                retained_mailboxes(&one).await?.into_iter().filter(is_it).max_by_key(|held| held.deleted);
+            let Some(RetainedMailbox { mailbox, name, .. }) = held else {
+                let why = format!("no deleted mailbox {wanted} is kept: see `roost mailbox list --deleted`");
+                return Err(Failure::new(Exit::NotFound, why));
+            };
+            let name = new.unwrap_or(name);
+            let Restored::Undeleted(messages) =
+                request_restore(&one, Restore::Undelete { mailbox, name: name.clone() }).await?
+            else {
+                return Err(unexpected_reply());
+            };
+            let text = one.line(&format!("{name} is back with {messages} messages"));
+            Ok(UserOutput { text, value: json!({ "mailbox": name.as_str(), "messages": messages }) })
+        }
+        .boxed()
+    })
+    .await
+}
+
+async fn retained_mailboxes(one: &SelectedAccount) -> Result<Vec<RetainedMailbox>, Failure> {
+    let Restored::Held(held) = request_restore(one, Restore::Held).await? else {
+        return Err(unexpected_reply());
+    };
+    Ok(held)
+}
+
+/// Sends a restore request to the account and returns its reply.
+pub(crate) async fn request_restore(one: &SelectedAccount, wanted: Restore) -> Result<Restored, Failure> {
+    let Reply::Restored(restored) = one.account.request(Request::Restore(wanted)).await?.reply else {
+        return Err(unexpected_reply());
+    };
+    Ok(restored)
+}
+
+pub(crate) fn unexpected_reply() -> Failure {
+    Failure::new(Exit::Software, "internal error: unexpected reply from the account")
+}

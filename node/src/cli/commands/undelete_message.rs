@@ -1,0 +1,83 @@
+//! `roost undelete`
+
+use account::owner::admin::restore::{Restore, Restored};
+use clap::Args;
+use futures::FutureExt as _;
+use model::{EntryId, MailboxName};
+use serde_json::json;
+
+use super::undelete::{request_restore, unexpected_reply};
+use crate::cli::exit::{Exit, Failure};
+use crate::cli::output::Context;
+use crate::cli::query::ParsedQuery;
+use crate::cli::select_messages::{CHANGE_BATCH, UserAndQuery, expunged, search_in};
+use crate::cli::select_users::{SelectedAccount, UserOutput, UserPosition, for_each_account, resolve_users};
+use crate::cli::target::{CommandTarget, OutputShape};
+use crate::time;
+
+/// Restore messages expunged within `mail.hold_expunged`; `roost fetch --expunged` lists them
+#[derive(Debug, Args)]
+#[command(
+    override_usage = "roost undelete [OPTIONS] <USER> <QUERY>...\n       roost undelete [OPTIONS] -A <QUERY>..."
+)]
+pub(crate) struct UndeleteArgs {
+    /// Restore into this mailbox instead of the original one
+    #[arg(long, value_name = "MAILBOX")]
+    into: Option<String>,
+    #[command(flatten)]
+    which: UserAndQuery,
+}
+
+impl UndeleteArgs {
+    pub(crate) fn target(&self) -> CommandTarget<'_> {
+        CommandTarget::query(&self.which, OutputShape::MapIfJson)
+    }
+}
+
+pub(crate) async fn run(context: &Context, args: &UndeleteArgs) -> Result<Exit, Failure> {
+    let name =
+        |name: &String| MailboxName::new(name).map_err(|error| Failure::usage(format!("{name}: {error}")));
+    let into = args.into.as_ref().map(name).transpose()?;
+    let chosen = resolve_users(context, &args.which.whom, &args.which.words, UserPosition::First).await?;
+    let typed = ParsedQuery::parse(&chosen.rest, time::unix_s())?;
+    for_each_account(context, chosen, |one| {
+        let (typed, into) = (typed.clone(), into.clone());
+        async move { restore_messages(context, &one, &typed, into).await }.boxed()
+    })
+    .await
+}
+
+/// Restores the matching messages. Search keys, including UID, match a message's state before it was
+/// expunged.
+async fn restore_messages(
+    context: &Context,
+    one: &SelectedAccount,
+    typed: &ParsedQuery,
+    into: Option<MailboxName>,
+) -> Result<UserOutput, Failure> {
+    let found = search_in(one, expunged(context, one).await?, typed).await?;
+    let snapshot = one.snapshot()?;
+    let is_there = |name: &MailboxName| snapshot.by_name(name).is_some_and(|entry| entry.view.is_some());
+    let names = into.iter().chain(found.iter().map(|found| &found.name).filter(|_| into.is_none()));
+    let gone: Vec<_> = names.filter(|name| !is_there(name)).map(MailboxName::as_str).collect();
+    if !gone.is_empty() {
+        let why = format!(
+            "nothing was restored: there is no mailbox {}; choose another one with --into",
+            gone.join(", ")
+        );
+        return Err(Failure::new(Exit::NotFound, why));
+    }
+    let mut back = 0;
+    for found in &found {
+        let entries: Vec<EntryId> = found.messages.iter().map(|message| message.entry).collect();
+        for entries in entries.chunks(CHANGE_BATCH) {
+            let into = into.as_ref().unwrap_or(&found.name).clone();
+            let wanted = Restore::Unexpunge { messages: entries.to_vec(), into };
+            let Restored::Undeleted(count) = request_restore(one, wanted).await? else {
+                return Err(unexpected_reply());
+            };
+            back += count;
+        }
+    }
+    Ok(UserOutput { text: one.line(&format!("{back} are back")), value: json!({ "undeleted": back }) })
+}

@@ -1,0 +1,326 @@
+//! `roost verify`
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use account::Request;
+use account::owner::admin::restore::{Restore, Restored};
+use account::owner::admin::verify::{Problem, Verified};
+use account::owner::admin::verify_progress::VerifyProgress;
+use auth::UserRecord;
+use clap::Args;
+use futures::FutureExt;
+use model::{MailboxName, Uid};
+use nfs_compat::publish;
+use serde_json::json;
+use store::paths::Home;
+
+use super::undelete::{request_restore, unexpected_reply};
+use crate::cli::exit::{Exit, Failure};
+use crate::cli::output::Context;
+use crate::cli::per_user::{UserOutcome, for_each_user};
+use crate::cli::select_users::{SelectedAccount, UserPosition, UserSelector, open, resolve_users};
+use crate::cli::target::{CommandTarget, OutputShape};
+use crate::dsync::source::throttle::ReadThrottle;
+use crate::time;
+use crate::time::format;
+
+/// How long a repair waits for the next message body from a peer site.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Bytes read between progress updates.
+const READ_BYTES: u64 = 4 << 20;
+/// Interval at which the position is saved, so that an interrupted run can resume.
+const SAVE_INTERVAL: Duration = Duration::from_secs(5);
+/// Size limit of a state file, enough for an account with a million mailboxes.
+const STATE_BYTES_MAX: u64 = 64 << 20;
+
+/// Read every byte of an account and report differences from the journal and index
+///
+/// Exits with 65 if any problem remains unrepaired.
+#[derive(Debug, Args)]
+#[command(override_usage = "roost verify [OPTIONS] <USER>\n       roost verify [OPTIONS] --all")]
+pub(crate) struct VerifyArgs {
+    #[command(flatten)]
+    whom: UserSelector,
+    #[arg(value_name = "USER", required_unless_present_any = ["all", "pattern"])]
+    user: Option<String>,
+    /// Rebuild derived files, fetch damaged or missing messages from a peer site, then verify again
+    #[arg(long)]
+    repair: bool,
+    /// Limit reading to this many KiB per second
+    #[arg(long, value_name = "KIB")]
+    throttle: Option<u64>,
+    /// Skip accounts and messages verified since this time (a date, or an age such as "7d"); resumes an
+    /// interrupted run
+    #[arg(long, value_name = "WHEN")]
+    unless_since: Option<String>,
+}
+
+impl VerifyArgs {
+    pub(crate) fn target(&self) -> CommandTarget<'_> {
+        let words = self.user.as_slice();
+        CommandTarget::Chosen {
+            whom: &self.whom,
+            words,
+            place: UserPosition::First,
+            shape: OutputShape::MapIfJson,
+        }
+    }
+}
+
+pub(crate) async fn run(context: &Context, args: &VerifyArgs) -> Result<Exit, Failure> {
+    let words: Vec<String> = args.user.iter().cloned().collect();
+    let chosen = resolve_users(context, &args.whom, &words, UserPosition::First).await?;
+    let since = args.unless_since.as_ref().map(|typed| {
+        format::parse(typed, time::unix_s()).ok_or_else(|| {
+            Failure::usage(format!(
+                "invalid time {typed}; use a date such as 2026-02-01 or an age such as 7d"
+            ))
+        })
+    });
+    let since = since.transpose()?;
+    let many = chosen.many;
+    let turn = |record: UserRecord| {
+        async move {
+            let user = record.user.as_str().to_owned();
+            let verified = verify(context, record, many, (args, since)).await?;
+            Ok(verified.map(|verified| {
+                let is_sound = verified.problems.iter().all(is_healed);
+                let exit = if is_sound { Exit::Ok } else { Exit::Data };
+                UserOutcome { text: text(&user, &verified), value: json!(verified), exit }
+            }))
+        }
+        .boxed()
+    };
+    for_each_user(context, chosen, "verify", turn).await
+}
+
+/// Selects one of the files in which verification keeps state between runs.
+type VerifyStateFile = fn(&Home) -> PathBuf;
+
+async fn read_state(context: &Context, home: &Path, note: VerifyStateFile) -> Result<Vec<u8>, Failure> {
+    let (fs, home) = (Arc::clone(&context.running.fs), home.to_owned());
+    let read = move || match fs.read(&note(&Home::recognise(&*fs, &home)?), STATE_BYTES_MAX) {
+        Err(error) if error.is_not_found() => Ok(Vec::new()),
+        text => text,
+    };
+    let read = context.running.services.threads.run_command(read).await?;
+    read.map_err(|error| Failure::try_again(error.to_string()))
+}
+
+/// Writes a state file, or removes it if `text` is `None`.
+async fn write_state(
+    context: &Context,
+    home: &Path,
+    note: VerifyStateFile,
+    text: Option<String>,
+) -> Result<(), Failure> {
+    let (fs, home) = (Arc::clone(&context.running.fs), home.to_owned());
+    let write = move || -> nfs_compat::Result<()> {
+        let file = note(&Home::recognise(&*fs, &home)?);
+        let Some(text) = text else { return fs.unlink(&file) };
+        let directory = file.parent().unwrap_or(&home);
+        publish(&*fs, directory, &file.file_name().unwrap_or_default().to_string_lossy(), text.as_bytes())
+    };
+    if let Err(error) = context.running.services.threads.run_command(write).await? {
+        // Not fatal: the next run reads the account again.
+        tracing::debug!(%error, "cannot update the verification state file");
+    }
+    Ok(())
+}
+
+/// Verifies one account. Returns `None` if it already passed verification at or after `since`.
+async fn verify(
+    context: &Context,
+    record: UserRecord,
+    many: bool,
+    (args, since): (&VerifyArgs, Option<i64>),
+) -> Result<Option<Verified>, Failure> {
+    let home = context.running.services.homes.home(&record);
+    let home = home.map_err(|error| Failure::usage(error.to_string()))?;
+    let mut from = None;
+    if let Some(since) = since {
+        let sound = read_state(context, &home, Home::last_verified).await?;
+        let sound = String::from_utf8_lossy(&sound).trim_end().parse::<i64>();
+        if sound.is_ok_and(|at| at >= since) {
+            return Ok(None);
+        }
+        let bookmark = VerifyProgress::parse(&read_state(context, &home, Home::verify_progress).await?);
+        from = bookmark.filter(|bookmark| bookmark.began_unix_s >= since);
+    }
+    let one = open(context, record, many).await?;
+    let verified = scan_and_repair(context, (&one, &home), args, from).await?;
+    let sound = verified.problems.iter().all(is_healed).then(|| format!("{}\n", time::unix_s()));
+    write_state(context, &home, Home::last_verified, sound).await?;
+    write_state(context, &home, Home::verify_progress, None).await?;
+    Ok(Some(verified))
+}
+
+async fn scan_and_repair(
+    context: &Context,
+    (one, home): (&SelectedAccount, &Path),
+    args: &VerifyArgs,
+    from: Option<VerifyProgress>,
+) -> Result<Verified, Failure> {
+    let first = scan(context, (one, home), args, from).await?;
+    if !args.repair || first.problems.is_empty() {
+        return Ok(first);
+    }
+    fetch_again(one, &first.problems).await?;
+    one.account.request(Request::RebuildIndex).await?;
+    let mut second = scan(context, (one, home), args, None).await?;
+    // Also report the problems that the first pass resolved.
+    let is_settled = |problem: &Problem| is_healed(problem) || matches!(problem, Problem::Removed { .. });
+    second.problems = first.problems.into_iter().filter(is_settled).chain(second.problems).collect();
+    Ok(second)
+}
+
+async fn scan(
+    context: &Context,
+    (one, home): (&SelectedAccount, &Path),
+    args: &VerifyArgs,
+    from: Option<VerifyProgress>,
+) -> Result<Verified, Failure> {
+    // Marks the account as in use for the duration of the scan.
+    let _session = one.account.watched.join();
+    let mut check = one.account.verify().await.map_err(Failure::try_again)?;
+    if let Some(bookmark) = from {
+        check.resume_from(bookmark);
+    }
+    let bytes_per_s = args.throttle.map(|kib| kib.saturating_mul(1024));
+    let mut pace = bytes_per_s.map(ReadThrottle::new);
+    let at_a_time = bytes_per_s.map_or(READ_BYTES, |bytes| bytes.clamp(1, READ_BYTES));
+    let mut noted = time::now();
+    loop {
+        let before = check.bytes();
+        let read = move || {
+            let more = check.read(at_a_time);
+            (check, more)
+        };
+        let more;
+        (check, more) = context.running.services.threads.run_command(read).await?;
+        if more && time::now() >= noted + SAVE_INTERVAL {
+            noted = time::now();
+            write_state(context, home, Home::verify_progress, Some(check.progress().to_string())).await?;
+        }
+        let (done, total) = check.counts();
+        if args.user.is_some() {
+            context.out.progress(done, total, "messages", "verify").await?;
+        }
+        if !more {
+            break;
+        }
+        if let Some(pace) = &mut pace {
+            pace.consume(check.bytes() - before).await;
+        }
+    }
+    let shown = one.account.snapshot().ok_or_else(|| Failure::try_again("the account was closed"))?;
+    Ok(context.running.services.threads.run_command(move || check.finish(&shown)).await?)
+}
+
+/// Requests damaged or missing bodies from peer sites, and waits as long as they keep arriving.
+async fn fetch_again(one: &SelectedAccount, problems: &[Problem]) -> Result<(), Failure> {
+    let damaged: Vec<_> = problems.iter().filter_map(damaged).collect();
+    if damaged.is_empty() {
+        return Ok(());
+    }
+    let count = |lost: MissingBodyCounts| lost.values().sum::<u64>();
+    let mut left = count(missing_body_counts(one, Restore::Fetch(damaged)).await?);
+    let mut until = time::now() + FETCH_TIMEOUT;
+    while left > 0 && time::now() < until {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let now = count(missing_body_counts(one, Restore::Lost).await?);
+        if now < left {
+            (left, until) = (now, time::now() + FETCH_TIMEOUT);
+        }
+    }
+    Ok(())
+}
+
+fn damaged(problem: &Problem) -> Option<(MailboxName, Uid)> {
+    match problem {
+        Problem::Missing { mailbox, uid, .. }
+        | Problem::Unreadable { mailbox, uid, .. }
+        | Problem::Changed { mailbox, uid, .. } => Some((MailboxName::new(mailbox).ok()?, Uid::new(*uid)?)),
+        Problem::Orphan { .. }
+        | Problem::Spoilt { .. }
+        | Problem::NeverHere { .. }
+        | Problem::Removed { .. }
+        | Problem::Unlisted { .. }
+        | Problem::Healed { .. }
+        | Problem::Journal { .. } => None,
+    }
+}
+
+/// Number of messages with missing bodies, by mailbox.
+pub(crate) type MissingBodyCounts = BTreeMap<MailboxName, u64>;
+
+pub(crate) async fn missing_body_counts(
+    one: &SelectedAccount,
+    wanted: Restore,
+) -> Result<MissingBodyCounts, Failure> {
+    let Restored::Lost(lost) = request_restore(one, wanted).await? else { return Err(unexpected_reply()) };
+    Ok(lost)
+}
+
+fn is_healed(problem: &Problem) -> bool {
+    matches!(problem, Problem::Healed { .. })
+}
+
+fn text(user: &str, verified: &Verified) -> String {
+    let Verified { mailboxes, messages, bytes, read_before, problems } = verified;
+    let (healed, wrong): (Vec<_>, Vec<_>) = problems.iter().partition(|problem| is_healed(problem));
+    let state = if wrong.is_empty() { "sound" } else { "DAMAGED" };
+    let mut text =
+        format!("{user}: {state}: {messages} messages in {mailboxes} mailboxes, {bytes} bytes read\n");
+    if *read_before > 0 {
+        text.push_str(&format!(
+            "{user}: a run that was interrupted had found {read_before} more messages sound\n"
+        ));
+    }
+    for problem in healed.into_iter().chain(wrong) {
+        text.push_str(&format!("{user}: {}\n", describe_problem(problem)));
+    }
+    text
+}
+
+fn describe_problem(problem: &Problem) -> String {
+    match problem {
+        Problem::Missing { mailbox, uid, base } => {
+            format!("{mailbox}, UID {uid}: the file {base} is missing")
+        }
+        Problem::Removed { mailbox, uid, base } => {
+            format!(
+                "{mailbox}, UID {uid}: the file {base} is gone; that is taken for another program's removal, and it is expunged"
+            )
+        }
+        Problem::Unlisted { what } => format!("what lies on disk cannot be listed: {what}"),
+        Problem::Unreadable { mailbox, uid, base, error } => {
+            format!("{mailbox}, UID {uid}: {base} cannot be read: {error}")
+        }
+        Problem::Changed { mailbox, uid, base, what } => {
+            format!("{mailbox}, UID {uid}: {base} is not what was delivered: {what}")
+        }
+        Problem::NeverHere { mailbox, uid, file } => format!(
+            "{mailbox}, UID {uid}: it was missing from {file} when the store was taken over. It is shown, and cannot be read. Save it from \
+             a backup; `roost account accept-loss` removes it"
+        ),
+        Problem::Spoilt { mailbox, uid, file, is_cut } => {
+            let what = if *is_cut {
+                "its end was cut off, and its beginning is shown"
+            } else {
+                "it is missing, and not shown"
+            };
+            format!(
+                "{mailbox}, UID {uid}: {file} was gone or damaged when the store was taken over: {what}. Save it from a backup; \
+                 after `roost account accept-loss` it is not named any more"
+            )
+        }
+        Problem::Orphan { mailbox, base } => format!("{mailbox}: the file {base} is no message"),
+        Problem::Healed { what } => format!("put right: {what}"),
+        Problem::Journal { what } => format!("the journal: {what}"),
+    }
+}

@@ -1,0 +1,126 @@
+//! Finds the messages that match a QUERY, grouped by mailbox.
+
+use std::sync::Arc;
+
+use account::owner::admin::restore::{Restore, Restored};
+use account::owner::ops::retained_messages::ExpungedMail;
+use account::reader::Reader;
+use account::{MailboxView, MessageView};
+use clap::Args;
+use model::{MailboxName, Uid};
+
+use super::commands::undelete::{request_restore, unexpected_reply};
+use super::exit::{Exit, Failure};
+use super::output::Context;
+use super::query::ParsedQuery;
+use super::select_users::{SelectedAccount, UserSelector};
+use crate::time;
+
+/// Messages per search call.
+const BATCH: usize = 100;
+/// Messages per change request.
+pub(crate) const CHANGE_BATCH: usize = 1000;
+
+/// Arguments of commands that take only USER and QUERY.
+#[derive(Debug, Args)]
+pub(crate) struct UserAndQuery {
+    #[command(flatten)]
+    pub(crate) whom: UserSelector,
+    /// The user, then IMAP search keys and MAILBOX NAME, such as: mailbox INBOX from ada since 2026-01-01
+    #[arg(value_names = ["USER", "QUERY"], num_args = 1.., required = true)]
+    pub(crate) words: Vec<String>,
+}
+
+/// The matching messages of one mailbox.
+pub(crate) struct MailboxMatches {
+    pub(crate) name: MailboxName,
+    pub(crate) view: Arc<MailboxView>,
+    /// In ascending UID order.
+    pub(crate) messages: Vec<MessageView>,
+}
+
+impl MailboxMatches {
+    pub(crate) fn uids(&self) -> Vec<Uid> {
+        self.messages.iter().map(|message| message.uid).collect()
+    }
+}
+
+/// The mailboxes to search: either the current views, or views of retained expunged messages.
+pub(crate) type SearchedMailboxes = Vec<(MailboxName, Arc<MailboxView>)>;
+
+pub(crate) fn current_mailboxes(one: &SelectedAccount) -> Result<SearchedMailboxes, Failure> {
+    let snapshot = one.snapshot()?;
+    let all = snapshot.mailboxes.iter();
+    Ok(all.filter_map(|(name, entry)| Some((name.clone(), Arc::clone(entry.view.as_ref()?)))).collect())
+}
+
+/// Returns the retained expunged messages, under their former mailbox names and UIDs.
+pub(crate) async fn expunged(context: &Context, one: &SelectedAccount) -> Result<SearchedMailboxes, Failure> {
+    if context.running.config.mail.hold_expunged.is_zero() {
+        let why = "expunged messages are not kept here: mail.hold_expunged is \"0s\"";
+        return Err(Failure::new(Exit::NotFound, why));
+    }
+    let Restored::Expunged(ExpungedMail(mailboxes)) = request_restore(one, Restore::Expunged).await? else {
+        return Err(unexpected_reply());
+    };
+    Ok(mailboxes.into_iter().collect())
+}
+
+/// Searches the mailboxes, blocking the thread. If the query needs a message's content, a missing file is a
+/// non-match and any other read failure is an error.
+pub(crate) fn search(
+    mailboxes: &SearchedMailboxes,
+    reader: &Reader,
+    typed: &ParsedQuery,
+) -> Result<Vec<MailboxMatches>, Failure> {
+    let mut all = Vec::new();
+    for (name, view) in mailboxes {
+        let query = typed.for_mailbox(name, view, time::unix_s())?;
+        let mut messages = Vec::new();
+        let mut unsure: Vec<MessageView> = Vec::new();
+        for message in view.iter() {
+            match query.decide(&message) {
+                Some(true) => messages.push(message.clone()),
+                Some(false) => {}
+                None => unsure.push(message.clone()),
+            }
+        }
+        for batch in unsure.chunks(BATCH) {
+            let answers = reader.search(time::wall(), view.id, batch, &query);
+            for (message, answer) in batch.iter().zip(answers) {
+                match answer {
+                    Ok(true) => messages.push(message.clone()),
+                    Ok(false) | Err(account::ReadError::Gone) => {}
+                    Err(error) => return Err(unreadable(name, message, error)),
+                }
+            }
+        }
+        if !messages.is_empty() {
+            messages.sort_by_key(|message| message.uid);
+            all.push(MailboxMatches { name: name.clone(), view: Arc::clone(view), messages });
+        }
+    }
+    Ok(all)
+}
+
+/// Searches the account's current mailboxes on an I/O thread.
+pub(crate) async fn search_account(
+    one: &SelectedAccount,
+    typed: &ParsedQuery,
+) -> Result<Vec<MailboxMatches>, Failure> {
+    search_in(one, current_mailboxes(one)?, typed).await
+}
+
+pub(crate) async fn search_in(
+    one: &SelectedAccount,
+    mailboxes: SearchedMailboxes,
+    typed: &ParsedQuery,
+) -> Result<Vec<MailboxMatches>, Failure> {
+    let (reader, typed) = (one.reader()?, typed.clone());
+    one.services.threads.run_command(move || search(&mailboxes, &reader, &typed)).await?
+}
+
+pub(crate) fn unreadable(name: &MailboxName, message: &MessageView, error: account::ReadError) -> Failure {
+    let failure = Failure::from(error);
+    Failure::new(failure.exit, format!("{name}, UID {}: {failure}", message.uid))
+}

@@ -1,0 +1,172 @@
+//! Determines which accounts a command targets, so that it can be forwarded to their owners.
+
+use super::Command;
+use super::commands::cluster;
+use super::commands::replication::ReplicationCommand;
+use super::exit::Failure;
+use super::select_messages::UserAndQuery;
+use super::select_users::{
+    SelectedUsers, UserPosition, UserSelector, find_former, find_user_in, resolve_users_in,
+};
+use crate::server::NodeContext;
+
+/// The accounts that a command targets.
+pub(crate) enum CommandTarget<'a> {
+    /// No account: the command concerns this node or the site.
+    Nobody,
+    User(&'a str),
+    /// A user who may have been removed from the user database.
+    Former(&'a str),
+    /// Users selected by `-A`, `-u`, or a USER among the positional arguments in `words`.
+    Chosen {
+        whom: &'a UserSelector,
+        words: &'a [String],
+        place: UserPosition,
+        shape: OutputShape,
+    },
+}
+
+/// The output format of a command that runs for several users.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum OutputShape {
+    /// A JSON object with one entry per user, even without `--json`.
+    Map,
+    /// A JSON object with one entry per user if `--json` is given, and text otherwise.
+    MapIfJson,
+    List,
+    ListIfJson,
+}
+
+impl OutputShape {
+    /// The brackets that enclose the merged JSON output, or `None` for text.
+    pub(crate) fn brackets(self, json: bool) -> Option<(char, char)> {
+        match self {
+            Self::Map => Some(('{', '}')),
+            Self::List => Some(('[', ']')),
+            Self::MapIfJson => json.then_some(('{', '}')),
+            Self::ListIfJson => json.then_some(('[', ']')),
+        }
+    }
+}
+
+impl<'a> CommandTarget<'a> {
+    pub(crate) fn query(which: &'a UserAndQuery, shape: OutputShape) -> Self {
+        CommandTarget::Chosen { whom: &which.whom, words: &which.words, place: UserPosition::First, shape }
+    }
+
+    /// Looks up the targeted users. Returns `None` if the command targets no account.
+    pub(crate) async fn resolve(&self, running: &NodeContext) -> Result<Option<SelectedUsers>, Failure> {
+        match self {
+            Self::Nobody => Ok(None),
+            Self::User(user) => {
+                let users = vec![find_user_in(running, user).await?];
+                Ok(Some(SelectedUsers { users, many: false, rest: Vec::new() }))
+            }
+            Self::Former(user) => {
+                let users = vec![find_former(running, user).await?];
+                Ok(Some(SelectedUsers { users, many: false, rest: Vec::new() }))
+            }
+            Self::Chosen { whom, words, place, .. } => {
+                resolve_users_in(running, whom, words, *place).await.map(Some)
+            }
+        }
+    }
+}
+
+impl Command {
+    pub(crate) fn target(&self) -> CommandTarget<'_> {
+        match self {
+            Self::Mailbox(command) => command.target(),
+            Self::Acl(command) => command.target(),
+            Self::Quota(command) => command.target(),
+            Self::Sieve(command) => command.target(),
+            Self::Fetch(args) => args.target(),
+            Self::Search(args) => args.target(),
+            Self::Expunge(args) => args.target(),
+            Self::Undelete(args) => args.target(),
+            Self::Move(args) => args.target(),
+            Self::Flags(command) => command.target(),
+            Self::Save(args) => args.target(),
+            Self::Adopt(args) => CommandTarget::User(&args.user),
+            Self::Release(args) => CommandTarget::User(&args.user),
+            Self::Altmove(args) => args.target(),
+            Self::Purge(args) => args.target(),
+            Self::Dump(args) => args.target(),
+            Self::Dsync(command) => command.target(),
+            Self::Verify(args) => args.target(),
+            Self::Journal(command) => command.target(),
+            Self::Account(command) => command.target(),
+            Self::Index(command) => command.target(),
+            Self::Explain(args) => args.target(),
+            Self::Uid(command) => command.target(),
+            Self::Replication(ReplicationCommand::Retry(args)) => CommandTarget::User(&args.user),
+            Self::Replication(ReplicationCommand::Conflicts(args)) => CommandTarget::User(&args.user),
+            Self::Replication(ReplicationCommand::Home(args)) => args.target(),
+            Self::Demo(_)
+            | Self::Serve(_)
+            | Self::Config(_)
+            | Self::Doctor(_)
+            | Self::Pw(_)
+            | Self::Auth(_)
+            | Self::Who(_)
+            | Self::Kick(_)
+            | Self::Stats(_)
+            | Self::Lock(_)
+            | Self::Cluster(_)
+            | Self::Replication(
+                ReplicationCommand::Status(_)
+                | ReplicationCommand::Pause(_)
+                | ReplicationCommand::Resume(_)
+                | ReplicationCommand::Promote(_)
+                | ReplicationCommand::Demote(_),
+            )
+            | Self::Completions(_)
+            | Self::Man(_) => CommandTarget::Nobody,
+        }
+    }
+
+    /// Whether the receiving node fans this command out to the site's other nodes.
+    pub(crate) fn fans_out(&self) -> bool {
+        match self {
+            Self::Who(_) | Self::Kick(_) => true,
+            Self::Replication(command) => {
+                use ReplicationCommand::{Conflicts, Home, Retry};
+                !matches!(command, Retry(_) | Conflicts(_) | Home(_))
+            }
+            Self::Cluster(command) => matches!(command, cluster::ClusterCommand::Status),
+            Self::Demo(_)
+            | Self::Serve(_)
+            | Self::Config(_)
+            | Self::Doctor(_)
+            | Self::Pw(_)
+            | Self::Auth(_)
+            | Self::Mailbox(_)
+            | Self::Acl(_)
+            | Self::Quota(_)
+            | Self::Sieve(_)
+            | Self::Fetch(_)
+            | Self::Search(_)
+            | Self::Expunge(_)
+            | Self::Undelete(_)
+            | Self::Move(_)
+            | Self::Flags(_)
+            | Self::Save(_)
+            | Self::Adopt(_)
+            | Self::Release(_)
+            | Self::Altmove(_)
+            | Self::Purge(_)
+            | Self::Dump(_)
+            | Self::Dsync(_)
+            | Self::Verify(_)
+            | Self::Journal(_)
+            | Self::Account(_)
+            | Self::Index(_)
+            | Self::Stats(_)
+            | Self::Explain(_)
+            | Self::Lock(_)
+            | Self::Uid(_)
+            | Self::Completions(_)
+            | Self::Man(_) => false,
+        }
+    }
+}

@@ -1,0 +1,5 @@
+//! This node's view of its site: which node owns an account, and which sessions are connected.
+
+pub mod ownership;
+pub mod router;
+pub mod sessions;

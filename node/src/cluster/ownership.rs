@@ -1,0 +1,243 @@
+//! Account ownership, as recorded by the site's coordination service.
+//!
+//! Invariants:
+//! - A node without a lease owns nothing, whatever it was granted, and serves nothing (L-LE1). The exception
+//!   is a site without a quorum, where existing sessions may read with a staleness warning.
+//! - A node that gets a request for an unowned account requests its bucket. The first node to ask is granted
+//!   it (L-SM1).
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use locking::{Bucket, GrantError, LeaseState, Locking, NodeId, Surplus};
+use model::AccountId;
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+
+use crate::cluster::router::{HandoverFuture, OwnerNode, OwnershipMap};
+use crate::time;
+
+/// Interval between checks of this node's lease. Its expiry does not change the bucket map.
+const LEASE_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Delay before a failed grant is requested again.
+const GRANT_RETRY_DELAY: Duration = Duration::from_millis(250);
+
+pub struct BucketOwners {
+    locking: Locking,
+    runtime: Handle,
+    /// Raft log index of the last change to the bucket map. It is comparable between nodes.
+    version: watch::Sender<u64>,
+    /// Buckets with a grant request in flight.
+    asked: Arc<Mutex<BTreeSet<Bucket>>>,
+}
+
+impl BucketOwners {
+    pub fn start(locking: Locking) -> Arc<Self> {
+        let map = locking.map_changes();
+        let version = watch::Sender::new(*map.borrow());
+        let owners = Arc::new(Self { locking, runtime: Handle::current(), version, asked: Arc::default() });
+        tokio::spawn(watch_ownership(Arc::downgrade(&owners), map));
+        tokio::spawn(log_lease_changes(owners.locking.lease_state_changes()));
+        owners
+    }
+
+    fn has_lease(&self) -> bool {
+        #[cfg(feature = "seeded-bugs")]
+        if crate::seeded_bugs::ignores_leases() {
+            return true;
+        }
+        self.locking.may_read()
+    }
+
+    fn notify(&self, map: u64) {
+        self.version.send_modify(|version| *version = map.max(*version));
+    }
+}
+
+fn lock(asked: &Mutex<BTreeSet<Bucket>>) -> MutexGuard<'_, BTreeSet<Bucket>> {
+    asked.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Notifies subscribers when the bucket map changes and when the lease is lost or regained.
+async fn watch_ownership(owners: std::sync::Weak<BucketOwners>, mut map: watch::Receiver<u64>) {
+    let mut held = true;
+    loop {
+        match tokio::time::timeout(LEASE_POLL_INTERVAL, map.changed()).await {
+            Ok(Err(_)) => return,
+            Ok(Ok(())) => {
+                let Some(owners) = owners.upgrade() else { return };
+                let index = *map.borrow_and_update();
+                owners.notify(index);
+            }
+            Err(_) => {
+                let Some(owners) = owners.upgrade() else { return };
+                let holds = owners.has_lease();
+                if holds != held {
+                    held = holds;
+                    owners.notify(0);
+                }
+            }
+        }
+    }
+}
+
+/// Logs each change of the lease state and its effect on sessions.
+async fn log_lease_changes(mut standings: watch::Receiver<LeaseState>) {
+    let mut before = LeaseState::Held;
+    let mut since = time::now();
+    while standings.changed().await.is_ok() {
+        let standing = *standings.borrow_and_update();
+        let seconds = since.elapsed().as_secs();
+        match standing {
+            LeaseState::Held => {
+                tracing::info!("this node has regained its lease after {seconds} s and is serving again");
+            }
+            LeaseState::Asking if before == LeaseState::Held => {
+                since = time::now();
+                tracing::warn!(
+                    "this node has lost touch with its site: service is paused until it knows \
+                     whether the other nodes have a leader"
+                );
+            }
+            LeaseState::Asking => {
+                tracing::warn!(
+                    "this node was stalled: service is paused until it has checked with the other \
+                     nodes again"
+                );
+            }
+            LeaseState::Frozen => tracing::warn!(
+                "READ-ONLY: no reachable node knows a leader, so the site has no majority. \
+                 Existing sessions get a warning and can read for at most \
+                 cluster.frozen_read_max; changes are refused. Start the other nodes, or repair \
+                 the network between them"
+            ),
+            LeaseState::Returning => tracing::warn!(
+                "the site has a leader again after {seconds} s: sessions wait until this node has \
+                 a new lease"
+            ),
+            LeaseState::Over if before == LeaseState::Frozen => tracing::warn!(
+                "read-only is over after {seconds} s: cluster.frozen_read_max has passed. \
+                 Sessions are closed, and this node serves no clients until it has a new lease"
+            ),
+            LeaseState::Over => {
+                tracing::warn!(
+                    "the site continues without this node: it serves no clients until it has a new lease"
+                );
+            }
+        }
+        before = standing;
+    }
+}
+
+impl OwnershipMap for BucketOwners {
+    fn owner(&self, account: AccountId) -> OwnerNode {
+        if !self.has_lease() {
+            return OwnerNode::Nobody;
+        }
+        match self.locking.owner(account.bucket()) {
+            locking::BucketOwner::Here(_) => OwnerNode::Here,
+            locking::BucketOwner::Node(node) => OwnerNode::Node(node.0),
+            locking::BucketOwner::Nobody => OwnerNode::Nobody,
+        }
+    }
+
+    fn version(&self) -> watch::Receiver<u64> {
+        self.version.subscribe()
+    }
+
+    fn request_ownership(&self, account: AccountId) {
+        let bucket = account.bucket();
+        // A grant needs a lease, and subscribers are notified when that returns. A node that accepts no
+        // buckets waits for the leader to assign this one elsewhere.
+        if !self.has_lease() || self.locking.has_zero_weight() || !lock(&self.asked).insert(bucket) {
+            return;
+        }
+        let (locking, version, asked) = (self.locking.clone(), self.version.clone(), Arc::clone(&self.asked));
+        self.runtime.spawn(async move {
+            let granted = locking.grant(bucket).await;
+            if let Err(error) = &granted
+                && !matches!(error, GrantError::HeldElsewhere(_))
+            {
+                tracing::debug!(bucket, %error, "cannot acquire an unowned bucket");
+                tokio::time::sleep(GRANT_RETRY_DELAY).await;
+            }
+            lock(&asked).remove(&bucket);
+            // Wake the waiters, because a local grant takes effect before the map shows it.
+            version.send_modify(|_| ());
+        });
+    }
+
+    fn lease_state(&self) -> LeaseState {
+        #[cfg(feature = "seeded-bugs")]
+        if crate::seeded_bugs::ignores_leases() {
+            return LeaseState::Held;
+        }
+        self.locking.lease_state()
+    }
+
+    fn lease_changes(&self) -> Option<watch::Receiver<LeaseState>> {
+        #[cfg(feature = "seeded-bugs")]
+        if crate::seeded_bugs::ignores_leases() {
+            return None;
+        }
+        Some(self.locking.lease_state_changes())
+    }
+
+    fn pending_handovers(&self) -> Vec<(u16, u8)> {
+        if !self.has_lease() {
+            return Vec::new();
+        }
+        self.locking.pending_handovers().into_iter().map(|(bucket, to)| (bucket, to.0)).collect()
+    }
+
+    fn hand_over(&self, bucket: u16) -> HandoverFuture {
+        let locking = self.locking.clone();
+        Box::pin(async move { locking.hand_over(bucket).await.map_err(|error| error.to_string()) })
+    }
+
+    fn cancel_handover(&self, bucket: u16) -> HandoverFuture {
+        let locking = self.locking.clone();
+        Box::pin(async move { locking.drain(bucket, None).await.map_err(|error| error.to_string()) })
+    }
+
+    fn request_handover(&self, bucket: u16, to: u8) -> HandoverFuture {
+        let locking = self.locking.clone();
+        Box::pin(
+            async move { locking.drain(bucket, Some(NodeId(to))).await.map_err(|error| error.to_string()) },
+        )
+    }
+
+    fn handover_targets(&self) -> Vec<(u8, u16)> {
+        if !self.has_lease() {
+            return Vec::new();
+        }
+        let own = NodeId(self.locking.status().node_id);
+        let nodes = self.locking.nodes().into_iter();
+        let serves = |node: &locking::NodeStatus| node.session.is_some() && !node.draining && node.weight > 0;
+        let others = nodes.filter(|node| node.id != own && serves(node));
+        others.map(|node| (node.id.0, node.weight)).collect()
+    }
+
+    fn surplus(&self) -> Option<Surplus> {
+        if !self.has_lease() {
+            return None;
+        }
+        self.locking.surplus()
+    }
+
+    fn transfer_buckets(
+        &self,
+        buckets: Vec<u16>,
+        to: NodeId,
+    ) -> BoxFuture<'static, Result<BTreeSet<u16>, String>> {
+        let locking = self.locking.clone();
+        Box::pin(async move {
+            if !locking.may_give_away().await {
+                return Err("not all nodes of the site are up and of this version".to_owned());
+            }
+            locking.give_away(buckets, to).await.map_err(|error| error.to_string())
+        })
+    }
+}

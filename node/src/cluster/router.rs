@@ -1,0 +1,523 @@
+//! Finds the node that owns an account and routes sessions to it (L-CN1).
+//!
+//! A client or an MTA may connect to any node, which is then its edge. The account's owner does the work. A
+//! locally owned account takes the same code path as on a single node.
+//!
+//! Invariants:
+//! - A session or delivery starts only at a node that confirms that it owns the account.
+//! - A refused request was not started, so it can be retried elsewhere. Retries are limited to
+//!   [`NOT_OWNER_MAX`] refusals, and to [`OWNER_WAIT`] while the account has no reachable owner.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures::future::BoxFuture;
+use locking::{LeaseState, NodeId, Surplus};
+use model::AccountId;
+use rpc::peer::{Channel, Channels};
+use rpc::relay::{self, Declined, Pipe, RelayOpen, RelayOpenError};
+use tokio::sync::watch;
+
+use crate::cluster::sessions::SessionTable;
+use crate::rebalance::handover::any_account;
+use crate::telemetry::metrics::{ByKind, Metrics};
+use crate::time;
+
+/// How long logins and deliveries wait for an owner before they fail temporarily. A dead node is replaced
+/// within 15 s.
+pub const OWNER_WAIT: Duration = Duration::from_secs(20);
+/// Maximum retries after a NOT_OWNER reply. Each reply carries a newer ownership version.
+pub const NOT_OWNER_MAX: u32 = 3;
+/// Time limit for an owner to accept a session, which may include opening the account.
+pub const ADMIT_WAIT: Duration = Duration::from_secs(10);
+/// Delay before an unreachable owner is retried, unless ownership changes first.
+pub const RETRY_DELAY: Duration = Duration::from_millis(250);
+/// Minimum interval between scans for sessions whose account has moved.
+const DEBOUNCE: Duration = Duration::from_millis(100);
+/// Maximum wait to catch up with another node's ownership version.
+const CATCH_UP_WAIT: Duration = Duration::from_secs(2);
+
+/// The owner of an account, as far as this node knows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OwnerNode {
+    Here,
+    Node(u8),
+    /// The owner has died or there never was one, and no node has been granted the bucket yet.
+    Nobody,
+}
+
+/// The source of account ownership.
+pub trait OwnershipMap: Send + Sync + 'static {
+    /// The account's current owner. Does not block.
+    fn owner(&self, account: AccountId) -> OwnerNode;
+
+    /// This node's position in the ownership history that all nodes share. The receiver is notified whenever
+    /// a result of [`owner`](Self::owner) may have changed.
+    fn version(&self) -> watch::Receiver<u64>;
+
+    /// Hints that this node needs an unowned account. This may influence which node gets it, but guarantees
+    /// nothing.
+    fn request_ownership(&self, account: AccountId);
+
+    /// The local buckets that are to be handed over, each with its target node.
+    fn pending_handovers(&self) -> Vec<(u16, u8)> {
+        Vec::new()
+    }
+
+    /// Completes a pending handover. The bucket's accounts must be paused, with no work in progress.
+    fn hand_over(&self, _bucket: u16) -> HandoverFuture {
+        Box::pin(std::future::ready(Err(NO_HANDOVERS.to_owned())))
+    }
+
+    /// Cancels a pending handover.
+    fn cancel_handover(&self, _bucket: u16) -> HandoverFuture {
+        Box::pin(std::future::ready(Err(NO_HANDOVERS.to_owned())))
+    }
+
+    /// Requests the handover of a local bucket to another node.
+    fn request_handover(&self, _bucket: u16, _to: u8) -> HandoverFuture {
+        Box::pin(std::future::ready(Err(NO_HANDOVERS.to_owned())))
+    }
+
+    /// The other nodes that can accept buckets, with their weights.
+    fn handover_targets(&self) -> Vec<(u8, u16)> {
+        Vec::new()
+    }
+
+    /// The buckets that this node may transfer in bulk.
+    fn surplus(&self) -> Option<Surplus> {
+        None
+    }
+
+    /// Transfers idle buckets to another node in bulk. Returns those that moved.
+    fn transfer_buckets(
+        &self,
+        _buckets: Vec<u16>,
+        _to: NodeId,
+    ) -> BoxFuture<'static, Result<BTreeSet<u16>, String>> {
+        Box::pin(std::future::ready(Err(NO_HANDOVERS.to_owned())))
+    }
+
+    /// The lease state, which decides what this node may serve. Does not block.
+    fn lease_state(&self) -> LeaseState {
+        LeaseState::Held
+    }
+
+    /// Subscribes to changes of [`lease_state`](Self::lease_state). `None` if it never changes.
+    fn lease_changes(&self) -> Option<watch::Receiver<LeaseState>> {
+        None
+    }
+}
+
+/// The result of a handover operation. The error is meant for the log.
+pub type HandoverFuture = BoxFuture<'static, Result<(), String>>;
+
+const NO_HANDOVERS: &str = "this node does not support handovers";
+
+/// Ownership in a single-node site, where every account is local.
+pub struct SingleNodeOwnership {
+    version: watch::Sender<u64>,
+}
+
+impl Default for SingleNodeOwnership {
+    fn default() -> Self {
+        Self { version: watch::Sender::new(0) }
+    }
+}
+
+impl OwnershipMap for SingleNodeOwnership {
+    fn owner(&self, _account: AccountId) -> OwnerNode {
+        OwnerNode::Here
+    }
+
+    fn version(&self) -> watch::Receiver<u64> {
+        self.version.subscribe()
+    }
+
+    fn request_ownership(&self, _account: AccountId) {}
+}
+
+/// The node that serves an account.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AccountRoute {
+    Here,
+    Node(u8),
+}
+
+/// The result of opening a session at the account's owner.
+pub enum Proxied {
+    /// The account has moved to this node in the meantime.
+    Here,
+    To(u8, Pipe),
+}
+
+/// Why no node accepted a session. The session was not started.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum RoutingError {
+    #[error("the user has too many sessions")]
+    TooManySessions,
+    #[error("{0}")]
+    Unavailable(String),
+}
+
+/// Looks up owners and connects to them. Cheap to clone.
+#[derive(Clone)]
+pub struct Router {
+    owners: Arc<dyn OwnershipMap>,
+    /// `None` if the node has no peers.
+    channels: Option<Channels>,
+    metrics: Arc<Metrics>,
+    /// True once no more ownership updates will arrive.
+    closed: watch::Sender<bool>,
+}
+
+impl Router {
+    pub fn new(owners: Arc<dyn OwnershipMap>, channels: Option<Channels>, metrics: Arc<Metrics>) -> Self {
+        Self { owners, channels, metrics, closed: watch::Sender::new(false) }
+    }
+
+    /// Ends all waits for an owner. Called when the node stops without a quorum, because no more updates will
+    /// arrive.
+    pub fn close(&self) {
+        self.closed.send_replace(true);
+    }
+
+    pub fn owner(&self, account: AccountId) -> OwnerNode {
+        self.owners.owner(account)
+    }
+
+    /// Hints that this node needs an unowned account.
+    pub fn request_ownership(&self, account: AccountId) {
+        self.owners.request_ownership(account);
+    }
+
+    pub fn version(&self) -> watch::Receiver<u64> {
+        self.owners.version()
+    }
+
+    /// Updates a node's address. An empty address is ignored.
+    pub fn update_address(&self, node: u8, address: &str) {
+        if let Some(channels) = self.channels.as_ref().filter(|_| !address.is_empty()) {
+            channels.set_address(node, address.to_owned());
+        }
+    }
+
+    /// The ownership version that this node has applied.
+    pub fn current_version(&self) -> u64 {
+        *self.owners.version().borrow()
+    }
+
+    pub fn pending_handovers(&self) -> Vec<(u16, u8)> {
+        self.owners.pending_handovers()
+    }
+
+    pub async fn hand_over(&self, bucket: u16) -> Result<(), String> {
+        self.owners.hand_over(bucket).await
+    }
+
+    /// Cancels a handover and waits until the local map shows the cancellation.
+    pub async fn cancel_handover(&self, bucket: u16, until: Instant) {
+        if let Err(why) = self.owners.cancel_handover(bucket).await {
+            tracing::debug!(bucket, %why, "cannot cancel a bucket handover");
+        }
+        let mut version = self.owners.version();
+        while self.owners.pending_handovers().iter().any(|(wanted, _)| *wanted == bucket) {
+            if !self.wait(&mut version, until).await {
+                return;
+            }
+        }
+    }
+
+    pub async fn request_handover(&self, bucket: u16, to: u8) -> Result<(), String> {
+        self.owners.request_handover(bucket, to).await
+    }
+
+    pub fn handover_targets(&self) -> Vec<(u8, u16)> {
+        self.owners.handover_targets()
+    }
+
+    pub fn surplus(&self) -> Option<Surplus> {
+        self.owners.surplus()
+    }
+
+    pub async fn transfer_buckets(&self, buckets: Vec<u16>, to: NodeId) -> Result<BTreeSet<u16>, String> {
+        self.owners.transfer_buckets(buckets, to).await
+    }
+
+    pub fn lease_state(&self) -> LeaseState {
+        self.owners.lease_state()
+    }
+
+    pub fn lease_changes(&self) -> Option<watch::Receiver<LeaseState>> {
+        self.owners.lease_changes()
+    }
+
+    /// Whether the account's owner differs from `was`. Having no owner is not a move while the lease state is
+    /// undecided or the site has no quorum, so sessions stay.
+    pub fn has_moved(&self, account: AccountId, was: OwnerNode) -> bool {
+        let owner = self.owners.owner(account);
+        // Read the lease state after the owner, because the owner becomes `StubEnvironment` as soon as the lease ends.
+        owner != was && (owner != OwnerNode::Nobody || !self.lease_state().keeps_sessions())
+    }
+
+    /// Waits until the local map shows that another node owns the bucket.
+    pub async fn wait_until_moved(&self, bucket: u16, until: Instant) {
+        let account = any_account(bucket);
+        let mut version = self.owners.version();
+        while !matches!(self.owners.owner(account), OwnerNode::Node(_)) {
+            version.borrow_and_update();
+            if matches!(self.owners.owner(account), OwnerNode::Node(_))
+                || !self.wait(&mut version, until).await
+            {
+                return;
+            }
+        }
+    }
+
+    pub fn channel(&self, node: u8) -> Option<Channel> {
+        self.channels.as_ref()?.to(node)
+    }
+
+    /// Waits for the account to have an owner.
+    pub async fn wait_for_owner(
+        &self,
+        account: AccountId,
+        until: Instant,
+    ) -> Result<AccountRoute, RoutingError> {
+        let mut version = self.owners.version();
+        loop {
+            version.borrow_and_update();
+            match self.owners.owner(account) {
+                OwnerNode::Here => return Ok(AccountRoute::Here),
+                OwnerNode::Node(node) => return Ok(AccountRoute::Node(node)),
+                OwnerNode::Nobody => self.owners.request_ownership(account),
+            }
+            if !self.wait(&mut version, until).await {
+                return Err(RoutingError::Unavailable("no node owns the account now".into()));
+            }
+        }
+    }
+
+    /// Opens a session at the account's owner, retrying if ownership changes.
+    pub async fn proxy(&self, account: AccountId, open: &RelayOpen) -> Result<Proxied, RoutingError> {
+        let until = time::now() + OWNER_WAIT;
+        let (mut not_owners, mut last) = (0, None);
+        loop {
+            let AccountRoute::Node(node) = self.wait_for_owner(account, until).await? else {
+                return Ok(Proxied::Here);
+            };
+            let tried = match self.channel(node) {
+                Some(channel) => {
+                    let open = RelayOpen { known: self.current_version(), ..open.clone() };
+                    relay::proxy_session(channel, &open, ADMIT_WAIT).await
+                }
+                None => Err(RelayOpenError::Unreachable(unknown_node(node))),
+            };
+            match tried {
+                Ok(pipe) => return Ok(Proxied::To(node, pipe)),
+                Err(RelayOpenError::Declined(Declined::NotOwner(version))) => {
+                    // A refusal from a different node means that the account moved again, so restart the
+                    // count.
+                    not_owners = if last.replace(node) == Some(node) { not_owners + 1 } else { 1 };
+                    self.count_retry("not_owner");
+                    if not_owners > NOT_OWNER_MAX || time::now() >= until {
+                        let why =
+                            format!("node {node} does not own the account, though it seems so from here");
+                        return Err(RoutingError::Unavailable(why));
+                    }
+                    self.catch_up(version).await;
+                    // The local map still names the same node, so an immediate retry would fail again.
+                    if self.owners.owner(account) == OwnerNode::Node(node) {
+                        self.wait_to_retry(until).await;
+                    }
+                }
+                Err(RelayOpenError::Declined(Declined::TooManySessions)) => {
+                    return Err(RoutingError::TooManySessions);
+                }
+                Err(RelayOpenError::Declined(Declined::Unavailable(why))) => {
+                    return Err(RoutingError::Unavailable(format!("node {node}: {why}")));
+                }
+                Err(RelayOpenError::Refused(why)) => {
+                    tracing::error!(node, "the owning node refused a proxied session: {why}");
+                    return Err(RoutingError::Unavailable(why));
+                }
+                Err(RelayOpenError::Unreachable(why)) => {
+                    tracing::warn!(node, "a session's owner cannot be reached; will retry: {why}");
+                    self.count_retry("unreachable");
+                    if !self.wait_to_retry(until).await {
+                        return Err(RoutingError::Unavailable(format!(
+                            "node {node} cannot be reached: {why}"
+                        )));
+                    }
+                }
+            }
+        }
+    }
+
+    /// Waits, with a timeout, until this node has applied the ownership `version` that another node reported.
+    pub async fn catch_up(&self, version: u64) {
+        let mut known = self.owners.version();
+        let learnt = known.wait_for(|known| *known >= version);
+        // The caller looks up the owner again even after a timeout.
+        let _ = tokio::time::timeout(CATCH_UP_WAIT, learnt).await;
+    }
+
+    /// Waits for the retry delay or an ownership change. Returns false once `until` has passed or the router
+    /// is closed.
+    pub async fn wait_to_retry(&self, until: Instant) -> bool {
+        let mut version = self.owners.version();
+        version.borrow_and_update();
+        let heard = self.wait(&mut version, until.min(time::now() + RETRY_DELAY)).await;
+        heard || (!*self.closed.borrow() && time::now() < until)
+    }
+
+    /// Waits for an ownership change. Returns false on timeout or if no more updates will arrive.
+    async fn wait(&self, version: &mut watch::Receiver<u64>, until: Instant) -> bool {
+        let mut closed = self.closed.subscribe();
+        tokio::select! {
+            news = tokio::time::timeout_at(until.into(), version.changed()) => matches!(news, Ok(Ok(()))),
+            _ = closed.wait_for(|closed| *closed) => false,
+        }
+    }
+
+    pub fn count_retry(&self, kind: &'static str) {
+        self.metrics.router_retries.get_or_create(&ByKind { kind }).inc();
+    }
+}
+
+/// Signals the sessions whose account changes owner, for the life of the node.
+pub async fn end_moved(router: Router, live: Arc<SessionTable>) {
+    let (mut version, mut standings) = (router.version(), router.lease_changes());
+    loop {
+        // Scan before the first wait too, or changes from before the subscription would be missed.
+        version.borrow_and_update();
+        let may_follow = router.lease_state() == LeaseState::Held;
+        let moved = live.end_moved(may_follow, |account, was| router.has_moved(account, was));
+        if moved > 0 {
+            tracing::info!(
+                sessions = moved,
+                "accounts have changed owner; their sessions will resume there or end"
+            );
+        }
+        // Ownership changes in bursts, so let one scan cover many changes.
+        tokio::time::sleep(DEBOUNCE).await;
+        tokio::select! {
+            known = version.changed() => if known.is_err() { return },
+            () = lease_changed(standings.as_mut()) => {}
+        }
+    }
+}
+
+/// Waits for the lease state to change. Never completes if the channel is absent or closed.
+pub async fn lease_changed(standings: Option<&mut watch::Receiver<LeaseState>>) {
+    let Some(standings) = standings else { return std::future::pending().await };
+    if standings.changed().await.is_err() {
+        std::future::pending::<()>().await;
+    }
+}
+
+pub fn unknown_node(node: u8) -> String {
+    format!("no [[cluster.member]] says where node {node} is")
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Mutex;
+
+    use std::collections::BTreeMap;
+
+    use super::*;
+
+    /// Ownership set by the test. Unlisted accounts are local.
+    struct FakeOwnership {
+        owners: Mutex<BTreeMap<AccountId, OwnerNode>>,
+        version: watch::Sender<u64>,
+        wanted: Mutex<Vec<AccountId>>,
+    }
+
+    impl Default for FakeOwnership {
+        fn default() -> Self {
+            Self { owners: Mutex::default(), version: watch::Sender::new(1), wanted: Mutex::default() }
+        }
+    }
+
+    impl FakeOwnership {
+        fn set(&self, account: AccountId, owner: OwnerNode) {
+            self.owners.lock().unwrap().insert(account, owner);
+            self.version.send_modify(|version| *version += 1);
+        }
+    }
+
+    impl OwnershipMap for FakeOwnership {
+        fn owner(&self, account: AccountId) -> OwnerNode {
+            self.owners.lock().unwrap().get(&account).copied().unwrap_or(OwnerNode::Here)
+        }
+
+        fn version(&self) -> watch::Receiver<u64> {
+            self.version.subscribe()
+        }
+
+        fn request_ownership(&self, account: AccountId) {
+            self.wanted.lock().unwrap().push(account);
+        }
+    }
+
+    fn account(user: &str) -> AccountId {
+        AccountId::derive("test", user, 0)
+    }
+
+    #[tokio::test]
+    async fn closing_the_router_ends_waits_for_an_owner() {
+        let told = Arc::new(FakeOwnership::default());
+        let router = Router::new(told.clone(), None, Metrics::new());
+        let ada = account("ada");
+        told.set(ada, OwnerNode::Nobody);
+        let later = time::now() + Duration::from_secs(600);
+        let (place, ()) = tokio::join!(router.wait_for_owner(ada, later), async {
+            tokio::task::yield_now().await;
+            router.close();
+        });
+        assert!(matches!(place, Err(RoutingError::Unavailable(_))));
+        assert!(!router.wait_to_retry(later).await);
+        told.set(ada, OwnerNode::Node(2));
+        assert_eq!(
+            router.wait_for_owner(ada, later).await,
+            Ok(AccountRoute::Node(2)),
+            "what is known is known"
+        );
+        assert!(time::now() < later - Duration::from_secs(500));
+    }
+
+    #[tokio::test]
+    async fn waiting_for_an_owner_ends_at_a_grant_or_the_deadline() {
+        let told = Arc::new(FakeOwnership::default());
+        let router = Router::new(told.clone(), None, Metrics::new());
+        let ada = account("ada");
+        told.set(ada, OwnerNode::Nobody);
+        let soon = time::now() + Duration::from_millis(50);
+        assert!(router.wait_for_owner(ada, soon).await.is_err());
+        assert_eq!(*told.wanted.lock().unwrap(), [ada]);
+        let later = time::now() + Duration::from_secs(10);
+        let (place, ()) = tokio::join!(router.wait_for_owner(ada, later), async {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+            told.set(ada, OwnerNode::Node(3));
+        });
+        assert_eq!(place, Ok(AccountRoute::Node(3)));
+        assert_eq!(router.wait_for_owner(account("grace"), soon).await, Ok(AccountRoute::Here));
+    }
+
+    #[tokio::test]
+    async fn sessions_whose_account_moved_before_the_watcher_started_are_signalled() {
+        let told = Arc::new(FakeOwnership::default());
+        let router = Router::new(told.clone(), None, Metrics::new());
+        let live = Arc::new(SessionTable::default());
+        let mut place = live.register(1, "imap", [127, 0, 0, 1].into(), false);
+        place.bind(account("ada"), OwnerNode::Node(2));
+        told.set(account("ada"), OwnerNode::Nobody);
+        let watching = tokio::spawn(end_moved(router, Arc::clone(&live)));
+        tokio::time::timeout(Duration::from_secs(10), place.end.changed()).await.unwrap().unwrap();
+        assert!(matches!(place.take_signal(), crate::cluster::sessions::SessionSignal::Moved));
+        watching.abort();
+    }
+}

@@ -1,0 +1,206 @@
+//! Evaluates Sieve scripts for one message against a snapshot of the account.
+
+use std::collections::HashMap;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use account::Snapshot;
+use codec::imap::MailboxNaming;
+use message::{header, wire};
+use model::name::SEPARATOR;
+use model::{MailboxName, SpecialUse};
+use session::Envelope;
+use sieve::{Account, Action, Delivery, Mail, Outcome, Script, SieveErrors};
+use store::spool::Spooled;
+
+use super::global_scripts::{GlobalScript, GlobalScripts};
+use super::progress::{HistoryClaims, StepKeys};
+
+/// Size of one read from the spool.
+const CHUNK_BYTES: usize = 32 << 10;
+/// Maximum header size visible to scripts.
+const HEADER_BYTES_MAX: usize = 1 << 20;
+/// Maximum message size visible to scripts that test the body.
+const MESSAGE_BYTES_MAX: usize = 8 << 20;
+/// Maximum total source size of the cached scripts.
+const COMPILED_BYTES_MAX: usize = 16 << 20;
+/// Maximum memory for the regular expressions of the cached scripts.
+const REGEX_BYTES_MAX: usize = 256 << 20;
+/// Header field added to a redirected message. It names the redirecting user, for loop detection.
+pub(super) const REDIRECT_FIELD: &str = "X-Sieve-Redirected-From";
+
+/// Cache of compiled scripts, keyed by source text.
+#[derive(Default)]
+pub(super) struct ScriptCache(Mutex<ScriptCacheState>);
+
+#[derive(Default)]
+struct ScriptCacheState {
+    scripts: HashMap<Arc<[u8]>, Result<Script, Arc<SieveErrors>>>,
+    bytes: usize,
+    regex_bytes: usize,
+}
+
+impl ScriptCache {
+    fn get(&self, text: &Arc<[u8]>) -> Result<Script, Arc<SieveErrors>> {
+        if let Some(known) = self.0.lock().unwrap_or_else(PoisonError::into_inner).scripts.get(text) {
+            return known.clone();
+        }
+        let script = sieve::check(text).map_err(Arc::new);
+        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let regex_bytes = script.as_ref().map_or(0, Script::regex_bytes);
+        if known.bytes + text.len() > COMPILED_BYTES_MAX || known.regex_bytes + regex_bytes > REGEX_BYTES_MAX
+        {
+            *known = ScriptCacheState::default();
+        }
+        if known.scripts.insert(Arc::clone(text), script.clone()).is_none() {
+            known.bytes += text.len();
+            known.regex_bytes += regex_bytes;
+        }
+        script
+    }
+}
+
+/// The inputs for evaluating the scripts on one message.
+pub(super) struct SieveInput {
+    pub user: String,
+    pub body: Arc<Spooled>,
+    pub snapshot: Arc<Snapshot>,
+    pub envelope: Envelope,
+    pub steps: StepKeys,
+    pub compiled: Arc<ScriptCache>,
+    pub operators: Arc<GlobalScripts>,
+    pub delimiter: Arc<str>,
+    /// The mailbox name syntax that users see.
+    pub names: MailboxNaming,
+    pub host: Arc<str>,
+    /// Header fields that scripts may not edit.
+    pub protected: Arc<[String]>,
+    pub now_s: i64,
+    pub zone_minutes: i32,
+}
+
+/// A script failure to log.
+pub(super) struct ScriptWarning {
+    /// The script's path, if it is a global script.
+    pub path: Option<PathBuf>,
+    pub text: String,
+}
+
+pub(super) struct SieveEvaluation {
+    pub actions: Vec<Action>,
+    /// History entries requested by `duplicate`.
+    pub claims: HistoryClaims,
+    pub troubles: Vec<ScriptWarning>,
+    /// True if this user's script has already redirected the message, which indicates a loop.
+    pub was_sent_on: bool,
+}
+
+impl SieveEvaluation {
+    /// Whether the result depends on the Sieve history, which a concurrent delivery could change.
+    pub(super) fn depends_on_history(&self) -> bool {
+        let answers =
+            |action: &Action| matches!(action, Action::Write(letter) if letter.remembered.is_some());
+        !self.claims.is_empty() || self.actions.iter().any(answers)
+    }
+}
+
+impl SieveInput {
+    /// Runs the global scripts and the user's active script. Blocks on the mail volume.
+    pub(super) fn evaluate(&self) -> nfs_compat::Result<SieveEvaluation> {
+        let scripts = &self.snapshot.scripts;
+        let active = scripts.active().map(|active| self.compiled.get(&active.text));
+        // Global scripts run even if the user's script is missing or invalid. Skipping it leaves the implicit
+        // keep in effect.
+        let (own, wrong) = match (active, &scripts.activated) {
+            (Some(Ok(script)), _) => (Some(script), None),
+            (Some(Err(mistakes)), _) => {
+                let first = mistakes.iter().next().map(ToString::to_string).unwrap_or_default();
+                (None, Some(format!("it has mistakes, so messages stay in INBOX; {first}")))
+            }
+            (None, Some(_)) => {
+                let why = "it is active, and is not there, so messages stay in INBOX; activate another one, or none";
+                (None, Some(why.to_owned()))
+            }
+            (None, None) => (None, None),
+        };
+        let named = |ran: GlobalScript| (ran.script, Some(ran.path));
+        let scripts = self.operators.before().into_iter().map(named).chain(own.map(|own| (own, None)));
+        let (scripts, paths): (Vec<Script>, Vec<Option<PathBuf>>) =
+            scripts.chain(self.operators.after().into_iter().map(named)).unzip();
+        let reads_body = scripts.iter().any(Script::reads_body);
+        let octets = read(&self.body, reads_body)?;
+        let octets = if wire::is_wire(&octets) { octets } else { wire::convert(&octets) };
+        let mail = Mail { octets: &octets, size: self.body.wire_size };
+        let delivery = Delivery {
+            sender: &self.envelope.sender,
+            recipient: &self.envelope.recipient,
+            delimiter: &self.delimiter,
+            now: self.now_s,
+            zone_minutes: self.zone_minutes,
+            host: &self.host,
+            protected: &self.protected,
+        };
+        let mut fields = header::fields(&octets).filter(|field| field.is(REDIRECT_FIELD.as_bytes()));
+        let was_sent_on = fields.any(|field| field.unfolded(1024) == self.user.as_bytes());
+        let Outcome { actions, remember, troubles } = sieve::run(&scripts, mail, delivery, self);
+        let troubles = troubles.iter().map(|trouble| ScriptWarning {
+            path: paths.get(trouble.script).cloned().flatten(),
+            text: trouble.to_string(),
+        });
+        let wrong = wrong.map(|text| ScriptWarning { path: None, text });
+        let troubles = wrong.into_iter().chain(troubles).collect();
+        let mut claims = HistoryClaims::default();
+        remember.into_iter().for_each(|new| claims.add(new, !self.remembers(new.key)));
+        Ok(SieveEvaluation { actions, claims, troubles, was_sent_on })
+    }
+}
+
+/// Reads at least the message's header, and the body too if `with_body`, up to the limit visible to scripts.
+pub(super) fn read(message: &Spooled, with_body: bool) -> nfs_compat::Result<Vec<u8>> {
+    let bytes_max = if with_body { MESSAGE_BYTES_MAX } else { HEADER_BYTES_MAX };
+    let mut octets = Vec::new();
+    while octets.len() < bytes_max {
+        let piece = message.read(octets.len() as u64, CHUNK_BYTES)?;
+        let is_last = piece.len() < CHUNK_BYTES;
+        octets.extend_from_slice(&piece);
+        if is_last || (!with_body && header::header_len(&octets) < octets.len()) {
+            break;
+        }
+    }
+    Ok(octets)
+}
+
+impl Account for SieveInput {
+    fn internal_name(&self, typed: &str) -> String {
+        // Depending on when it was written, a script may use the internal or the configured separator.
+        let separator = if typed.contains(SEPARATOR) { SEPARATOR } else { self.names.separator };
+        MailboxNaming { separator, ..self.names }.resolve_script_name(typed)
+    }
+
+    fn has_mailbox(&self, name: &MailboxName) -> bool {
+        self.snapshot.by_name(name).is_some_and(|entry| entry.view.is_some())
+    }
+
+    fn mailbox_for(&self, purpose: SpecialUse) -> Option<MailboxName> {
+        let mut mailboxes = self.snapshot.mailboxes.iter();
+        let is_for = |entry: &account::snapshot::MailboxEntry| {
+            entry.view.is_some() && entry.special_use == Some(purpose)
+        };
+        mailboxes.find(|(_, entry)| is_for(entry)).map(|(name, _)| name.clone())
+    }
+
+    fn script(&self, name: &str) -> Result<Option<Script>, String> {
+        let script = self.snapshot.scripts.get(name).map(|script| self.compiled.get(&script.text));
+        let first = |mistakes: Arc<SieveErrors>| mistakes.iter().next().map(ToString::to_string);
+        script.transpose().map_err(|mistakes| first(mistakes).unwrap_or_default())
+    }
+
+    fn global_script(&self, name: &str) -> Result<Option<Script>, String> {
+        self.operators.included(name)
+    }
+
+    fn remembers(&self, key: sieve::Key) -> bool {
+        let holds = |key| self.snapshot.scripts.remembered.contains(key, self.now_s);
+        holds(key.0) && !holds(self.steps.in_progress(key.0))
+    }
+}

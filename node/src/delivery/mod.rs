@@ -1,0 +1,596 @@
+//! Local delivery with Sieve. The actions of the account's active script run before the MTA gets its 250
+//! reply.
+//!
+//! Invariants:
+//! - Without an active script or global scripts, the only cost is a check of the account's snapshot.
+//! - A faulty script never loses a message. If it is missing, invalid, fails or requests an impossible
+//!   action, the message goes to INBOX and the problem is logged.
+//! - If the MTA misses the 250 and resends a message, each mailbox still has one copy, because each has its
+//!   own delivery key.
+//! - A message is stored, then redirected, and auto-replies are sent last. The steps that are safe to repeat
+//!   come first.
+//! - After a temporary failure, completed steps are not repeated for as long as the MTA retries.
+//! - History entries (`vacation`, `duplicate`) are committed before any mail is sent. Only this delivery
+//!   waits for the outgoing MTA; the account's other messages are evaluated in the meantime.
+
+pub(crate) mod edit_header;
+pub(crate) mod evaluate;
+pub(crate) mod global_scripts;
+pub(crate) mod log_limit;
+mod outgoing;
+pub(crate) mod progress;
+mod report;
+mod submission;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use account::api::{Append, NewMessage};
+use account::owner::ops::sieve_history::{SieveHistoryEntry, SieveHistoryKey};
+use account::{Refused, Request, Snapshot};
+use anyhow::Result;
+use codec::imap::MailboxNaming;
+use model::{DeliveryKey, Flag, MailboxName};
+use nfs_compat::Fs;
+use session::Envelope;
+use session::refused::{self, LmtpReply};
+use sieve::{Action, GeneratedMail, Store};
+
+use crate::accounts::Account;
+use crate::accounts::sieve_lock::EvaluationGuard;
+pub use crate::accounts::sieve_lock::SieveLocks;
+use crate::frontend::backend::Services;
+use crate::frontend::protocols;
+use crate::time;
+use edit_header::EditedCopies;
+use evaluate::{REDIRECT_FIELD, ScriptCache, ScriptWarning, SieveEvaluation, SieveInput};
+use global_scripts::GlobalScripts;
+use log_limit::SieveLogLimiter;
+use outgoing::Outgoing;
+use progress::{HistoryClaims, StepKeys, done, forgotten};
+pub use report::DeliveryReport;
+use submission::{Submission, SubmissionError};
+
+/// Time limit for all redirects of one message. A node that forwarded the delivery waits five minutes.
+const REDIRECTS_TIMEOUT: Duration = Duration::from_secs(240);
+/// Time limit for all auto-replies and notifications for one message. The delivering MTA waits for them.
+const AUTO_REPLIES_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Node-wide Sieve settings and caches.
+pub struct Filter {
+    compiled: Arc<ScriptCache>,
+    operators: Arc<GlobalScripts>,
+    submission: Option<Submission>,
+    said: SieveLogLimiter,
+    delimiter: Arc<str>,
+    names: MailboxNaming,
+    host: Arc<str>,
+    /// Header fields that scripts may not edit.
+    protected: Arc<[String]>,
+}
+
+/// Why a message was not accepted.
+pub enum DeliveryError {
+    Refused(Refused),
+    /// The LMTP reply for a Sieve `reject` or a failed redirect.
+    Told(LmtpReply),
+}
+
+impl DeliveryError {
+    pub fn reply(&self) -> LmtpReply {
+        match self {
+            Self::Refused(why) => refused::lmtp(why),
+            Self::Told(reply) => reply.clone(),
+        }
+    }
+}
+
+impl From<Refused> for DeliveryError {
+    fn from(why: Refused) -> Self {
+        Self::Refused(why)
+    }
+}
+
+/// The state of one message's delivery to one account.
+struct DeliveryContext<'a> {
+    account: &'a Arc<Account>,
+    append: Append,
+    envelope: &'a Envelope,
+    steps: StepKeys,
+    changed: EditedCopies,
+    /// The name of the active script, for logging.
+    script: Option<String>,
+    report: &'a DeliveryReport,
+}
+
+impl DeliveryContext<'_> {
+    fn is_done(&self, step: SieveHistoryKey) -> bool {
+        let snapshot = self.account.snapshot();
+        snapshot.is_some_and(|snapshot| snapshot.scripts.remembered.contains(step, time::unix_s()))
+    }
+}
+
+/// A redirect address, with the edited header if there is one.
+struct RedirectTarget {
+    to: String,
+    header: Option<Arc<[u8]>>,
+}
+
+/// The actions to execute for a message.
+struct DeliveryPlan {
+    stores: Vec<Store>,
+    redirects: Vec<RedirectTarget>,
+    letters: Vec<GeneratedMail>,
+    claims: HistoryClaims,
+}
+
+impl Filter {
+    pub fn new(config: &config::Config, host: &str, fs: Arc<dyn Fs>) -> Result<Self> {
+        Ok(Self {
+            compiled: Arc::default(),
+            operators: Arc::new(GlobalScripts::read(&config.sieve, fs)?),
+            submission: config.sieve.submission.as_ref().map(|to| Submission::new(to)),
+            said: SieveLogLimiter::default(),
+            delimiter: config.mail.recipient_delimiter.as_str().into(),
+            names: protocols::names(config),
+            host: host.into(),
+            // Protect the redirect field, or a loop between two users could go undetected.
+            protected: config
+                .sieve
+                .protected_headers
+                .iter()
+                .cloned()
+                .chain([REDIRECT_FIELD.into()])
+                .collect(),
+        })
+    }
+}
+
+impl Services {
+    /// Delivers a message to an open account, running its Sieve scripts. Without an envelope no script runs,
+    /// because it would see a null sender.
+    pub async fn deliver_filtered(
+        &self,
+        account: &Arc<Account>,
+        append: Append,
+        envelope: Option<&Envelope>,
+        report: &DeliveryReport,
+    ) -> Result<(), DeliveryError> {
+        self.filter_and_store(account, append, envelope, report)
+            .await
+            .map_err(|why| self.quotas.apply_tempfail(why))
+    }
+
+    async fn filter_and_store(
+        &self,
+        account: &Arc<Account>,
+        append: Append,
+        envelope: Option<&Envelope>,
+        report: &DeliveryReport,
+    ) -> Result<(), DeliveryError> {
+        let snapshot = account.snapshot();
+        let script = snapshot.as_ref().and_then(|snapshot| snapshot.scripts.activated.clone());
+        let has_scripts = script.is_some() || self.filter.operators.has_before_or_after();
+        let Some(envelope) = envelope.filter(|_| has_scripts) else {
+            let mailbox = append.mailbox.clone();
+            account.request(Request::Append(append)).await?;
+            report.stored(&mailbox);
+            return Ok(());
+        };
+        let steps = StepKeys::of(&append, envelope);
+        let arrival = DeliveryContext {
+            account,
+            append,
+            envelope,
+            steps,
+            changed: EditedCopies::default(),
+            script,
+            report,
+        };
+        let judged = self.evaluate_scripts(&arrival, snapshot).await?;
+        if !judged.depends_on_history() {
+            return self.apply_actions(&arrival, judged, None).await;
+        }
+        // The MTA may resend this message during a redirect, or two copies may arrive at once. Evaluate again
+        // under the locks, so that the second sees the history that the first has committed.
+        let _in_hand = account.filtering.lock_message(arrival.steps.message()).await;
+        let turn = account.filtering.lock_evaluation().await;
+        let judged = self.evaluate_scripts(&arrival, account.snapshot()).await?;
+        self.apply_actions(&arrival, judged, Some(turn)).await
+    }
+
+    /// Evaluates the scripts on a volume I/O thread.
+    async fn evaluate_scripts(
+        &self,
+        arrival: &DeliveryContext<'_>,
+        snapshot: Option<Arc<Snapshot>>,
+    ) -> Result<SieveEvaluation, DeliveryError> {
+        let unavailable = |why: String| DeliveryError::Refused(Refused::Unavailable(why));
+        let body = arrival.append.messages.first().map(|message| Arc::clone(&message.body));
+        let (Some(snapshot), Some(body)) = (snapshot, body) else {
+            return Err(unavailable("the account was closed".into()));
+        };
+        let case = SieveInput {
+            user: arrival.account.user.clone(),
+            body,
+            snapshot,
+            envelope: arrival.envelope.clone(),
+            steps: arrival.steps.clone(),
+            compiled: Arc::clone(&self.filter.compiled),
+            operators: Arc::clone(&self.filter.operators),
+            delimiter: Arc::clone(&self.filter.delimiter),
+            names: self.filter.names,
+            host: Arc::clone(&self.filter.host),
+            protected: Arc::clone(&self.filter.protected),
+            now_s: time::unix_s(),
+            zone_minutes: time::zone_minutes(),
+        };
+        let judged = self.threads.run(move || case.evaluate()).await;
+        judged.map_err(|why| unavailable(why.to_string()))?.map_err(|error| unavailable(error.to_string()))
+    }
+
+    /// Executes the actions in order: store, commit the history, release the evaluation lock, redirect, send
+    /// auto-replies.
+    async fn apply_actions(
+        &self,
+        arrival: &DeliveryContext<'_>,
+        judged: SieveEvaluation,
+        turn: Option<EvaluationGuard<'_>>,
+    ) -> Result<(), DeliveryError> {
+        let DeliveryPlan { stores, redirects, letters, claims } = self.plan_actions(arrival, judged)?;
+        let stored = self.store_copies(arrival, &stores).await?;
+        let is_sent_on = !redirects.is_empty();
+        let memories = if is_sent_on { claims.with_markers(&arrival.steps) } else { claims.all() };
+        let written = self.record_history(arrival, memories).await;
+        drop(turn);
+        // Without a history entry, the sender would get an auto-reply to every message.
+        let letters = if written.is_ok() { letters } else { Vec::new() };
+        if is_sent_on {
+            written?;
+            let sent = self.send_redirects(arrival, &stores, &redirects).await;
+            let memories: Vec<SieveHistoryEntry> = match &sent {
+                // A crash after this update can lose an auto-reply but cannot duplicate one.
+                Ok(last) => {
+                    let last = last.filter(|_| !letters.is_empty());
+                    claims.clear_markers(&arrival.steps).into_iter().chain(last.map(done)).collect()
+                }
+                // The MTA may retry after the delivery keys have expired, so record the completed stores.
+                Err(_) => {
+                    let stored = stored.into_iter().map(done);
+                    claims.roll_back(&arrival.steps).into_iter().chain(stored).collect()
+                }
+            };
+            self.record_history_best_effort(arrival, memories).await;
+            sent?;
+        }
+        let mut memories = self.send_auto_replies(arrival, letters).await;
+        if arrival.append.delivery.is_none() {
+            // Without a delivery key, a later message with the same bytes would look like a retry. Clear the
+            // recorded steps.
+            let steps = stores.iter().map(|store| arrival.steps.stored(store));
+            let steps = steps.chain(redirects.iter().map(|redirect| arrival.steps.redirected(&redirect.to)));
+            memories.extend(steps.filter(|step| arrival.is_done(*step)).map(forgotten));
+        }
+        self.record_history_best_effort(arrival, memories).await;
+        Ok(())
+    }
+
+    /// Builds the plan from the script's actions. Logs and drops those that cannot be executed.
+    fn plan_actions(
+        &self,
+        arrival: &DeliveryContext<'_>,
+        judged: SieveEvaluation,
+    ) -> Result<DeliveryPlan, DeliveryError> {
+        let SieveEvaluation { actions, mut claims, troubles, was_sent_on } = judged;
+        for ScriptWarning { path, text } in troubles {
+            match path {
+                Some(path) => {
+                    let script = format!("Sieve script {} for {}", path.display(), arrival.account.user);
+                    self.warn_script(arrival, &script, &text);
+                }
+                None => self.warn_active_script(arrival, &text),
+            }
+        }
+        let (mut stores, mut redirects, mut letters) = (Vec::new(), Vec::new(), Vec::new());
+        for action in actions {
+            match action {
+                Action::Store(store) => {
+                    let is_kept = store.mailbox.is_inbox();
+                    arrival.report.action(if is_kept {
+                        "keep".into()
+                    } else {
+                        format!("fileinto {}", store.mailbox)
+                    });
+                    stores.push(store);
+                }
+                Action::Redirect { to, header } => redirects.push(RedirectTarget { to, header }),
+                Action::Write(letter) => letters.push(letter),
+                Action::Reject(reason) => {
+                    arrival.report.action("reject");
+                    return Err(DeliveryError::Told(rejected(&reason)));
+                }
+            }
+        }
+        if stores.is_empty() && redirects.is_empty() {
+            arrival.report.action("discard");
+        }
+        let stays = match &self.filter.submission {
+            _ if redirects.is_empty() => None,
+            None => Some("cannot redirect: [sieve] has no submission"),
+            Some(_) if was_sent_on => {
+                Some("redirect loop: this message was redirected before, and it came back")
+            }
+            Some(_) => None,
+        };
+        if let Some(why) = stays {
+            self.warn_active_script(arrival, &format!("{why}; messages stay in INBOX"));
+            redirects.clear();
+            keep(&mut stores);
+        }
+        if self.filter.submission.is_none() && !letters.is_empty() {
+            self.warn_active_script(
+                arrival,
+                "cannot send auto-replies or notifications: [sieve] has no submission",
+            );
+            letters.clear();
+        }
+        letters.iter().filter_map(|letter| letter.remembered).for_each(|answer| claims.add(answer, true));
+        Ok(DeliveryPlan { stores, redirects, letters, claims })
+    }
+
+    /// Stores the message in each mailbox that does not have it yet, and returns the completed steps. Once
+    /// one copy is stored, exceeding the quota does not bounce the message. It can still cause a temporary
+    /// failure.
+    async fn store_copies(
+        &self,
+        arrival: &DeliveryContext<'_>,
+        stores: &[Store],
+    ) -> Result<Vec<SieveHistoryKey>, Refused> {
+        let (mut stored, mut is_there) = (Vec::new(), false);
+        for store in stores {
+            let step = arrival.steps.stored(store);
+            if arrival.is_done(step) {
+                arrival.report.stored(&store.mailbox);
+                is_there = true;
+                continue;
+            }
+            match self.store_or_keep(arrival, store).await {
+                Ok(()) => {
+                    is_there = true;
+                    stored.push(step);
+                }
+                Err(why @ Refused::OverQuota { .. }) if is_there && !self.quotas.full_tempfail => {
+                    let name = store.mailbox.as_str();
+                    self.warn_active_script(
+                        arrival,
+                        &format!("a message was stored in another mailbox, but not in {name}: {why}"),
+                    );
+                }
+                Err(why) => {
+                    self.record_history_best_effort(arrival, stored.into_iter().map(done).collect()).await;
+                    return Err(why);
+                }
+            }
+        }
+        Ok(stored)
+    }
+
+    /// Stores the message in the requested mailbox, or in INBOX if that mailbox cannot take it.
+    async fn store_or_keep(&self, arrival: &DeliveryContext<'_>, store: &Store) -> Result<(), Refused> {
+        let refused = match self.store_in_mailbox(arrival, store).await {
+            Ok(()) => return Ok(()),
+            Err(refused) if is_mailbox_error(&refused) => refused,
+            Err(refused) => return Err(refused),
+        };
+        let name = store.mailbox.as_str();
+        self.warn_active_script(
+            arrival,
+            &format!("a message could not be put into {name}, and is in INBOX: {refused}"),
+        );
+        self.store_in_mailbox(arrival, &Store { header: store.header.clone(), ..implicit_keep() }).await
+    }
+
+    async fn store_in_mailbox(&self, arrival: &DeliveryContext<'_>, store: &Store) -> Result<(), Refused> {
+        let mut delivery = append(&arrival.append, store);
+        // A mailbox created in the shared namespace would hide other users' mailboxes.
+        let shared = self.sharing.as_ref();
+        delivery.create &= !shared.is_some_and(|of| store.mailbox == *of || store.mailbox.is_below(of));
+        for message in &mut delivery.messages {
+            message.body = self.with_header(arrival, &message.body, store.header.as_ref()).await?;
+        }
+        arrival.account.request(Request::Append(delivery)).await?;
+        arrival.report.stored(&store.mailbox);
+        Ok(())
+    }
+
+    /// Redirects the message, and keeps it in INBOX if an address is permanently refused. If the last
+    /// redirect succeeds, returns its step, which is not yet recorded.
+    async fn send_redirects(
+        &self,
+        arrival: &DeliveryContext<'_>,
+        stores: &[Store],
+        redirects: &[RedirectTarget],
+    ) -> Result<Option<SieveHistoryKey>, DeliveryError> {
+        let (Some(submission), Some(message)) = (&self.filter.submission, arrival.append.messages.first())
+        else {
+            return Ok(None);
+        };
+        let (mut stays, mut last) = (false, None);
+        let until = time::now() + REDIRECTS_TIMEOUT;
+        for (index, RedirectTarget { to, header }) in redirects.iter().enumerate() {
+            let step = arrival.steps.redirected(to);
+            if arrival.is_done(step) {
+                continue;
+            }
+            let body = self.with_header_to_send(arrival, &message.body, header.as_ref()).await?;
+            let outgoing = Outgoing::redirected(self, &arrival.account.user, &body);
+            match submission.send(&arrival.envelope.sender, to, outgoing, until).await {
+                Ok(()) => {
+                    arrival.report.action(format!("redirect {to}"));
+                    if index + 1 < redirects.len() {
+                        self.record_history_best_effort(arrival, vec![done(step)]).await;
+                    } else {
+                        last = Some(step);
+                    }
+                }
+                Err(SubmissionError::Never(why)) => {
+                    stays = true;
+                    self.warn_active_script(
+                        arrival,
+                        &format!("a message could not be redirected to {to}, and is in INBOX: {why}"),
+                    );
+                }
+                Err(SubmissionError::Later(why) | SubmissionError::Unknown(why)) => {
+                    tracing::warn!(
+                        user = arrival.account.user,
+                        to,
+                        why,
+                        "cannot redirect a message now; the delivery is deferred"
+                    );
+                    let text = "Message could not be sent on, try again".to_owned();
+                    return Err(DeliveryError::Told(LmtpReply { code: 451, enhanced: "4.3.0", text }));
+                }
+            }
+        }
+        if stays && !stores.iter().any(|store| store.mailbox.is_inbox()) {
+            self.store_or_keep(arrival, &implicit_keep()).await?;
+        }
+        Ok(last)
+    }
+
+    /// Sends auto-replies and notifications. Returns updates that remove the history of unsent replies, so
+    /// that the next message triggers them again.
+    async fn send_auto_replies(
+        &self,
+        arrival: &DeliveryContext<'_>,
+        letters: Vec<GeneratedMail>,
+    ) -> Vec<SieveHistoryEntry> {
+        let mut unanswered = Vec::new();
+        let Some(submission) = &self.filter.submission else { return unanswered };
+        let until = time::now() + AUTO_REPLIES_TIMEOUT;
+        for GeneratedMail { to, message, remembered } in letters {
+            match submission.send("", &to, Outgoing::generated(self, message), until).await {
+                Ok(()) => {
+                    let action = if remembered.is_some() { "vacation" } else { "notify" };
+                    arrival.report.action(format!("{action} {to}"));
+                }
+                Err(SubmissionError::Later(why) | SubmissionError::Never(why)) => {
+                    self.warn_active_script(arrival, &format!("a message to {to} could not be sent: {why}"));
+                    unanswered.extend(remembered.map(|answer| forgotten(answer.key.0)));
+                }
+                Err(SubmissionError::Unknown(why)) => {
+                    self.warn_active_script(
+                        arrival,
+                        &format!("a message to {to} may not have been sent: {why}"),
+                    );
+                }
+            }
+        }
+        unanswered
+    }
+
+    /// Commits history updates. After a success, the next evaluation sees them.
+    async fn record_history(
+        &self,
+        arrival: &DeliveryContext<'_>,
+        memories: Vec<SieveHistoryEntry>,
+    ) -> Result<(), Refused> {
+        if memories.is_empty() {
+            return Ok(());
+        }
+        let written = arrival.account.request(Request::Remember(memories)).await.map(drop);
+        if let Err(why) = &written {
+            tracing::warn!(user = arrival.account.user, %why, "cannot record the Sieve history; the script's actions may be repeated");
+        }
+        written
+    }
+
+    /// Like [`Services::record_history`], but ignores failure, because the message is already committed.
+    async fn record_history_best_effort(
+        &self,
+        arrival: &DeliveryContext<'_>,
+        memories: Vec<SieveHistoryEntry>,
+    ) {
+        drop(self.record_history(arrival, memories).await);
+    }
+
+    fn warn_active_script(&self, arrival: &DeliveryContext<'_>, what: &str) {
+        let user = &arrival.account.user;
+        let script = match &arrival.script {
+            Some(script) => format!("Sieve script \"{script}\" of {user}"),
+            None => format!("the operator's Sieve scripts for {user}"),
+        };
+        self.warn_script(arrival, &script, what);
+    }
+
+    /// Logs a script warning, at most once an hour for the same account and text.
+    fn warn_script(&self, arrival: &DeliveryContext<'_>, script: &str, what: &str) {
+        if let Some(what) = self.filter.said.admit(arrival.account.id, what, time::now()) {
+            tracing::warn!("{script}: {what}");
+        }
+    }
+}
+
+/// The default action: store in INBOX.
+fn implicit_keep() -> Store {
+    let (flags, keywords, header) = Default::default();
+    Store { mailbox: MailboxName::inbox(), create: true, flags, keywords, header }
+}
+
+fn keep(stores: &mut Vec<Store>) {
+    if !stores.iter().any(|store| store.mailbox.is_inbox()) {
+        stores.push(implicit_keep());
+    }
+}
+
+/// Builds the append request for one mailbox. INBOX uses the same delivery key as a delivery without a
+/// script.
+fn append(delivered: &Append, store: &Store) -> Append {
+    let system = store.flags.iter().map(Flag::System);
+    let flags: Vec<Flag> = system.chain(store.keywords.iter().cloned().map(Flag::Keyword)).collect();
+    let key = |key: DeliveryKey| match store.mailbox.is_inbox() {
+        true => key,
+        false => DeliveryKey::derive(&key.0.to_le_bytes(), store.mailbox.as_str()),
+    };
+    Append {
+        mailbox: store.mailbox.clone(),
+        create: store.create || store.mailbox.is_inbox(),
+        messages: delivered
+            .messages
+            .iter()
+            .map(|message| NewMessage { flags: flags.clone(), ..message.clone() })
+            .collect(),
+        delivery: delivered.delivery.map(key),
+    }
+}
+
+/// Whether another mailbox of the account might still accept the message.
+fn is_mailbox_error(refused: &Refused) -> bool {
+    match refused {
+        Refused::NoMailbox(_)
+        | Refused::MailboxGone
+        | Refused::MailboxExists(_)
+        | Refused::CannotDo { .. }
+        | Refused::BadName(_)
+        | Refused::Limit { .. } => true,
+        Refused::Script(_)
+        | Refused::Annotation(_)
+        | Refused::Access(_)
+        | Refused::OverQuota { .. }
+        | Refused::NoSpace(_)
+        | Refused::Deposed
+        | Refused::NoMajority
+        | Refused::NotStored(_)
+        | Refused::Unknown
+        | Refused::Unavailable(_) => false,
+    }
+}
+
+/// Builds the LMTP refusal for a Sieve `reject` (RFC 5429 §2.1). A reply is one line of ASCII, so a non-ASCII
+/// reason can become unreadable and gets an explanatory prefix.
+fn rejected(reason: &str) -> LmtpReply {
+    let text = reason.split_whitespace().collect::<Vec<_>>().join(" ");
+    let text =
+        if text.is_ascii() { text } else { format!("Rejected by the recipient's mail filter: {text}") };
+    LmtpReply { code: 550, enhanced: "5.7.1", text }
+}

@@ -1,0 +1,722 @@
+//! The backend of the protocol state machines. It serves a session's requests from the user databases, the
+//! accounts, the spool and the message files.
+//!
+//! Volume I/O runs on dedicated threads ([`crate::volume::io_pool`]). The backend also keeps a session's state
+//! between requests: the SASL exchange, the incoming message and the open message file.
+
+mod read;
+mod spool;
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use account::api::{AccountResponse, Reply};
+use account::reader::Reader;
+use account::{Refused, Request, Snapshot};
+use auth::{Authenticator, LoginContext, LoginOutcome, LoginVerdict, SaslExchange, SaslProgress, UserRecord};
+use bytes::Bytes;
+use codec::imap::MailboxNaming;
+use futures::future::BoxFuture;
+use locking::LeaseState;
+use model::rights::AclPrincipal;
+use model::{AccountId, EntryId, MailboxId, MailboxName};
+use rpc::relay::{Login, Pipe, RelayOpen};
+use session::{
+    BackendReply, BackendRequest, Envelope, HandOver, LockRefused, LoggedIn, LoginFailed, PendingLogin,
+    ReadFailed, RecipientId, RecipientRefused, RemoteLogin, Ticket,
+};
+use store::body::Body;
+use store::spool::{Incoming, Spool};
+
+use crate::accounts::directory::AccountDirectory;
+use crate::accounts::homes::{Homes, account_id};
+use crate::accounts::maildrop::{MaildropClaimant, MaildropGuard};
+use crate::accounts::quota::Quotas;
+use crate::accounts::usage::SessionGuard;
+use crate::accounts::{Account, Registry};
+use crate::cluster::router::{AccountRoute, OWNER_WAIT, OwnerNode, Proxied, Router, RoutingError};
+use crate::cluster::sessions::SessionTable;
+use crate::delivery::Filter;
+use crate::frontend::lmtp_forward::{RecipientBatch, RecipientDelivery};
+use crate::frontend::shared_mailbox::{ActingUser, LocalSharedQueue, SharedSessionLinks};
+use crate::rebalance::handover::Departures;
+use crate::sites::standby::Standby;
+use crate::telemetry::metrics::{ByResult, Metrics};
+use crate::time;
+use crate::volume::io_pool::IoPool;
+
+/// Handles shared by all sessions.
+pub struct Services {
+    pub auth: Arc<Authenticator>,
+    pub registry: Arc<Registry>,
+    pub spool: Arc<Spool>,
+    pub threads: Arc<IoPool>,
+    pub homes: Homes,
+    pub directory: Arc<AccountDirectory>,
+    pub live: Arc<SessionTable>,
+    pub sessions_per_user_max: usize,
+    /// Separates user and detail in a recipient address. Empty disables subaddressing.
+    pub recipient_delimiter: String,
+    pub filter: Filter,
+    pub quotas: Quotas,
+    pub metrics: Arc<Metrics>,
+    pub router: Router,
+    /// Buckets that are being handed over to other nodes.
+    pub departures: Departures,
+    pub standby: Arc<Standby>,
+    /// Entry point for shared-mailbox sessions whose target account is on this node.
+    pub near: LocalSharedQueue,
+    /// The namespace prefix of other users' mailboxes. `None` if sharing is disabled.
+    pub sharing: Option<MailboxName>,
+    /// How mailbox names are represented in IMAP.
+    pub names: MailboxNaming,
+}
+
+/// The account of an authenticated session.
+pub struct SessionAccount {
+    pub account: Arc<Account>,
+    pub user: String,
+    /// The last known state, which outlives the open account. It serves reads while the site has no quorum.
+    known: LastKnownState,
+    counted: SessionGuard,
+}
+
+/// An account's last snapshot and reader. Both reflect only committed changes (L-CM1).
+struct LastKnownState {
+    snapshot: Option<Arc<Snapshot>>,
+    reader: Option<Reader>,
+}
+
+impl SessionAccount {
+    fn new(account: Arc<Account>, user: String) -> Self {
+        let known = LastKnownState { snapshot: account.snapshot(), reader: account.reader() };
+        Self { known, counted: account.watched.join(), account, user }
+    }
+
+    /// Records which mailbox the session has selected.
+    pub fn set_selected(&mut self, mailbox: Option<&str>) {
+        self.counted.select(mailbox.and_then(|name| MailboxName::new(name).ok()));
+    }
+
+    /// The current snapshot, or the last known one if the account is no longer open here.
+    pub fn snapshot(&self) -> Option<Arc<Snapshot>> {
+        self.account.snapshot().or_else(|| self.known.snapshot.clone())
+    }
+
+    /// Stores `snapshot` and the current reader as the last known state.
+    pub fn update_snapshot(&mut self, snapshot: &Arc<Snapshot>) {
+        self.known.snapshot = Some(Arc::clone(snapshot));
+        if let Some(reader) = self.account.reader() {
+            self.known.reader = Some(reader);
+        }
+    }
+}
+
+/// Whether the lease allows a session's output to be sent to the client (L-LE1).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OutputPermission {
+    Yes,
+    /// Only after the client has been warned that the data may be stale.
+    Marked,
+    /// Undecided: the output has to wait.
+    Later,
+    No,
+}
+
+/// Executes the backend requests of one session.
+pub struct Backend {
+    pub(crate) services: Arc<Services>,
+    facts: LoginContext,
+    pub joined: Option<SessionAccount>,
+    exchange: Option<SaslExchange>,
+    incoming: Option<Incoming>,
+    recipients: Vec<UserRecord>,
+    maildrop: Option<MaildropGuard>,
+    open_body: Option<OpenBody>,
+    /// Recipients of the current message whose accounts are on other nodes.
+    gathering: Option<Arc<RecipientBatch>>,
+    /// The session id.
+    session: String,
+    /// True if a lease has ended since the session attached to its account. Its view must not be served under
+    /// a later lease.
+    pub cut: bool,
+    pub(crate) visits: SharedSessionLinks,
+    /// The authenticated user, if the session accesses another user's account.
+    pub guest: Option<AclPrincipal>,
+}
+
+/// A connection to the owning node that now runs a session.
+pub struct ProxyUpstream {
+    pub account: AccountId,
+    pub user: String,
+    pub node: u8,
+    pub pipe: Pipe,
+}
+
+/// The final result of a backend request.
+pub enum BackendOutcome {
+    Answer(BackendReply),
+    /// The session continues on another node, so no local reply is needed.
+    Carried(Box<ProxyUpstream>),
+}
+
+/// Where an authenticated user's account is. Both variants carry the user name.
+pub enum LocatedAccount {
+    Here(Arc<Account>, String),
+    Elsewhere(String),
+}
+
+/// The result of one asynchronous step of a backend request.
+pub enum BackendStep {
+    /// The POP3 session that held the maildrop has ended.
+    MaildropReleased,
+    Answer(BackendReply),
+    /// The next state of a SASL exchange. `None` if the mechanism is unavailable.
+    Sasl(Option<Box<(SaslExchange, SaslProgress)>>),
+    Login(LoginVerdict),
+    Opened(Result<LocatedAccount, LoginFailed>),
+    Carried(Box<ProxyUpstream>),
+    Octets(Result<Bytes, ReadFailed>, Option<OpenBody>),
+    Recipient(Result<UserRecord, RecipientRefused>),
+}
+
+/// The message that a session is reading. The body keeps the read position.
+pub type OpenBody = (MailboxId, EntryId, Body);
+
+pub type BackendFuture = BoxFuture<'static, (Ticket, BackendStep)>;
+
+impl Backend {
+    /// Creates the backend of a session that another node has authenticated.
+    pub fn admitted(
+        services: Arc<Services>,
+        service: &'static str,
+        remote: IpAddr,
+        tls: bool,
+        account: Arc<Account>,
+        user: String,
+        session: String,
+    ) -> Self {
+        let mut asking = Self::new(services, service, remote, tls, session);
+        asking.joined = Some(SessionAccount::new(account, user));
+        asking
+    }
+
+    pub fn new(
+        services: Arc<Services>,
+        service: &'static str,
+        remote: IpAddr,
+        tls: bool,
+        session: String,
+    ) -> Self {
+        Self {
+            services,
+            facts: LoginContext { service, remote, tls },
+            joined: None,
+            exchange: None,
+            incoming: None,
+            recipients: Vec::new(),
+            maildrop: None,
+            open_body: None,
+            gathering: None,
+            session,
+            cut: false,
+            visits: SharedSessionLinks::default(),
+            guest: None,
+        }
+    }
+
+    /// Releases the local account because the session is moving to the new owner.
+    pub fn detach(&mut self) {
+        self.maildrop.take().into_iter().for_each(MaildropGuard::release_for_move);
+        (self.joined, self.open_body) = (None, None);
+        self.visits = SharedSessionLinks::default();
+    }
+
+    /// Locks the maildrop for an authenticated session. Returns false if another session holds the lock or
+    /// held it in the meantime.
+    pub fn take_maildrop(&mut self, taker: MaildropClaimant) -> bool {
+        self.maildrop = self.joined.as_ref().and_then(|joined| joined.account.maildrop.try_lock(taker));
+        self.maildrop.is_some()
+    }
+
+    /// Builds the request that opens this session on another node.
+    pub fn open_request(&self, user: String, login: Login, unread: Bytes) -> RelayOpen {
+        let LoginContext { remote, tls, .. } = self.facts;
+        RelayOpen { user, remote, tls, session: self.session.clone(), login, unread, moves: true, known: 0 }
+    }
+
+    /// Checks the lease. Call this before sending any output to the client (L-LE1).
+    pub fn output_permission(&self) -> OutputPermission {
+        let Some(joined) = &self.joined else { return OutputPermission::Yes };
+        if !self.cut && joined.account.may_serve() {
+            return OutputPermission::Yes;
+        }
+        match self.services.router.lease_state() {
+            LeaseState::Frozen => OutputPermission::Marked,
+            LeaseState::Asking | LeaseState::Returning => OutputPermission::Later,
+            LeaseState::Held | LeaseState::Over => OutputPermission::No,
+        }
+    }
+
+    /// The user on whose behalf this session acts.
+    pub(crate) fn acting(&self) -> ActingUser {
+        let owner =
+            || ActingUser::Owner(self.joined.as_ref().map(|joined| joined.user.clone()).unwrap_or_default());
+        self.guest.clone().map_or_else(owner, ActingUser::Guest)
+    }
+
+    pub fn is_tls(&self) -> bool {
+        self.facts.tls
+    }
+
+    pub fn tls_started(&mut self) {
+        self.facts.tls = true;
+    }
+
+    /// Starts a backend request. If it needs a reply, returns a future whose result must be passed to
+    /// [`complete`](Self::complete).
+    pub async fn submit(&mut self, ticket: Ticket, question: BackendRequest) -> Option<BackendFuture> {
+        match question {
+            BackendRequest::SaslStart { mechanism, initial } => {
+                Some(self.sasl_start(ticket, mechanism, initial))
+            }
+            BackendRequest::SaslResponse(response) => self.sasl_response(ticket, response),
+            BackendRequest::SaslCancel => {
+                self.exchange = None;
+                Some(ready(ticket, BackendReply::LoginFailed(LoginFailed::Credentials)))
+            }
+            BackendRequest::Login { user, password } => Some(self.login(ticket, user, password.0)),
+            BackendRequest::HandOver(hand_over) => Some(self.hand_over(ticket, hand_over)),
+            BackendRequest::Account(request) => Some(self.request(ticket, request)),
+            BackendRequest::Read(read) => Some(self.read(ticket, read)),
+            BackendRequest::CheckScript(text) => Some(Box::pin(async move {
+                // CPU-bound, with no volume I/O.
+                let checked = tokio::task::spawn_blocking(move || session::managesieve::check(&text)).await;
+                let checked = checked.unwrap_or_else(|error| Err(error.to_string()));
+                (ticket, BackendStep::Answer(BackendReply::Checked(checked)))
+            })),
+            BackendRequest::Visit(visit) => self.handle_shared(ticket, visit).await,
+            BackendRequest::Announce { mailbox, to, on } => {
+                // A guest may administer a mailbox, but cannot announce it on the owner's behalf.
+                if let (Some(joined), None) = (&self.joined, &self.guest) {
+                    self.services.announce_share(joined.user.clone(), mailbox, to, on);
+                }
+                None
+            }
+            BackendRequest::LockMaildrop => Some(self.lock_maildrop(ticket)),
+            BackendRequest::BeginTransaction => {
+                self.recipients.clear();
+                None
+            }
+            BackendRequest::FindRecipient { address } => Some(self.find_recipient(ticket, address)),
+            BackendRequest::Deliver { recipient, append, envelope } => {
+                Some(self.deliver(ticket, recipient, append, envelope))
+            }
+            BackendRequest::SpoolBegin => {
+                self.incoming = Some(self.services.spool.begin());
+                None
+            }
+            BackendRequest::SpoolPrefix(fields) => self.spool_prefix(&fields),
+            BackendRequest::SpoolWrite(octets) => self.spool_write(ticket, octets).await,
+            BackendRequest::SpoolFinish { earlier } => Some(self.spool_finish(ticket, earlier)),
+            BackendRequest::SpoolAbandon => {
+                self.incoming = None;
+                None
+            }
+        }
+    }
+
+    /// Processes a completed step. Returns the outcome, or `Err` with the next step to await.
+    pub fn complete(
+        &mut self,
+        ticket: Ticket,
+        settled: BackendStep,
+    ) -> Result<BackendOutcome, BackendFuture> {
+        if let BackendStep::Carried(handed_over) = settled {
+            return Ok(BackendOutcome::Carried(handed_over));
+        }
+        self.answer(ticket, settled).map(BackendOutcome::Answer)
+    }
+
+    fn answer(&mut self, ticket: Ticket, settled: BackendStep) -> Result<BackendReply, BackendFuture> {
+        match settled {
+            BackendStep::Answer(answer) => Ok(answer),
+            BackendStep::MaildropReleased => Ok(BackendReply::Locked(
+                self.take_maildrop(MaildropClaimant::New).then_some(()).ok_or(LockRefused::InUse),
+            )),
+            BackendStep::Sasl(None) => Ok(BackendReply::LoginFailed(LoginFailed::MechanismUnavailable)),
+            BackendStep::Sasl(Some(state)) => {
+                let (exchange, progress) = *state;
+                match progress {
+                    SaslProgress::Challenge(challenge) => {
+                        self.exchange = Some(exchange);
+                        Ok(BackendReply::Sasl(challenge))
+                    }
+                    SaslProgress::Finished(checked) => self.finish_login(ticket, checked),
+                }
+            }
+            BackendStep::Login(checked) => self.finish_login(ticket, checked),
+            BackendStep::Opened(opened) => Ok(self.logged_in(opened)),
+            BackendStep::Carried(_) => {
+                Ok(BackendReply::LoginFailed(LoginFailed::Unavailable("carried".into())))
+            }
+            BackendStep::Octets(octets, body) => {
+                self.open_body = body;
+                Ok(BackendReply::Octets(octets))
+            }
+            BackendStep::Recipient(found) => Ok(BackendReply::Recipient(found.map(|record| {
+                self.recipients.push(record);
+                RecipientId(u32::try_from(self.recipients.len() - 1).unwrap_or(u32::MAX))
+            }))),
+        }
+    }
+
+    fn sasl_start(&self, ticket: Ticket, mechanism: String, initial: Option<Vec<u8>>) -> BackendFuture {
+        let (auth, facts) = (Arc::clone(&self.services.auth), self.facts);
+        Box::pin(async move {
+            let begun = auth.begin(&mechanism, initial.as_deref(), facts, time::now()).await;
+            (ticket, BackendStep::Sasl(begun.map(Box::new)))
+        })
+    }
+
+    fn sasl_response(&mut self, ticket: Ticket, response: Vec<u8>) -> Option<BackendFuture> {
+        let Some(mut exchange) = self.exchange.take() else {
+            return Some(ready(ticket, BackendReply::LoginFailed(LoginFailed::Credentials)));
+        };
+        let auth = Arc::clone(&self.services.auth);
+        Some(Box::pin(async move {
+            let progress = auth.step(&mut exchange, &response, time::now()).await;
+            (ticket, BackendStep::Sasl(Some(Box::new((exchange, progress)))))
+        }))
+    }
+
+    fn login(&self, ticket: Ticket, user: Vec<u8>, password: Vec<u8>) -> BackendFuture {
+        let (auth, facts) = (Arc::clone(&self.services.auth), self.facts);
+        Box::pin(async move {
+            let user = String::from_utf8_lossy(&user).into_owned();
+            let password = auth::Password::new(String::from_utf8_lossy(&password).into_owned());
+            (ticket, BackendStep::Login(auth.login(&user, &password, &facts, time::now()).await))
+        })
+    }
+
+    /// Applies the client address's penalty delay, then opens the account if authentication succeeded.
+    fn finish_login(&self, ticket: Ticket, checked: LoginVerdict) -> Result<BackendReply, BackendFuture> {
+        let (services, service) = (Arc::clone(&self.services), self.facts.service);
+        let result = match checked.outcome {
+            LoginOutcome::Ok(_) => "ok",
+            LoginOutcome::BadCredentials => "credentials",
+            LoginOutcome::Disabled => "disabled",
+            LoginOutcome::TemporaryFailure(_) => "unavailable",
+            LoginOutcome::PlaintextForbidden => "plaintext",
+        };
+        services.metrics.logins.get_or_create(&ByResult { protocol: self.facts.service, result }).inc();
+        Err(Box::pin(async move {
+            tokio::time::sleep(checked.delay).await;
+            let opened = match checked.outcome {
+                LoginOutcome::Ok(record) => match services.standby.refusal(service) {
+                    Some(why) => Err(LoginFailed::Unavailable(why.into())),
+                    None => services.open_for_session(&record).await,
+                },
+                LoginOutcome::BadCredentials | LoginOutcome::Disabled => Err(LoginFailed::Credentials),
+                LoginOutcome::TemporaryFailure(reason) => Err(LoginFailed::Unavailable(reason)),
+                LoginOutcome::PlaintextForbidden => Err(LoginFailed::PlaintextForbidden),
+            };
+            (ticket, BackendStep::Opened(opened))
+        }))
+    }
+
+    /// Opens the session at the account's owner, which may be this node by now.
+    fn hand_over(&self, ticket: Ticket, hand_over: HandOver) -> BackendFuture {
+        let services = Arc::clone(&self.services);
+        let HandOver { user, login, unread } = hand_over;
+        let login = match login {
+            PendingLogin::Imap { tag } => Login::Imap { tag: tag.as_str().to_owned() },
+            PendingLogin::Pop3 => Login::Pop3,
+            PendingLogin::ManageSieve { final_data } => {
+                Login::ManageSieve { final_data: final_data.map(Bytes::from) }
+            }
+            // A shared-mailbox session starts out authenticated and never takes this path.
+            PendingLogin::Visitor(_) => return ready(ticket, not_logged_in()),
+        };
+        let open = self.open_request(user, login, unread);
+        Box::pin(async move { (ticket, services.open_at_owner(open).await) })
+    }
+
+    fn logged_in(&mut self, opened: Result<LocatedAccount, LoginFailed>) -> BackendReply {
+        let (account, user) = match opened {
+            Ok(LocatedAccount::Here(account, user)) => (account, user),
+            Ok(LocatedAccount::Elsewhere(user)) => {
+                return BackendReply::Elsewhere(RemoteLogin { user, final_data: None });
+            }
+            Err(failed) => return BackendReply::LoginFailed(failed),
+        };
+        let Some(snapshot) = account.snapshot() else {
+            return BackendReply::LoginFailed(LoginFailed::Unavailable("the account was closed".into()));
+        };
+        self.joined = Some(SessionAccount::new(account, user.clone()));
+        BackendReply::LoggedIn(LoggedIn { user, snapshot, final_data: None })
+    }
+
+    fn request(&mut self, ticket: Ticket, request: Request) -> BackendFuture {
+        let Some(joined) = &self.joined else { return ready(ticket, not_logged_in()) };
+        if self.services.router.lease_state().keeps_sessions() {
+            self.cut = true;
+            return ready(ticket, BackendReply::Account(reply_without_quorum(joined, &request)));
+        }
+        let account = Arc::clone(&joined.account);
+        Box::pin(async move {
+            (ticket, BackendStep::Answer(BackendReply::Account(account.request(request).await)))
+        })
+    }
+
+    fn lock_maildrop(&mut self, ticket: Ticket) -> BackendFuture {
+        if self.take_maildrop(MaildropClaimant::New) {
+            return ready(ticket, BackendReply::Locked(Ok(())));
+        }
+        let maildrop = self.joined.as_ref().map(|joined| Arc::clone(&joined.account.maildrop));
+        Box::pin(async move {
+            match maildrop {
+                Some(maildrop) if maildrop.released().await => (ticket, BackendStep::MaildropReleased),
+                Some(_) | None => {
+                    (ticket, BackendStep::Answer(BackendReply::Locked(Err(LockRefused::InUse))))
+                }
+            }
+        })
+    }
+
+    fn find_recipient(&self, ticket: Ticket, address: String) -> BackendFuture {
+        let services = Arc::clone(&self.services);
+        Box::pin(async move { (ticket, BackendStep::Recipient(services.find_recipient(&address).await)) })
+    }
+
+    fn deliver(
+        &mut self,
+        ticket: Ticket,
+        recipient: RecipientId,
+        append: account::api::Append,
+        envelope: Envelope,
+    ) -> BackendFuture {
+        let services = Arc::clone(&self.services);
+        let Some(record) = self.recipients.get(recipient.0 as usize).cloned() else {
+            let why = account::Refused::Unavailable("no such recipient in this session".into());
+            return ready(ticket, BackendReply::Delivered(Err(session::refused::lmtp(&why))));
+        };
+        let account = account_id(&record.account);
+        if services.router.owner(account) == OwnerNode::Here
+            && !services.departures.is_leaving(account.bucket())
+        {
+            let session = self.session.clone();
+            return Box::pin(async move {
+                let delivered = services.deliver(&session, record, append, envelope).await;
+                (ticket, BackendStep::Answer(BackendReply::Delivered(delivered)))
+            });
+        }
+        self.deliver_elsewhere(ticket, record, append, envelope)
+    }
+
+    /// Forwards a delivery. Recipients that are added before the first one's future is polled share a
+    /// transfer.
+    fn deliver_elsewhere(
+        &mut self,
+        ticket: Ticket,
+        record: UserRecord,
+        append: account::api::Append,
+        envelope: Envelope,
+    ) -> BackendFuture {
+        let Some(body) = append.messages.first().map(|message| Arc::clone(&message.body)) else {
+            return ready(ticket, BackendReply::Delivered(Ok(())));
+        };
+        let (delivery, answered) = RecipientDelivery::new(record, append, envelope);
+        let joined = match &self.gathering {
+            Some(gathering) => gathering.join(&body, delivery),
+            None => Some(delivery),
+        };
+        let first = joined.map(|delivery| Arc::new(RecipientBatch::new(body, delivery)));
+        if first.is_some() {
+            self.gathering.clone_from(&first);
+        }
+        let (services, session) = (Arc::clone(&self.services), self.session.clone());
+        Box::pin(async move {
+            if let Some(gathering) = first {
+                gathering.dispatch(&services, &session).await;
+            }
+            // The channel closes only if the transfer was dropped, so the outcome is unknown.
+            let lost = || Err(session::refused::lmtp(&account::Refused::Unknown));
+            (ticket, BackendStep::Answer(BackendReply::Delivered(answered.await.unwrap_or_else(|_| lost()))))
+        })
+    }
+}
+
+impl Services {
+    /// Looks up the user for an address, first as given and then without the detail after the delimiter.
+    async fn find_recipient(&self, address: &str) -> Result<UserRecord, RecipientRefused> {
+        if let Some(why) = self.standby.reason() {
+            return Err(RecipientRefused::Unavailable(why.into()));
+        }
+        let unavailable = |error: auth::Unavailable| RecipientRefused::Unavailable(error.to_string());
+        if let Some(record) = self.auth.lookup(address).await.map_err(unavailable)? {
+            return Ok(record);
+        }
+        let bare = without_detail(address, &self.recipient_delimiter).ok_or(RecipientRefused::UnknownUser)?;
+        self.auth.lookup(&bare).await.map_err(unavailable)?.ok_or(RecipientRefused::UnknownUser)
+    }
+
+    /// Opens a user's account for replication. Unlike [`Self::open`], this gives a new account no mailboxes.
+    pub async fn open_replica(&self, record: &UserRecord) -> Result<Arc<Account>, String> {
+        let account = self.unopened(record).await?;
+        account.ensure_open().await?;
+        self.quotas.apply(&account, record.user.as_str(), &record.extra);
+        Ok(account)
+    }
+
+    /// Locates an authenticated user's account. Waits if the account currently has no owner.
+    async fn open_for_session(&self, record: &UserRecord) -> Result<LocatedAccount, LoginFailed> {
+        let (until, id) = (time::now() + OWNER_WAIT, account_id(&record.account));
+        loop {
+            self.departures.wait_for_handover(id.bucket()).await;
+            match self.router.wait_for_owner(id, until).await.map_err(login_error)? {
+                AccountRoute::Node(_) => {
+                    return Ok(LocatedAccount::Elsewhere(record.user.as_str().to_owned()));
+                }
+                AccountRoute::Here => match self.open_here(record).await {
+                    Ok((account, user)) => return Ok(LocatedAccount::Here(account, user)),
+                    // A handover has just started, so retry.
+                    Err(_) if self.is_moving_or_remote(id) && time::now() < until => {}
+                    Err(failed) => return Err(failed),
+                },
+            }
+        }
+    }
+
+    /// Whether the account is being handed over or is not owned by this node.
+    pub fn is_moving_or_remote(&self, account: AccountId) -> bool {
+        self.departures.is_leaving(account.bucket()) || self.router.owner(account) != OwnerNode::Here
+    }
+
+    /// Opens a session at the account's current owner, after any handover has finished.
+    pub async fn open_at_owner(&self, open: RelayOpen) -> BackendStep {
+        let unavailable = |why: String| BackendStep::Opened(Err(LoginFailed::Unavailable(why)));
+        let record = match self.auth.lookup(&open.user).await {
+            Ok(Some(record)) => record,
+            Ok(None) => return unavailable("the user is gone".into()),
+            Err(error) => return unavailable(error.to_string()),
+        };
+        let (account, until) = (account_id(&record.account), time::now() + OWNER_WAIT);
+        loop {
+            self.departures.wait_for_handover(account.bucket()).await;
+            match self.router.proxy(account, &open).await {
+                Ok(Proxied::To(node, pipe)) => {
+                    let user = open.user.clone();
+                    return BackendStep::Carried(Box::new(ProxyUpstream { account, user, node, pipe }));
+                }
+                Ok(Proxied::Here) => match self.open_for(&record, &open.login).await {
+                    // A handover has just started, so retry.
+                    Err(_) if self.is_moving_or_remote(account) && time::now() < until => {}
+                    opened => {
+                        return BackendStep::Opened(
+                            opened.map(|(account, user)| LocatedAccount::Here(account, user)),
+                        );
+                    }
+                },
+                Err(failed) => return BackendStep::Opened(Err(login_error(failed))),
+            }
+        }
+    }
+
+    /// Like [`Self::open_here`], but a shared-mailbox session is exempt from the owner's session limit. The
+    /// guest's own limit already bounds it.
+    pub async fn open_for(
+        &self,
+        record: &UserRecord,
+        login: &Login,
+    ) -> Result<(Arc<Account>, String), LoginFailed> {
+        if !matches!(login, Login::Visitor(_)) {
+            return self.open_here(record).await;
+        }
+        let account = self.open(record).await.map_err(LoginFailed::Unavailable)?;
+        Ok((account, record.user.as_str().to_owned()))
+    }
+
+    /// Opens a locally owned account for a new session, enforcing the per-user session limit.
+    pub async fn open_here(&self, record: &UserRecord) -> Result<(Arc<Account>, String), LoginFailed> {
+        let user = record.user.as_str();
+        if self.live.count_of(user) >= self.sessions_per_user_max {
+            return Err(LoginFailed::TooManySessions);
+        }
+        let account = self.open(record).await.map_err(LoginFailed::Unavailable)?;
+        Ok((account, user.to_owned()))
+    }
+}
+
+fn login_error(failed: RoutingError) -> LoginFailed {
+    match failed {
+        RoutingError::TooManySessions => LoginFailed::TooManySessions,
+        RoutingError::Unavailable(why) => LoginFailed::Unavailable(why),
+    }
+}
+
+/// Turns `user+detail@domain` into `user@domain`. Returns `None` if there is no detail.
+fn without_detail(address: &str, delimiter: &str) -> Option<String> {
+    let (local, domain) =
+        address.rsplit_once('@').map_or((address, None), |(local, domain)| (local, Some(domain)));
+    let (user, _) =
+        local.split_once(delimiter).filter(|(user, _)| !delimiter.is_empty() && !user.is_empty())?;
+    Some(domain.map_or_else(|| user.to_owned(), |domain| format!("{user}@{domain}")))
+}
+
+/// Handles a request while nothing can be committed. Rescans return the last known snapshot, and all other
+/// requests are refused.
+fn reply_without_quorum(joined: &SessionAccount, request: &Request) -> Result<AccountResponse, Refused> {
+    match request {
+        Request::Discover | Request::Observe { .. } => {
+            let snapshot = joined.snapshot().ok_or(Refused::NoMajority)?;
+            Ok(AccountResponse { reply: Reply::Done, snapshot })
+        }
+        Request::Append(_)
+        | Request::Replace { .. }
+        | Request::Copy { .. }
+        | Request::Move { .. }
+        | Request::EditFlags(_)
+        | Request::Expunge { .. }
+        | Request::Create { .. }
+        | Request::Delete { .. }
+        | Request::Rename { .. }
+        | Request::Subscribe { .. }
+        | Request::Annotate { .. }
+        | Request::Grant { .. }
+        | Request::Script(_)
+        | Request::Remember(_)
+        | Request::Exchange(_)
+        | Request::Import(_)
+        | Request::Explain(_)
+        | Request::Translate { .. }
+        | Request::Number
+        | Request::MoveHomes { .. }
+        | Request::Settle
+        | Request::RebuildIndex
+        | Request::Purge
+        | Request::Restore(_) => Err(Refused::NoMajority),
+    }
+}
+
+fn ready(ticket: Ticket, answer: BackendReply) -> BackendFuture {
+    Box::pin(std::future::ready((ticket, BackendStep::Answer(answer))))
+}
+
+fn not_logged_in() -> BackendReply {
+    BackendReply::Account(Err(account::Refused::Unavailable("nobody is logged in".into())))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_address_detail_is_removed() {
+        assert_eq!(without_detail("ada+lists@example.org", "+").as_deref(), Some("ada@example.org"));
+        assert_eq!(without_detail("ada+a+b", "+").as_deref(), Some("ada"));
+        assert_eq!(without_detail("ada@example.org", "+"), None);
+        assert_eq!(without_detail("+x@example.org", "+"), None);
+        assert_eq!(without_detail("ada+x@example.org", ""), None);
+    }
+}

@@ -1,0 +1,141 @@
+//! Reads messages for a session: their structure, search matches, sort keys and octets.
+//!
+//! A read can block on the mail volume, so it runs on the volume's threads.
+
+use std::sync::Arc;
+
+use account::MessageView;
+use account::reader::{ReadError, Reader};
+use bytes::Bytes;
+use model::MailboxId;
+use session::{BackendReply, Read, ReadFailed, Ticket};
+use store::body::Body;
+
+use super::{Backend, BackendFuture, BackendStep, OpenBody, Services, SessionAccount, ready};
+use crate::time;
+use crate::volume::io_pool::NotRun;
+
+impl Backend {
+    pub(super) fn read(&mut self, ticket: Ticket, read: Read) -> BackendFuture {
+        let known = |joined: &SessionAccount| joined.account.reader().or_else(|| joined.known.reader.clone());
+        let reader = self.joined.as_ref().and_then(known);
+        let Some(reader) = reader else { return ready(ticket, read_without_account(&read)) };
+        let services = Arc::clone(&self.services);
+        match read {
+            Read::Describe { mailbox, messages, fields } => Box::pin(async move {
+                let describe = move |now, messages: &[_]| reader.fetch_fields(now, mailbox, messages, fields);
+                (
+                    ticket,
+                    BackendStep::Answer(BackendReply::Described(
+                        read_each(&services, messages, describe).await,
+                    )),
+                )
+            }),
+            Read::Search { mailbox, messages, query } => Box::pin(async move {
+                let search = move |now, messages: &[_]| reader.search(now, mailbox, messages, &query);
+                (
+                    ticket,
+                    BackendStep::Answer(BackendReply::Found(read_each(&services, messages, search).await)),
+                )
+            }),
+            Read::Place { mailbox, messages, arrangement } => Box::pin(async move {
+                if let Some(known) = reader.cached_sort_values(&messages, &arrangement) {
+                    let placed = known.into_iter().map(Ok).collect();
+                    return (ticket, BackendStep::Answer(BackendReply::Placed(placed)));
+                }
+                let place =
+                    move |now, messages: &[_]| reader.sort_values(now, mailbox, messages, &arrangement);
+                (
+                    ticket,
+                    BackendStep::Answer(BackendReply::Placed(read_each(&services, messages, place).await)),
+                )
+            }),
+            Read::Arrange { places, arrangement } => Box::pin(async move {
+                // CPU-bound, with no volume I/O.
+                let arranged = tokio::task::spawn_blocking(move || arrangement.sort(places)).await;
+                let arranged = arranged.map_err(|error| ReadFailed::Failed(error.to_string()));
+                (ticket, BackendStep::Answer(BackendReply::Arranged(arranged)))
+            }),
+            Read::Whole { mailbox, messages } => Box::pin(async move {
+                let whole = services.threads.run(move || reader.read_concatenated(mailbox, &messages)).await;
+                (ticket, BackendStep::Answer(BackendReply::Octets(whole.map(Bytes::from).map_err(not_read))))
+            }),
+            Read::Octets { mailbox, message, offset, length } => {
+                let body =
+                    self.open_body.take().filter(|(at, entry, _)| *at == mailbox && *entry == message.entry);
+                let body = body.map(|(_, _, body)| body);
+                Box::pin(async move {
+                    // The client may already have part of this message, so wait for the volume instead of
+                    // failing.
+                    let begun = body.is_some();
+                    let octets = move || read_octets(&reader, mailbox, &message, body, offset, length);
+                    let read = if begun {
+                        services.threads.run_to_completion(octets).await
+                    } else {
+                        services.threads.run(octets).await
+                    };
+                    let (octets, body) = read.unwrap_or_else(|why| (Err(not_read(why)), None));
+                    (ticket, BackendStep::Octets(octets, body))
+                })
+            }
+        }
+    }
+}
+
+/// Runs `read` on a volume I/O thread and returns one result per message.
+async fn read_each<T: Clone + Send + 'static>(
+    services: &Services,
+    messages: Vec<MessageView>,
+    read: impl FnOnce(account::Now, &[MessageView]) -> Vec<Result<T, ReadError>> + Send + 'static,
+) -> Vec<Result<T, ReadFailed>> {
+    let count = messages.len();
+    match services.threads.run(move || read(time::wall(), &messages)).await {
+        Ok(read) => read.into_iter().map(|read| read.map_err(failed)).collect(),
+        Err(why) => vec![Err(not_read(why)); count],
+    }
+}
+
+/// Reads a range of a message, opening it unless `body` is already open.
+fn read_octets(
+    reader: &Reader,
+    mailbox: MailboxId,
+    message: &MessageView,
+    body: Option<Body>,
+    offset: u64,
+    length: u32,
+) -> (Result<Bytes, ReadFailed>, Option<OpenBody>) {
+    let mut body = match body.map_or_else(|| reader.open(mailbox, message), Ok) {
+        Ok(body) => body,
+        Err(error) => return (Err(failed(error)), None),
+    };
+    match body.read_wire(offset, length as usize) {
+        Ok(octets) => (Ok(octets.into()), Some((mailbox, message.entry, body))),
+        Err(error) => (Err(ReadFailed::Failed(error.to_string())), None),
+    }
+}
+
+fn failed(error: ReadError) -> ReadFailed {
+    match error {
+        ReadError::Gone => ReadFailed::Gone,
+        ReadError::Failed(reason) => ReadFailed::Failed(reason),
+        ReadError::Unavailable(reason) => ReadFailed::Unavailable(reason),
+    }
+}
+
+fn read_without_account(read: &Read) -> BackendReply {
+    let failed = ReadFailed::Failed("the account is being opened again".into());
+    match read {
+        Read::Describe { messages, .. } => BackendReply::Described(vec![Err(failed); messages.len()]),
+        Read::Search { messages, .. } => BackendReply::Found(vec![Err(failed); messages.len()]),
+        Read::Place { messages, .. } => BackendReply::Placed(vec![Err(failed); messages.len()]),
+        Read::Arrange { .. } => BackendReply::Arranged(Err(failed)),
+        Read::Octets { .. } | Read::Whole { .. } => BackendReply::Octets(Err(failed)),
+    }
+}
+
+fn not_read(why: NotRun) -> ReadFailed {
+    match why {
+        NotRun::Suspended => ReadFailed::Unavailable(why.to_string()),
+        NotRun::Died => ReadFailed::Failed(why.to_string()),
+    }
+}

@@ -1,0 +1,542 @@
+//! The event loop that connects a session state machine to a socket, a clock and the backend.
+//!
+//! Invariants:
+//! - Bytes go from the socket straight into the session. An idle connection holds no buffer.
+//! - Output is written before more input is read. A client that stops reading gets no further service, and is
+//!   disconnected after `output_stall`.
+
+use std::cell::RefCell;
+use std::future::poll_fn;
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Poll, ready};
+use std::time::{Duration, Instant};
+
+use bytes::{Buf, Bytes};
+use futures::stream::{FuturesUnordered, StreamExt};
+use locking::LeaseState;
+use rpc::relay::{Login, MovedSession};
+use session::export::SessionExport;
+use session::{CloseReason, Input, Output, Session, SessionActivity};
+use tokio::io::{AsyncRead, AsyncWriteExt, ReadBuf};
+use tokio::sync::watch;
+use tokio_rustls::TlsAcceptor;
+
+use crate::cluster::router::{self, OwnerNode};
+use crate::cluster::sessions::{SessionRegistration, SessionSignal};
+use crate::frontend::backend::{
+    Backend, BackendFuture, BackendOutcome, BackendStep, LocatedAccount, ProxyUpstream, SessionAccount,
+};
+use crate::frontend::lease_loss::ConnectionLease;
+use crate::frontend::proxy::{self, ProxyOutcome};
+use crate::frontend::resume::{ResumeContext, ResumedSession};
+use crate::frontend::stream::Stream;
+use crate::rebalance::handover::{HandoverNotice, HandoverOutcome};
+use crate::telemetry::metrics::{ByDirection, ByName, ByProtocol, Metrics};
+use crate::time;
+
+/// Maximum size of one socket read.
+const READ_BYTES: usize = 16 * 1024;
+/// Timeout for a TLS handshake.
+const HANDSHAKE: Duration = Duration::from_secs(30);
+/// Small pieces of output are coalesced into writes of about this size.
+const WRITE_BYTES: usize = 64 * 1024;
+
+thread_local! {
+    /// Shared by all sessions on this thread. It never holds data across an await.
+    static READ_BUFFER: RefCell<Box<[u8]>> = RefCell::new(vec![0; READ_BYTES].into_boxed_slice());
+}
+
+/// A client connection and its session.
+pub struct ClientConnection {
+    pub stream: Stream,
+    pub session: Box<dyn Session>,
+    pub asking: Backend,
+    pub place: SessionRegistration,
+    pub acceptor: Option<TlsAcceptor>,
+    /// True once the node is about to stop.
+    pub stopping: watch::Receiver<bool>,
+    pub output_stall: Duration,
+    pub protocol: &'static str,
+    pub metrics: Arc<Metrics>,
+    /// The activity last published for `roost who`.
+    pub told: SessionActivity,
+    /// True once the session has been kicked because this node no longer owns its account.
+    pub moved: bool,
+    /// Rebuilds the session if its account moves to this node.
+    pub resuming: ResumeContext,
+    /// True if the proxying node can resume the session at another owner.
+    pub edge_moves: bool,
+    /// Set during a handover. The session pauses at its next command boundary.
+    pub leaving: Option<HandoverNotice>,
+    pub standing: ConnectionLease,
+}
+
+/// Why the local session loop returned.
+enum SessionExit {
+    Closed(CloseReason),
+    /// The session continues on another node and must be proxied there.
+    Carried(Box<ProxyUpstream>),
+    /// A resumed session has replaced this one.
+    Replaced,
+}
+
+/// The event that woke the session loop.
+enum Event {
+    /// The number of bytes read, and the time.
+    Read(io::Result<(usize, Instant)>),
+    Settled(session::Ticket, Box<crate::frontend::backend::BackendStep>),
+    Changed,
+    Deadline,
+    Stopping,
+    End,
+    /// The client did not finish sending its command in time for a handover.
+    LeftBehind,
+    /// The lease state has changed.
+    Standing,
+}
+
+/// The result of processing the session's pending output.
+enum OutputRound {
+    Quiet,
+    Drained,
+    Closed(CloseReason),
+    Broken(io::Error),
+}
+
+impl ClientConnection {
+    /// Serves the connection and returns why it closed. Short-lived futures are boxed, so that they do not
+    /// enlarge every idle session.
+    pub async fn run(mut self) -> CloseReason {
+        loop {
+            let handed = match self.serve_locally().await {
+                SessionExit::Closed(closing) => return closing,
+                SessionExit::Replaced => continue,
+                SessionExit::Carried(handed) => handed,
+            };
+            if let Some(closing) = Box::pin(self.proxy(*handed)).await {
+                return closing;
+            }
+        }
+    }
+
+    /// Runs the session on this node until it closes or moves.
+    async fn serve_locally(&mut self) -> SessionExit {
+        let mut working = FuturesUnordered::<BackendFuture>::new();
+        let mut changes: Option<watch::Receiver<_>> = None;
+        let mut told_stopping = false;
+        let mut last_input = time::now();
+        let taking_part = self.asking.joined.is_some();
+        self.bind_account();
+        loop {
+            Box::pin(self.apply_lease_state()).await;
+            match self.output(&mut working).await {
+                OutputRound::Closed(closing) => return SessionExit::Closed(closing),
+                OutputRound::Broken(error) => return SessionExit::Closed(broken(&error)),
+                OutputRound::Drained => {
+                    self.session.handle(time::now(), Input::Drained);
+                    continue;
+                }
+                OutputRound::Quiet => {}
+            }
+            self.report(last_input);
+            if changes.is_none() {
+                changes = self.asking.joined.as_ref().map(|joined| joined.account.watch());
+                if changes.is_some() && !taking_part {
+                    self.bind_account();
+                }
+            }
+            if working.is_empty() && self.is_ready_for_handover() {
+                match Box::pin(self.await_handover()).await {
+                    Some(left) => return left,
+                    // The session stays here. Process the output that it held back.
+                    None => continue,
+                }
+            }
+            match self.event(&mut working, changes.as_mut(), told_stopping).await {
+                Event::Read(Ok((count, at))) => {
+                    last_input = at;
+                    let by = ByProtocol { protocol: self.protocol };
+                    self.metrics.received_bytes.get_or_create(&by).inc_by(count as u64);
+                }
+                Event::Read(Err(error)) => return SessionExit::Closed(broken(&error)),
+                Event::Settled(ticket, settled) => match self.asking.complete(ticket, *settled) {
+                    Ok(BackendOutcome::Carried(carried)) => return SessionExit::Carried(carried),
+                    Ok(BackendOutcome::Answer(answer)) => {
+                        self.session.handle(time::now(), Input::Answered(ticket, answer))
+                    }
+                    Err(more) => working.push(more),
+                },
+                Event::Changed => {
+                    let snapshot = changes.as_mut().and_then(|changes| changes.borrow_and_update().clone());
+                    if let Some(snapshot) = snapshot {
+                        self.asking.joined.iter_mut().for_each(|joined| joined.update_snapshot(&snapshot));
+                        self.session.handle(time::now(), Input::Changed(snapshot));
+                    }
+                }
+                // The top of the loop handles the new lease state before anything else.
+                Event::Standing => self.asking.cut |= self.asking.joined.is_some(),
+                Event::Deadline => self.session.handle(time::now(), Input::Expired),
+                Event::Stopping => {
+                    told_stopping = true;
+                    self.session.handle(time::now(), Input::Stopping);
+                }
+                Event::LeftBehind => {
+                    if self.leaving.take().is_some_and(|leaving| leaving.is_cancelled()) {
+                        self.session.handle(time::now(), Input::Staying);
+                    } else {
+                        self.kick_moved();
+                    }
+                }
+                Event::End => match self.place.take_signal() {
+                    SessionSignal::None => {}
+                    SessionSignal::Kicked(why) => self.session.handle(time::now(), Input::Kicked(why)),
+                    SessionSignal::Moved => self.kick_moved(),
+                    SessionSignal::Leaving(leaving) => self.prepare_handover(leaving),
+                },
+            }
+        }
+    }
+
+    /// Registers the session as a user of its account, and joins any handover already in progress.
+    fn bind_account(&mut self) {
+        let Some(account) = self.asking.joined.as_ref().map(|joined| Arc::clone(&joined.account)) else {
+            return;
+        };
+        self.place.bind(account.id, OwnerNode::Here);
+        if let Some(leaving) = self.resuming.services.late_handover_notice(&account) {
+            self.prepare_handover(leaving);
+        }
+    }
+
+    /// Stops the session from starting new commands, because its account is being handed over.
+    pub(crate) fn prepare_handover(&mut self, leaving: HandoverNotice) {
+        self.leaving = Some(leaving);
+        self.session.handle(time::now(), Input::Leaving);
+        self.push_snapshot();
+    }
+
+    /// Passes the account's latest snapshot to the session.
+    fn push_snapshot(&mut self) {
+        let snapshot = self.asking.joined.as_ref().and_then(SessionAccount::snapshot);
+        if let Some(snapshot) = snapshot {
+            self.session.handle(time::now(), Input::Changed(snapshot));
+        }
+    }
+
+    /// Whether a handover is pending and the session is at a command boundary.
+    fn is_ready_for_handover(&self) -> bool {
+        self.leaving.is_some() && self.session.export(time::now()).is_some()
+    }
+
+    /// Waits at a command boundary for the handover's outcome, then follows the account (L-CN3). Returns
+    /// `None` if the session stays in the local loop.
+    async fn await_handover(&mut self) -> Option<SessionExit> {
+        let leaving = self.leaving.take()?;
+        if let Stream::Carried(pipe) = &self.stream
+            && self.edge_moves
+        {
+            pipe.pause();
+            // If the proxying node is gone, the next read detects it.
+            pipe.wait_paused().await;
+        }
+        let stays = leaving.wait_for_outcome().await == HandoverOutcome::Stays;
+        if stays {
+            if let Stream::Carried(pipe) = &self.stream {
+                pipe.resume();
+            }
+            self.session.handle(time::now(), Input::Staying);
+            return None;
+        }
+        self.push_snapshot();
+        if self.end_read_only().await.is_err() {
+            return Some(SessionExit::Closed(CloseReason::ClientHungUp));
+        }
+        let (user, blob) = (self.session.activity().user, self.session.export(time::now()));
+        if let (Some(user), Some(blob)) = (user, blob) {
+            return self.follow_account(user, blob).await;
+        }
+        self.kick_moved();
+        None
+    }
+
+    /// Moves the session to the account's new owner. The node that holds the client's socket does this, so a
+    /// proxied session is exported to its proxy.
+    async fn follow_account(&mut self, user: String, blob: SessionExport) -> Option<SessionExit> {
+        if let Stream::Carried(pipe) = &mut self.stream {
+            if !self.edge_moves {
+                self.kick_moved();
+                return None;
+            }
+            self.asking.detach();
+            let unread = pipe.take_unread();
+            pipe.send_moved(MovedSession { blob: blob.bytes().clone(), unread });
+            return Some(SessionExit::Closed(CloseReason::Moved));
+        }
+        let login = Login::Resumed { blob: blob.bytes().clone() };
+        let open = self.asking.open_request(user, login, Bytes::new());
+        // Release the maildrop lock first, because the session may resume in the same local account.
+        self.asking.detach();
+        match self.resuming.services.open_at_owner(open).await {
+            BackendStep::Carried(handed) => return Some(SessionExit::Carried(handed)),
+            BackendStep::Opened(Ok(LocatedAccount::Here(account, user))) => {
+                match self.resuming.resume(account, user, &blob) {
+                    Ok(resumed) => {
+                        self.replace(resumed);
+                        return Some(SessionExit::Replaced);
+                    }
+                    Err(why) => tracing::warn!(
+                        why,
+                        "cannot resume a session after its account returned to this node; \
+                     disconnecting the client"
+                    ),
+                }
+            }
+            BackendStep::Opened(Err(failed)) => {
+                tracing::warn!(
+                    ?failed,
+                    "cannot resume a session after its account moved; disconnecting the client"
+                );
+            }
+            BackendStep::Opened(Ok(LocatedAccount::Elsewhere(_)))
+            | BackendStep::Answer(_)
+            | BackendStep::MaildropReleased
+            | BackendStep::Sasl(_)
+            | BackendStep::Login(_)
+            | BackendStep::Octets(..)
+            | BackendStep::Recipient(_) => {}
+        }
+        self.kick_moved();
+        None
+    }
+
+    /// Ends the session because this node no longer owns the account. All account data was already sent or
+    /// withheld, so only the goodbye follows.
+    pub(crate) fn kick_moved(&mut self) {
+        let lost = self.resuming.services.router.lease_state() == LeaseState::Over;
+        self.moved = true;
+        self.session.handle(time::now(), Input::Kicked(if lost { proxy::LEASE_LOST } else { proxy::MOVED }));
+    }
+
+    /// Installs a resumed session, which this node serves from now on.
+    fn replace(&mut self, resumed: ResumedSession) {
+        let ResumedSession { session, asking } = resumed;
+        (self.session, self.asking) = (session, asking);
+        self.told = SessionActivity::default();
+        self.leaving = None;
+        self.standing.reset();
+        self.place.mark_local();
+    }
+
+    /// Proxies the session to the owning node. Returns why it closed, or `None` if the account moved to this
+    /// node.
+    async fn proxy(&mut self, handed: ProxyUpstream) -> Option<CloseReason> {
+        tracing::debug!(
+            user = handed.user,
+            node = handed.node,
+            "proxying the session to the owner of its account"
+        );
+        self.place.mark_proxied(handed.user.clone(), handed.node);
+        self.place.bind(handed.account, OwnerNode::Node(handed.node));
+        let by = ByDirection { protocol: self.protocol, direction: "to" };
+        self.metrics.forwarded_sessions.get_or_create(&by).inc();
+        self.metrics.forwarded_sessions_total.get_or_create(&by).inc();
+        // Release the local account's maildrop lock and session count.
+        self.asking.detach();
+        let carried = proxy::ProxySession {
+            stream: &mut self.stream,
+            place: &mut self.place,
+            stopping: &mut self.stopping,
+            resuming: &self.resuming,
+            imap: self.protocol == "imap",
+            output_stall: self.output_stall,
+            handed,
+        };
+        let carried = carried.run().await;
+        self.metrics.forwarded_sessions.get_or_create(&by).dec();
+        match carried {
+            ProxyOutcome::Closed(closing) => Some(closing),
+            ProxyOutcome::Here(resumed) => {
+                self.replace(*resumed);
+                None
+            }
+        }
+    }
+
+    /// Updates the session's `roost who` entry and the command metrics.
+    fn report(&mut self, last_input: Instant) {
+        let doing = self.session.activity();
+        if doing != self.told {
+            self.asking.joined.iter_mut().for_each(|joined| joined.set_selected(doing.mailbox.as_deref()));
+            self.place.update(doing.clone(), self.asking.is_tls());
+            self.told = doing;
+        }
+        while let Some(finished) = self.session.take_finished() {
+            let by = ByName { protocol: self.protocol, name: finished.command, result: finished.result };
+            self.metrics.commands.get_or_create(&by).inc();
+            let took = time::now().duration_since(last_input).as_secs_f64();
+            self.metrics.command_seconds.get_or_create(&ByProtocol { protocol: self.protocol }).observe(took);
+        }
+    }
+
+    /// Processes all pending session output: writes to the client, backend requests, STARTTLS and close.
+    async fn output(&mut self, working: &mut FuturesUnordered<BackendFuture>) -> OutputRound {
+        let mut pending: Vec<Bytes> = Vec::new();
+        let mut wrote = false;
+        loop {
+            match self.session.poll() {
+                Some(Output::Send(bytes)) => {
+                    if !self.may_send().await {
+                        return OutputRound::Broken(io::Error::other(
+                            "this node does not own the account any more",
+                        ));
+                    }
+                    pending.push(bytes);
+                    if pending.iter().map(Bytes::len).sum::<usize>() < WRITE_BYTES {
+                        continue;
+                    }
+                    wrote = true;
+                    if let Err(error) = self.write(&mut pending).await {
+                        return OutputRound::Broken(error);
+                    }
+                }
+                Some(Output::Ask(ticket, question)) => {
+                    if let Some(work) = Box::pin(self.asking.submit(ticket, question)).await {
+                        working.push(work);
+                    }
+                }
+                Some(Output::StartTls) => {
+                    if let Err(error) = self.write(&mut pending).await {
+                        return OutputRound::Broken(error);
+                    }
+                    if let Err(error) = self.start_tls().await {
+                        return OutputRound::Broken(error);
+                    }
+                }
+                Some(Output::Close(closing)) => {
+                    // Ignore errors, because the client may already be gone.
+                    let _ = self.write(&mut pending).await;
+                    let _ = tokio::time::timeout(self.output_stall, self.stream.shutdown()).await;
+                    return OutputRound::Closed(closing);
+                }
+                None if pending.is_empty() => {
+                    return if wrote { OutputRound::Drained } else { OutputRound::Quiet };
+                }
+                None => {
+                    wrote = true;
+                    if let Err(error) = self.write(&mut pending).await {
+                        return OutputRound::Broken(error);
+                    }
+                }
+            }
+        }
+    }
+
+    /// Writes all of `pending`. Fails if the client accepts nothing for `output_stall`.
+    pub(crate) async fn write(&mut self, pending: &mut Vec<Bytes>) -> io::Result<()> {
+        let mut joined: Bytes = match pending.len() {
+            0 => return Ok(()),
+            1 => pending.remove(0),
+            _ => pending.concat().into(),
+        };
+        pending.clear();
+        let by = ByProtocol { protocol: self.protocol };
+        self.metrics.sent_bytes.get_or_create(&by).inc_by(joined.len() as u64);
+        while joined.has_remaining() {
+            let some = tokio::time::timeout(self.output_stall, self.stream.write(&joined));
+            match some.await {
+                Ok(Ok(0)) => return Err(io::ErrorKind::WriteZero.into()),
+                Ok(Ok(count)) => joined.advance(count),
+                Ok(Err(error)) => return Err(error),
+                Err(_) => return Err(io::Error::new(io::ErrorKind::TimedOut, "the client stopped reading")),
+            }
+        }
+        match tokio::time::timeout(self.output_stall, self.stream.flush()).await {
+            Ok(flushed) => flushed,
+            Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "the client stopped reading")),
+        }
+    }
+
+    async fn start_tls(&mut self) -> io::Result<()> {
+        let acceptor = self.acceptor.clone().ok_or_else(|| io::Error::other("no certificate"))?;
+        self.stream.encrypt(&acceptor, HANDSHAKE).await?;
+        self.asking.tls_started();
+        self.session.handle(time::now(), Input::TlsStarted);
+        Ok(())
+    }
+
+    async fn event<T>(
+        &mut self,
+        working: &mut FuturesUnordered<BackendFuture>,
+        changes: Option<&mut watch::Receiver<T>>,
+        told_stopping: bool,
+    ) -> Event {
+        let deadline = self.session.deadline();
+        let reads = self.session.wants_input();
+        let leaving = self.leaving.as_ref().filter(|_| working.is_empty()).map(HandoverNotice::clients_until);
+        let (session, stream) = (&mut self.session, &mut self.stream);
+        tokio::select! {
+            biased;
+            // A lease change takes priority over client input and over notice that the account has moved.
+            () = router::lease_changed(self.standing.changes.as_mut()) => Event::Standing,
+            Some((ticket, settled)) = working.next(), if !working.is_empty() => {
+                Event::Settled(ticket, Box::new(settled))
+            }
+            read = read_into(stream, &mut **session), if reads => Event::Read(read),
+            () = changed(changes) => Event::Changed,
+            () = sleep_until(deadline) => Event::Deadline,
+            () = stopped(&mut self.stopping), if !told_stopping => Event::Stopping,
+            Ok(()) = self.place.end.changed() => Event::End,
+            () = sleep_until(leaving) => Event::LeftBehind,
+        }
+    }
+}
+
+/// Reads from the socket and passes the bytes to the session.
+async fn read_into(stream: &mut Stream, session: &mut dyn Session) -> io::Result<(usize, Instant)> {
+    poll_fn(|cx| {
+        READ_BUFFER.with(|buffer| {
+            let mut buffer = buffer.borrow_mut();
+            let mut read = ReadBuf::new(&mut buffer);
+            ready!(Pin::new(&mut *stream).poll_read(cx, &mut read))?;
+            let now = time::now();
+            session.handle(now, Input::Received(read.filled()));
+            Poll::Ready(Ok((read.filled().len(), now)))
+        })
+    })
+    .await
+}
+
+/// Waits for a change. Never completes if the channel is absent or closed.
+async fn changed<T>(changes: Option<&mut watch::Receiver<T>>) {
+    match changes {
+        Some(changes) => {
+            if changes.changed().await.is_err() {
+                std::future::pending::<()>().await;
+            }
+        }
+        None => std::future::pending().await,
+    }
+}
+
+async fn sleep_until(deadline: Option<Instant>) {
+    match deadline {
+        Some(deadline) => tokio::time::sleep_until(deadline.into()).await,
+        None => std::future::pending().await,
+    }
+}
+
+async fn stopped(stopping: &mut watch::Receiver<bool>) {
+    if stopping.wait_for(|stopping| *stopping).await.is_err() {
+        std::future::pending::<()>().await;
+    }
+}
+
+fn broken(error: &io::Error) -> CloseReason {
+    if error.kind() == io::ErrorKind::TimedOut {
+        return CloseReason::TimedOut("the client stopped reading");
+    }
+    tracing::debug!(%error, "connection broken");
+    CloseReason::ClientHungUp
+}

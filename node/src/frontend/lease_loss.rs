@@ -1,0 +1,118 @@
+//! Handles a client connection after its node has lost its lease. Depending on the lease state
+//! ([`locking::lease_state`]), the session waits, becomes read-only, ends or resumes.
+//!
+//! Invariants:
+//! - After the lease ends, data is sent only to a client that has been warned that it may be stale.
+//! - State from one lease is never served under a later one. The session either ends, or resumes at the
+//!   current owner as after a handover (L-CN3) and reports the differences to the client.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use locking::LeaseState;
+use session::{Input, Output};
+use tokio::sync::watch;
+
+use crate::cluster::router::{self, Router};
+use crate::frontend::backend::OutputPermission;
+use crate::frontend::connection::ClientConnection;
+use crate::rebalance::handover::HandoverNotice;
+use crate::time;
+
+/// Fallback interval between checks of the lease state.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// One connection's view of the node's lease state.
+pub struct ConnectionLease {
+    pub(crate) changes: Option<watch::Receiver<LeaseState>>,
+    /// True if the client has been warned that data may be stale.
+    told: bool,
+}
+
+impl ConnectionLease {
+    pub fn new(router: &Router) -> Self {
+        Self { changes: router.lease_changes(), told: false }
+    }
+
+    /// Resets the tracker for a resumed session.
+    pub(crate) fn reset(&mut self) {
+        self.told = false;
+        self.has_changed();
+    }
+
+    fn has_changed(&mut self) -> bool {
+        let Some(changes) = &mut self.changes else { return false };
+        let changed = changes.has_changed().unwrap_or(false);
+        changes.mark_unchanged();
+        changed
+    }
+}
+
+impl ClientConnection {
+    /// Waits until the lease state is decided and applies it to the session. Must run before any other work
+    /// for the session.
+    pub(crate) async fn apply_lease_state(&mut self) {
+        while !self.moved && self.asking.output_permission() == OutputPermission::Later {
+            self.wait_for_lease_change().await;
+        }
+        let changed = self.standing.has_changed();
+        if self.moved || self.asking.joined.is_none() {
+            return;
+        }
+        // Any change of the state implies that a lease has ended.
+        self.asking.cut |= changed;
+        match self.resuming.services.router.lease_state() {
+            LeaseState::Asking | LeaseState::Returning => self.asking.cut = true,
+            LeaseState::Frozen => self.freeze(),
+            LeaseState::Held if self.asking.cut && self.leaving.is_none() => {
+                self.prepare_handover(HandoverNotice::already_moved())
+            }
+            LeaseState::Over if self.asking.cut => self.kick_moved(),
+            LeaseState::Held | LeaseState::Over => {}
+        }
+    }
+
+    fn freeze(&mut self) {
+        self.asking.cut = true;
+        if !std::mem::replace(&mut self.standing.told, true) {
+            self.session.handle(time::now(), Input::Frozen);
+        }
+    }
+
+    /// Whether output that the session has already produced may be sent (L-LE1).
+    pub(crate) async fn may_send(&mut self) -> bool {
+        while !self.moved {
+            match self.asking.output_permission() {
+                OutputPermission::Yes => return true,
+                OutputPermission::Marked if self.standing.told => return true,
+                OutputPermission::Later if self.standing.told => self.wait_for_lease_change().await,
+                // This output was requested after the warning, so send it and then end the session.
+                OutputPermission::No if self.standing.told => self.kick_moved(),
+                OutputPermission::Marked | OutputPermission::Later | OutputPermission::No => return false,
+            }
+        }
+        true
+    }
+
+    async fn wait_for_lease_change(&mut self) {
+        self.asking.cut = true;
+        // The caller rechecks the state after a timeout too.
+        let _ =
+            tokio::time::timeout(POLL_INTERVAL, router::lease_changed(self.standing.changes.as_mut())).await;
+    }
+
+    /// Withdraws the staleness warning. Called at a command boundary before the session resumes.
+    pub(crate) async fn end_read_only(&mut self) -> std::io::Result<()> {
+        if !std::mem::take(&mut self.standing.told) {
+            return Ok(());
+        }
+        self.session.handle(time::now(), Input::Thawed);
+        let mut pending: Vec<Bytes> = Vec::new();
+        while let Some(Output::Send(bytes)) = self.session.poll() {
+            pending.push(bytes);
+        }
+        self.write(&mut pending).await?;
+        self.session.handle(time::now(), Input::Drained);
+        Ok(())
+    }
+}

@@ -1,0 +1,270 @@
+//! Accepts client connections: enforces limits, performs implicit TLS and spawns a task per connection.
+
+use std::io::ErrorKind;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use nfs_compat::{DiskFs, Fs};
+use session::{CloseReason, Connection, Session, SessionActivity};
+use tokio::net::{TcpListener, UnixListener};
+use tokio::sync::watch;
+use tokio_rustls::TlsAcceptor;
+use tracing::Instrument;
+
+use crate::cluster::sessions::SessionRegistration;
+use crate::frontend::backend::{Backend, Services};
+use crate::frontend::connection::ClientConnection;
+use crate::frontend::lease_loss::ConnectionLease;
+use crate::frontend::protocols::SessionAdmitter;
+use crate::frontend::resume::ResumeContext;
+use crate::frontend::stream::Stream;
+use crate::telemetry::metrics::{ByProtocol, Metrics};
+
+/// Timeout for a TLS handshake.
+const HANDSHAKE: Duration = Duration::from_secs(30);
+/// Delay after a failed `accept`, to give descriptors time to be freed.
+pub(crate) const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// Creates the session for a new connection.
+pub type SessionFactory = Arc<dyn Fn(Connection) -> Box<dyn Session> + Send + Sync>;
+
+/// One protocol as this node serves it.
+#[derive(Clone)]
+pub struct Protocol {
+    /// The name in metrics and logs: `imap`, `pop3`, `lmtp` or `managesieve`.
+    pub name: &'static str,
+    /// TLS from the first byte.
+    pub implicit_tls: bool,
+    pub begin: SessionFactory,
+}
+
+/// State shared by all listeners.
+pub struct Frontend {
+    pub services: Arc<Services>,
+    pub admit: Arc<SessionAdmitter>,
+    pub acceptor: Option<TlsAcceptor>,
+    pub host: Arc<str>,
+    pub connections_max: usize,
+    /// Maximum unauthenticated connections per client address.
+    pub unauthenticated_max: usize,
+    pub open: AtomicUsize,
+    pub login_timeout: Duration,
+    pub output_stall: Duration,
+    pub stopping: watch::Receiver<bool>,
+    pub metrics: Arc<Metrics>,
+    /// Distinguishes this process's session ids from those of other runs.
+    pub run: u32,
+}
+
+impl Frontend {
+    /// The context for resuming this connection's session if its account moves to this node.
+    pub fn resume_context(&self, connection: Connection, id: String) -> ResumeContext {
+        let (services, admit) = (Arc::clone(&self.services), Arc::clone(&self.admit));
+        ResumeContext { services, admit, connection, id }
+    }
+}
+
+/// A bound socket.
+pub enum BoundListener {
+    Tcp(TcpListener),
+    Unix(UnixListener),
+}
+
+/// Binds a TCP listener. Called before the node drops root.
+#[expect(clippy::disallowed_methods, reason = "the node crate binds the listeners")]
+pub fn bind_tcp(address: SocketAddr) -> Result<std::net::TcpListener> {
+    let listener =
+        std::net::TcpListener::bind(address).with_context(|| format!("cannot listen on {address}"))?;
+    lengthen_backlog(&listener)?;
+    listener.set_nonblocking(true)?;
+    Ok(listener)
+}
+
+/// The standard library asks for 128 pending connections, which is too few when all clients reconnect at once.
+fn lengthen_backlog(listener: &std::net::TcpListener) -> nix::Result<()> {
+    nix::sys::socket::listen(listener, nix::sys::socket::Backlog::MAXALLOWABLE)
+}
+
+/// Like [`bind_tcp`], for a Unix socket. Removes a stale socket file, but not one that accepts connections.
+pub fn bind_unix(path: &Path) -> Result<std::os::unix::net::UnixListener> {
+    let refused = std::os::unix::net::UnixStream::connect(path)
+        .is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused);
+    if refused {
+        DiskFs::new().unlink(path)?;
+    }
+    let listener = std::os::unix::net::UnixListener::bind(path)
+        .with_context(|| format!("cannot listen on {}", path.display()))?;
+    listener.set_nonblocking(true)?;
+    Ok(listener)
+}
+
+impl BoundListener {
+    /// The bound TCP address, with port 0 resolved to the assigned port.
+    pub fn address(&self) -> Option<SocketAddr> {
+        match self {
+            Self::Tcp(listener) => listener.local_addr().ok(),
+            Self::Unix(_) => None,
+        }
+    }
+
+    pub(crate) async fn accept(&self) -> std::io::Result<(Stream, IpAddr)> {
+        match self {
+            Self::Tcp(listener) => {
+                let (stream, remote) = listener.accept().await?;
+                // Replies are written whole, so Nagle's algorithm would only delay them.
+                let _ = stream.set_nodelay(true);
+                Ok((Stream::Tcp(stream), remote.ip().to_canonical()))
+            }
+            Self::Unix(listener) => {
+                let (stream, _) = listener.accept().await?;
+                Ok((Stream::Unix(stream), IpAddr::V4(Ipv4Addr::LOCALHOST)))
+            }
+        }
+    }
+}
+
+/// Accepts connections until the node stops.
+pub async fn serve(bound: BoundListener, protocol: Protocol, front: Arc<Frontend>) {
+    let mut stopping = front.stopping.clone();
+    loop {
+        let accepted = tokio::select! {
+            accepted = bound.accept() => accepted,
+            _ = stopping.wait_for(|stopping| *stopping) => return,
+        };
+        match accepted {
+            Ok((stream, remote)) => admit_connection(stream, remote, &protocol, &front),
+            Err(error) => {
+                tracing::warn!(protocol = protocol.name, %error, "cannot accept a connection");
+                tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
+            }
+        }
+    }
+}
+
+fn admit_connection(stream: Stream, remote: IpAddr, protocol: &Protocol, front: &Arc<Frontend>) {
+    let label = ByProtocol { protocol: protocol.name };
+    // An MTA never logs in and opens many connections. It gets extra capacity, so that clients cannot lock it
+    // out.
+    let is_mta = protocol.name == "lmtp";
+    let limit = front.connections_max + if is_mta { front.connections_max.div_ceil(10) } else { 0 };
+    let is_exempt = is_mta || front.services.auth.is_trusted(remote);
+    let refusal = if front.open.fetch_add(1, Ordering::AcqRel) >= limit {
+        Some("too many connections")
+    } else if !is_exempt && front.services.live.unauthenticated_count(remote) >= front.unauthenticated_max {
+        Some("too many connections without a login")
+    } else {
+        None
+    };
+    if let Some(why) = refusal {
+        front.open.fetch_sub(1, Ordering::AcqRel);
+        front.metrics.connections_refused.get_or_create(&label).inc();
+        tracing::warn!(protocol = protocol.name, %remote, "{why}");
+        return refuse(&stream, protocol, why);
+    }
+    front.metrics.connections_total.get_or_create(&label).inc();
+    front.metrics.connections.get_or_create(&label).inc();
+    // Register now, so that the per-address limit also covers the TLS handshake.
+    let place = front.services.live.register(front.run, protocol.name, remote, protocol.implicit_tls);
+    let (protocol, front) = (protocol.clone(), Arc::clone(front));
+    tokio::spawn(async move {
+        serve_connection(stream, remote, place, &protocol, &front).await;
+        front.metrics.connections.get_or_create(&label).dec();
+        front.open.fetch_sub(1, Ordering::AcqRel);
+    });
+}
+
+/// Sends the reason for refusing a connection, unless that would need a TLS handshake.
+fn refuse(stream: &Stream, protocol: &Protocol, why: &str) {
+    let line = match protocol.name {
+        _ if protocol.implicit_tls => return,
+        "imap" => format!("* BYE [UNAVAILABLE] {why}\r\n"),
+        "pop3" => format!("-ERR [SYS/TEMP] {why}\r\n"),
+        "lmtp" => format!("421 4.3.2 {why}\r\n"),
+        _ => format!("BYE (TRYLATER) \"{why}\"\r\n"),
+    };
+    // One line fits in a new socket's buffer. Ignore errors, because the client may be gone.
+    let _ = match stream {
+        Stream::Tcp(socket) => nix::unistd::write(socket, line.as_bytes()),
+        Stream::Unix(socket) => nix::unistd::write(socket, line.as_bytes()),
+        Stream::Gone | Stream::Tls(_) | Stream::Carried(_) | Stream::Near(_) => Ok(0),
+    };
+}
+
+async fn serve_connection(
+    mut stream: Stream,
+    remote: IpAddr,
+    place: SessionRegistration,
+    protocol: &Protocol,
+    front: &Arc<Frontend>,
+) {
+    if protocol.implicit_tls {
+        let (Some(acceptor), mut stopping) = (&front.acceptor, front.stopping.clone()) else { return };
+        let encrypted = tokio::select! {
+            encrypted = stream.encrypt(acceptor, HANDSHAKE.min(front.login_timeout)) => encrypted,
+            _ = stopping.wait_for(|stopping| *stopping) => return,
+        };
+        if let Err(error) = encrypted {
+            tracing::info!(protocol = protocol.name, %remote, %error, "TLS handshake failed");
+            return;
+        }
+    }
+    let tls = stream.is_tls();
+    let span = tracing::info_span!("session", id = place.id(), protocol = protocol.name);
+    let resuming = front.resume_context(connection(front, remote, tls), place.id());
+    let conversation = ClientConnection {
+        session: (protocol.begin)(connection(front, remote, tls)),
+        asking: Backend::new(Arc::clone(&front.services), protocol.name, remote, tls, place.id()),
+        stream,
+        place,
+        acceptor: front.acceptor.clone(),
+        stopping: front.stopping.clone(),
+        output_stall: front.output_stall,
+        protocol: protocol.name,
+        metrics: Arc::clone(&front.metrics),
+        told: SessionActivity::default(),
+        moved: false,
+        resuming,
+        edge_moves: false,
+        leaving: None,
+        standing: ConnectionLease::new(&front.services.router),
+    };
+    let closing = conversation.run().instrument(span.clone()).await;
+    span.in_scope(|| log_end(&closing, remote));
+}
+
+fn connection(front: &Frontend, remote: IpAddr, tls: bool) -> Connection {
+    let auth = &front.services.auth;
+    let loopback = remote.is_loopback();
+    let mechanisms = |tls| auth.mechanisms(tls, loopback).into_iter().map(str::to_owned).collect();
+    Connection {
+        remote,
+        tls,
+        tls_available: front.acceptor.is_some(),
+        plaintext_without_tls: auth.plaintext_allowed(false, loopback),
+        mechanisms_plain: mechanisms(false),
+        mechanisms_tls: mechanisms(true),
+        host: Arc::clone(&front.host),
+    }
+}
+
+pub(crate) fn log_end(closing: &CloseReason, remote: IpAddr) {
+    match closing {
+        CloseReason::LoggedOut
+        | CloseReason::ClientHungUp
+        | CloseReason::Stopping
+        | CloseReason::Moved
+        | CloseReason::Kicked(_) => {
+            tracing::debug!(%remote, ?closing, "session ended");
+        }
+        CloseReason::TimedOut(_) | CloseReason::Misbehaved(_) => {
+            tracing::info!(%remote, ?closing, "session ended")
+        }
+        CloseReason::UnknownFate | CloseReason::Failed(_) => {
+            tracing::warn!(%remote, ?closing, "session ended")
+        }
+    }
+}

@@ -1,0 +1,18 @@
+//! Client connections: listeners, TLS, the session loop, and proxying to the node that owns the account.
+//!
+//! The protocol state machines in `session` do no I/O. This layer gives them sockets, clocks and accounts.
+
+pub mod backend;
+pub mod connection;
+pub mod key_files;
+pub mod lease_loss;
+pub mod listener;
+pub mod lmtp_forward;
+pub mod protocols;
+pub mod proxy;
+pub mod proxy_server;
+pub mod resume;
+pub mod sasl_service;
+pub mod shared_mailbox;
+pub mod stream;
+pub mod tls;

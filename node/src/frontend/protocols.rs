@@ -1,0 +1,205 @@
+//! Creates the session state machine for each protocol, with options from the configuration.
+
+use std::sync::Arc;
+
+use codec::imap::MailboxNaming;
+use config::{Config, DeliveryHeader};
+use model::{MailboxName, SiteId};
+use session::export::{Protocol, ResumeError, SessionExport};
+use session::imap::{self, Imap, Sharing};
+use session::lmtp::{self, Lmtp};
+use session::managesieve::{self, ManageSieve};
+use session::pop3::{self, Pop3};
+use session::{Connection, LoggedIn, PendingLogin, Session, Timeouts};
+
+use crate::frontend::listener::{Protocol as Served, SessionFactory};
+use crate::sites::standby::Standby;
+use crate::time;
+
+/// The protocol of a `[listen]` key.
+pub fn protocol(key: &'static str, config: &Config, standby: &Arc<Standby>) -> Served {
+    match key {
+        "imap" | "imaps" => {
+            Served { name: "imap", implicit_tls: key == "imaps", begin: imap(config, standby) }
+        }
+        "pop3" | "pop3s" => Served { name: "pop3", implicit_tls: key == "pop3s", begin: pop3(config) },
+        "managesieve" => Served { name: "managesieve", implicit_tls: false, begin: managesieve(config) },
+        _ => Served { name: "lmtp", implicit_tls: false, begin: lmtp(config) },
+    }
+}
+
+/// Creates sessions for clients that have already authenticated, or were already being served, at another
+/// node.
+pub struct SessionAdmitter {
+    imap: ImapOptions,
+    pop3: pop3::Options,
+    managesieve: managesieve::Options,
+}
+
+/// Builds the options for the protocols that can be proxied to this node.
+pub fn admit(config: &Config, standby: &Arc<Standby>) -> SessionAdmitter {
+    SessionAdmitter {
+        imap: imap_options(config, standby),
+        pop3: pop3_options(config),
+        managesieve: managesieve_options(config),
+    }
+}
+
+impl SessionAdmitter {
+    /// Creates a session that starts by replying to the client's pending login.
+    pub fn begin(
+        &self,
+        connection: Connection,
+        logged_in: LoggedIn,
+        login: &PendingLogin,
+    ) -> Box<dyn Session> {
+        match login {
+            PendingLogin::Imap { tag } => {
+                let (now, unix_s) = (time::now(), time::unix_s());
+                Box::new(Imap::handed_over(connection, self.imap.current(), now, unix_s, logged_in, tag))
+            }
+            PendingLogin::Visitor(visitor) => {
+                let (now, unix_s, visitor) = (time::now(), time::unix_s(), visitor.clone());
+                Box::new(Imap::for_guest(connection, self.imap.current(), now, unix_s, logged_in, visitor))
+            }
+            PendingLogin::Pop3 => {
+                Box::new(Pop3::handed_over(time::now(), connection, self.pop3.clone(), logged_in))
+            }
+            PendingLogin::ManageSieve { final_data } => {
+                let logged_in = LoggedIn { final_data: final_data.clone(), ..logged_in };
+                Box::new(ManageSieve::handed_over(time::now(), connection, self.managesieve, logged_in))
+            }
+        }
+    }
+
+    /// Restores an exported session, transparently to the client.
+    pub fn resume(
+        &self,
+        connection: Connection,
+        logged_in: LoggedIn,
+        blob: &SessionExport,
+    ) -> Result<Box<dyn Session>, ResumeError> {
+        Ok(match blob.protocol()? {
+            Protocol::Imap => {
+                let (now, unix_s) = (time::now(), time::unix_s());
+                Box::new(Imap::resumed(connection, self.imap.current(), now, unix_s, logged_in, blob)?)
+            }
+            Protocol::Pop3 => {
+                Box::new(Pop3::resumed(time::now(), connection, self.pop3.clone(), logged_in, blob)?)
+            }
+            Protocol::ManageSieve => {
+                let (now, options) = (time::now(), self.managesieve);
+                Box::new(ManageSieve::resumed(now, connection, options, logged_in, blob)?)
+            }
+        })
+    }
+
+    /// Whether a POP3 session locks its maildrop exclusively.
+    pub fn locks_maildrop(&self) -> bool {
+        self.pop3.lock
+    }
+}
+
+/// IMAP options, combined with the standby state when each session starts.
+struct ImapOptions {
+    all: imap::Options,
+    standby: Arc<Standby>,
+}
+
+impl ImapOptions {
+    fn current(&self) -> imap::Options {
+        imap::Options { reads_only: self.standby.reason().is_some(), ..self.all.clone() }
+    }
+}
+
+fn imap_options(config: &Config, standby: &Arc<Standby>) -> ImapOptions {
+    let all = imap::Options {
+        timeouts: Timeouts {
+            before_login: config.limits.login_timeout,
+            idle: config.limits.imap_idle_timeout,
+        },
+        append_bytes_max: config.limits.message_size.0,
+        line_bytes_max: bytes(config.limits.imap_line),
+        literal_bytes_max: bytes(config.limits.imap_literal),
+        login_failures_max: config.limits.login_attempts,
+        site: SiteId::new(config.replication.slot).filter(|_| !config.replication.site.0.is_empty()),
+        names: names(config),
+        sharing: sharing(&config.acl),
+        reads_only: false,
+    };
+    ImapOptions { all, standby: Arc::clone(standby) }
+}
+
+/// How mailbox names are represented in IMAP, for clients and between nodes.
+pub fn names(config: &Config) -> MailboxNaming {
+    let separator = match config.quirks.imap_separator {
+        config::Separator::Slash => '/',
+        config::Separator::Dot => '.',
+    };
+    MailboxNaming { separator, below_inbox: config.quirks.imap_below_inbox, ..MailboxNaming::default() }
+}
+
+pub fn sharing(acl: &config::Acl) -> Option<Arc<Sharing>> {
+    let prefix = MailboxName::new(&acl.prefix).ok().filter(|_| acl.enabled)?;
+    Some(Arc::new(Sharing { prefix, public: acl.public.clone() }))
+}
+
+fn imap(config: &Config, standby: &Arc<Standby>) -> SessionFactory {
+    let options = imap_options(config, standby);
+    Arc::new(move |connection: Connection| -> Box<dyn Session> {
+        Box::new(Imap::new(connection, options.current(), time::now(), time::unix_s()))
+    })
+}
+
+fn pop3_options(config: &Config) -> pop3::Options {
+    pop3::Options {
+        before_login: config.limits.login_timeout,
+        idle: config.limits.pop3_idle_timeout,
+        uidl_format: config.quirks.pop3_uidl_format.clone(),
+        lock: config.quirks.pop3_lock,
+        login_failures_max: config.limits.login_attempts,
+    }
+}
+
+fn pop3(config: &Config) -> SessionFactory {
+    let options = pop3_options(config);
+    Arc::new(move |connection: Connection| -> Box<dyn Session> {
+        Box::new(Pop3::new(time::now(), connection, options.clone()))
+    })
+}
+
+fn managesieve_options(config: &Config) -> managesieve::Options {
+    managesieve::Options {
+        before_login: config.limits.login_timeout,
+        idle: config.limits.managesieve_idle_timeout,
+        login_failures_max: config.limits.login_attempts,
+    }
+}
+
+fn managesieve(config: &Config) -> SessionFactory {
+    let options = managesieve_options(config);
+    Arc::new(move |connection: Connection| -> Box<dyn Session> {
+        Box::new(ManageSieve::new(time::now(), connection, options))
+    })
+}
+
+fn lmtp(config: &Config) -> SessionFactory {
+    let adds = |field| config.lmtp.headers.contains(&field);
+    let options = lmtp::Options {
+        message_bytes_max: config.limits.message_size.0,
+        recipients_max: config.limits.recipients as usize,
+        idle: config.limits.lmtp_idle_timeout,
+        trace: lmtp::TraceFields {
+            return_path: adds(DeliveryHeader::ReturnPath),
+            delivered_to: adds(DeliveryHeader::DeliveredTo),
+            received: adds(DeliveryHeader::Received),
+        },
+    };
+    Arc::new(move |connection: Connection| -> Box<dyn Session> {
+        Box::new(Lmtp::new(time::now(), time::unix_s(), connection, options.clone()))
+    })
+}
+
+fn bytes(size: config::Size) -> usize {
+    usize::try_from(size.0).unwrap_or(usize::MAX)
+}

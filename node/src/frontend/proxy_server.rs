@@ -1,0 +1,441 @@
+//! Serves the sessions and deliveries that other nodes proxy to this one. The node that holds the client's
+//! connection is called the edge.
+//!
+//! Invariants:
+//! - No work starts for an account that this node does not own. The edge gets NOT_OWNER and retries
+//!   elsewhere.
+//! - A proxied session runs the same code as a direct one, starting after the login.
+//! - The edge is trusted for the user's identity. The user's home and limits are looked up here.
+
+use std::net::IpAddr;
+use std::sync::{Arc, OnceLock};
+
+use account::Refused;
+use account::api::{Append, NewMessage};
+use auth::UserRecord;
+use codec::imap::Tag;
+use futures::stream::{self, StreamExt};
+use model::rights::AclPrincipal;
+use model::{ContentId, DeliveryKey, MailboxName};
+use rpc::PeerIdentity;
+use rpc::relay::{
+    self, Declined, Envelope, Handler, Login, Message, Outcome, Recipient, RelayEndRequest, RelayOpen, Reply,
+    Serve,
+};
+use session::export::SessionExport;
+use session::{Connection, LoggedIn, LoginFailed, PendingLogin, SessionActivity, refused};
+use store::spool::Spooled;
+use tokio::sync::{mpsc, watch};
+use tracing::Instrument;
+
+use crate::accounts::Account;
+use crate::accounts::homes::account_id;
+use crate::cluster::router::OwnerNode;
+use crate::cluster::sessions::{ProxyLink, SessionSignal};
+use crate::delivery::DeliveryError;
+use crate::frontend::backend::Backend;
+use crate::frontend::connection::ClientConnection;
+use crate::frontend::lease_loss::ConnectionLease;
+use crate::frontend::listener::{Frontend, log_end};
+use crate::frontend::resume::{ResumeContext, ResumedSession, protocol_name};
+use crate::frontend::shared_mailbox::LocalSharedSession;
+use crate::frontend::stream::Stream;
+use crate::telemetry::metrics::ByDirection;
+
+/// Maximum recipients of one message that are stored concurrently.
+const DELIVERIES_AT_ONCE: usize = 32;
+
+/// The relay RPC handler. Until startup completes, it returns a temporary error.
+#[derive(Default)]
+pub struct ProxyHandler(OnceLock<Arc<ProxyServer>>);
+
+/// Serves proxied requests once the node is running.
+pub struct ProxyServer {
+    pub front: Arc<Frontend>,
+    /// True once the sessions proxied from other nodes must end.
+    pub closing: watch::Receiver<bool>,
+    pub message_bytes_max: u64,
+    /// The site whose nodes are trusted.
+    pub site: String,
+    /// This node's id.
+    pub node: u8,
+}
+
+/// A session that is about to be served.
+struct Admitted {
+    /// The node that holds the client's connection.
+    edge: u8,
+    open: RelayOpen,
+    protocol: &'static str,
+    admitted: ResumedSession,
+}
+
+/// How a session begins here.
+enum SessionStart {
+    Login(PendingLogin),
+    Resumed(SessionExport),
+}
+
+impl ProxyHandler {
+    /// Starts serving requests.
+    pub fn open(&self, receiving: Arc<ProxyServer>) {
+        // Only the first call has an effect.
+        let _ = self.0.set(receiving);
+    }
+
+    fn server(&self) -> Result<Arc<ProxyServer>, String> {
+        self.0.get().cloned().ok_or_else(|| "this node is starting".into())
+    }
+}
+
+impl Handler for ProxyHandler {
+    async fn admit(&self, edge: PeerIdentity, open: RelayOpen) -> Result<Serve, Declined> {
+        self.server().map_err(Declined::Unavailable)?.admit(edge, open).await
+    }
+
+    async fn deliver(&self, edge: PeerIdentity, envelope: Envelope) -> Result<Vec<Outcome>, String> {
+        self.server()?.deliver(&edge, envelope).await
+    }
+}
+
+impl ProxyServer {
+    async fn admit(self: Arc<Self>, edge: PeerIdentity, open: RelayOpen) -> Result<Serve, Declined> {
+        let services = &self.front.services;
+        let (protocol, beginning) = session_start(&open.login)?;
+        let record = self.lookup_user(&open.user).await.map_err(Declined::Unavailable)?;
+        // Check ownership before shutdown. A stopping node that has handed the account over knows the new
+        // owner, and the edge may not.
+        if let Some(version) = self.not_owner(&record, open.known).await {
+            return Err(Declined::NotOwner(version));
+        }
+        if *self.closing.borrow() {
+            return Err(Declined::Unavailable("this node is stopping".into()));
+        }
+        let id = account_id(&record.account);
+        let (account, user) =
+            services.open_for(&record, &open.login).await.map_err(|failed| match failed {
+                LoginFailed::TooManySessions => Declined::TooManySessions,
+                // A handover has just started.
+                LoginFailed::Unavailable(_) if services.is_moving_or_remote(id) => {
+                    Declined::NotOwner(services.router.current_version())
+                }
+                LoginFailed::Unavailable(why) => Declined::Unavailable(why),
+                other @ (LoginFailed::Credentials
+                | LoginFailed::MechanismUnavailable
+                | LoginFailed::PlaintextForbidden) => Declined::Unavailable(format!("{other:?}")),
+            })?;
+        let admitted = self.build_session(&open, account, user, beginning)?;
+        let admitted = Admitted { edge: edge.node, open, protocol, admitted };
+        Ok(Box::new(move |pipe| {
+            Box::pin(async move {
+                let by = ByDirection { protocol, direction: "from" };
+                let metrics = &self.front.metrics;
+                metrics.forwarded_sessions.get_or_create(&by).inc();
+                metrics.forwarded_sessions_total.get_or_create(&by).inc();
+                let wishes = pipe.end_requests();
+                self.serve(admitted, Stream::Carried(Box::new(pipe)), wishes).await;
+                metrics.forwarded_sessions.get_or_create(&by).dec();
+            })
+        }))
+    }
+
+    /// Serves shared-mailbox sessions that originate on this node, until shutdown.
+    pub async fn serve_local_shared(self: Arc<Self>, mut near: mpsc::UnboundedReceiver<LocalSharedSession>) {
+        while let Some(LocalSharedSession { open, account, user, stream }) = near.recv().await {
+            let admitted = session_start(&open.login).and_then(|(protocol, beginning)| {
+                Ok((protocol, self.build_session(&open, account, user, beginning)?))
+            });
+            let (protocol, admitted) = match admitted {
+                Ok(admitted) => admitted,
+                Err(why) => {
+                    tracing::warn!(user = open.user, ?why, "cannot start a shared-mailbox session");
+                    continue;
+                }
+            };
+            let admitted = Admitted { edge: self.node, open, protocol, admitted };
+            let (this, (_, wishes)) = (Arc::clone(&self), watch::channel(None));
+            tokio::spawn(async move { this.serve(admitted, Stream::Near(stream), wishes).await });
+        }
+    }
+
+    /// Looks up a user whom the edge has authenticated. The user must exist in this node's database too.
+    async fn lookup_user(&self, user: &str) -> Result<UserRecord, String> {
+        let found = self.front.services.auth.lookup(user).await.map_err(|error| error.to_string())?;
+        found.ok_or_else(|| format!("there is no user {user} here: the user databases of the nodes differ"))
+    }
+
+    /// Creates or resumes the session and its backend.
+    fn build_session(
+        &self,
+        open: &RelayOpen,
+        account: Arc<Account>,
+        user: String,
+        beginning: SessionStart,
+    ) -> Result<ResumedSession, Declined> {
+        let front = &self.front;
+        let connection = connection(front, open.remote, open.tls);
+        let services = Arc::clone(&front.services);
+        let login = match beginning {
+            SessionStart::Login(login) => login,
+            SessionStart::Resumed(blob) => {
+                let resuming = ResumeContext {
+                    services,
+                    admit: Arc::clone(&front.admit),
+                    connection,
+                    id: String::new(),
+                };
+                let resumed = resuming.resume(account, user, &blob);
+                return resumed
+                    .inspect_err(|why| tracing::warn!(why, "cannot resume a session on this node"))
+                    .map_err(Declined::Unavailable);
+            }
+        };
+        let guest = match &login {
+            PendingLogin::Visitor(visitor) if visitor.root.is_some() => Some(visitor.who.clone()),
+            PendingLogin::Visitor(visitor) if visitor.who.user != user => {
+                return Err(Declined::Unavailable("a visitor comes as the owner, and is not".into()));
+            }
+            PendingLogin::Visitor(_)
+            | PendingLogin::Imap { .. }
+            | PendingLogin::Pop3
+            | PendingLogin::ManageSieve { .. } => None,
+        };
+        let snapshot = account.snapshot();
+        let snapshot = snapshot.ok_or_else(|| Declined::Unavailable("the account was closed".into()))?;
+        let logged_in = LoggedIn { user: user.clone(), snapshot, final_data: None };
+        let protocol = login_protocol(&login);
+        let mut asking =
+            Backend::admitted(services, protocol, open.remote, open.tls, account, user, String::new());
+        asking.guest = guest;
+        Ok(ResumedSession { session: front.admit.begin(connection, logged_in, &login), asking })
+    }
+
+    /// Returns the local ownership version if this node does not own the account, even after catching up to
+    /// the edge's version `known`.
+    async fn not_owner(&self, record: &UserRecord, known: u64) -> Option<u64> {
+        let (services, id) = (&self.front.services, account_id(&record.account));
+        services.wait_for_handover(id).await;
+        if services.router.owner(id) != OwnerNode::Here {
+            services.router.catch_up(known).await;
+        }
+        let version = services.router.current_version();
+        (services.router.owner(id) != OwnerNode::Here).then_some(version)
+    }
+
+    async fn serve(
+        &self,
+        admitted: Admitted,
+        stream: Stream,
+        wishes: watch::Receiver<Option<RelayEndRequest>>,
+    ) {
+        let Admitted { edge, open, protocol, admitted: ResumedSession { session, asking } } = admitted;
+        let front = &self.front;
+        let (remote, tls) = (open.remote, open.tls);
+        let via = ProxyLink::From { node: edge, session: open.session.clone() };
+        let place = front.services.live.register_via(front.run, protocol, remote, tls, Some(via));
+        let span = tracing::info_span!("session", id = place.id(), protocol, edge, at_edge = open.session);
+        let (stop, stopping) = watch::channel(false);
+        let ender = place.signal_sender();
+        let conversation = ClientConnection {
+            session,
+            asking,
+            stream,
+            place,
+            acceptor: None,
+            stopping,
+            output_stall: front.output_stall,
+            protocol,
+            metrics: Arc::clone(&front.metrics),
+            told: SessionActivity::default(),
+            moved: false,
+            resuming: front.resume_context(connection(front, remote, tls), String::new()),
+            edge_moves: open.moves,
+            leaving: None,
+            standing: ConnectionLease::new(&front.services.router),
+        };
+        async {
+            tokio::select! {
+                closing = conversation.run() => log_end(&closing, remote),
+                () = forward_signals(wishes, self.closing.clone(), stop, ender) => {}
+            }
+        }
+        .instrument(span)
+        .await;
+    }
+
+    async fn deliver(&self, edge: &PeerIdentity, envelope: Envelope) -> Result<Vec<Outcome>, String> {
+        let mut recipients = Vec::new();
+        for recipient in envelope.recipients {
+            let found = self.find(&recipient, envelope.known).await;
+            recipients.push((recipient, found));
+        }
+        // The message is not needed if no recipient can be served here.
+        if recipients.iter().all(|(_, found)| found.is_err()) {
+            return Ok(recipients.into_iter().filter_map(|(_, found)| found.err()).collect());
+        }
+        let spooled = Arc::new(self.message(edge, &envelope.message)?);
+        tracing::debug!(%edge, session = envelope.session, recipients = recipients.len(), octets = spooled.size, "message received from another node");
+        let sender: Option<Arc<str>> = envelope.sender.map(Into::into);
+        let message_id: Arc<str> = envelope.message_id.into();
+        let stored = stream::iter(recipients).map(|(recipient, found)| {
+            let (spooled, message_id) = (Arc::clone(&spooled), Arc::clone(&message_id));
+            // An edge on the previous release does not send the envelope sender.
+            let envelope = sender.clone().map(|sender| session::Envelope {
+                sender,
+                recipient: recipient.address.as_str().into(),
+                message_id,
+            });
+            async move {
+                match found {
+                    Ok(record) => self.store(&record, &recipient, spooled, envelope).await,
+                    Err(outcome) => outcome,
+                }
+            }
+        });
+        Ok(stored.buffered(DELIVERIES_AT_ONCE).collect().await)
+    }
+
+    async fn find(&self, recipient: &Recipient, known: u64) -> Result<UserRecord, Outcome> {
+        let unavailable = |why| refused_outcome(&refused::lmtp(&Refused::Unavailable(why)));
+        let record = self.lookup_user(&recipient.user).await.map_err(unavailable)?;
+        match self.not_owner(&record, known).await {
+            None => Ok(record),
+            Some(version) => Err(Outcome::NotOwner(version)),
+        }
+    }
+
+    /// Returns a handle to the message in the edge's spool.
+    fn message(&self, edge: &PeerIdentity, message: &Message) -> Result<Spooled, String> {
+        let Message { name, size, wire_size, content, prefix_size, received } = message;
+        if size.saturating_sub(*prefix_size) > self.message_bytes_max {
+            return Err("the message is larger than limits.message_size of the node that owns the account: set the same limits on all nodes".into());
+        }
+        let content = ContentId::from_bytes(*content);
+        let mut spooled =
+            self.front.services.spool.on_other_node(edge.node, name, *size, *wire_size, content);
+        (spooled.prefix_size, spooled.received) = (*prefix_size, ContentId::from_bytes(*received));
+        Ok(spooled)
+    }
+
+    async fn store(
+        &self,
+        record: &UserRecord,
+        recipient: &Recipient,
+        body: Arc<Spooled>,
+        envelope: Option<session::Envelope>,
+    ) -> Outcome {
+        let mailbox = match MailboxName::new(&recipient.mailbox) {
+            Ok(mailbox) => mailbox,
+            Err(error) => return refused_outcome(&refused::lmtp(&Refused::BadName(error))),
+        };
+        let append = Append {
+            mailbox,
+            create: true,
+            messages: vec![NewMessage { body, flags: Vec::new(), internal_date: None }],
+            delivery: recipient.delivery.map(DeliveryKey),
+        };
+        match self.front.services.store(record, append, envelope.as_ref()).await {
+            Ok(()) => Outcome::Stored,
+            Err(DeliveryError::Told(reply)) => refused_outcome(&reply),
+            Err(DeliveryError::Refused(Refused::Unknown)) => Outcome::Unknown,
+            // Ownership was lost, and the request was not applied.
+            Err(DeliveryError::Refused(Refused::Deposed)) => {
+                Outcome::NotOwner(*self.front.services.router.version().borrow())
+            }
+            Err(DeliveryError::Refused(Refused::NotStored(why))) => {
+                tracing::error!(
+                    user = record.user.as_str(),
+                    "a message from the spool of another node was not stored; mail.root must be one tree on all nodes \
+                     of the site: {why}"
+                );
+                refused_outcome(&refused::lmtp(&Refused::NotStored(why)))
+            }
+            Err(DeliveryError::Refused(why)) => refused_outcome(&refused::lmtp(&why)),
+        }
+    }
+}
+
+fn session_start(login: &Login) -> Result<(&'static str, SessionStart), Declined> {
+    let refused = |why: String| Declined::Unavailable(why);
+    let login = match login {
+        Login::Imap { tag } => {
+            let tag = Tag::new(tag.as_bytes()).ok_or_else(|| refused("the edge sent no tag".into()))?;
+            PendingLogin::Imap { tag }
+        }
+        Login::Pop3 => PendingLogin::Pop3,
+        Login::ManageSieve { final_data } => {
+            PendingLogin::ManageSieve { final_data: final_data.as_ref().map(|data| data.to_vec()) }
+        }
+        Login::Visitor(visitor) => PendingLogin::Visitor(convert_visitor(visitor)?),
+        Login::Resumed { blob } => {
+            let read = SessionExport::read(blob.clone())
+                .and_then(|blob| Ok((protocol_name(blob.protocol()?), blob)));
+            let (protocol, blob) = read.map_err(|error| refused(error.to_string()))?;
+            return Ok((protocol, SessionStart::Resumed(blob)));
+        }
+    };
+    Ok((login_protocol(&login), SessionStart::Login(login)))
+}
+
+fn convert_visitor(visitor: &relay::SharedLogin) -> Result<session::GuestLogin, Declined> {
+    let relay::SharedLogin { user, groups, root, condstore, qresync, subscribed } = visitor;
+    let root = if root.is_empty() { None } else { Some(MailboxName::new(root)) };
+    let root = root.transpose().map_err(|error| Declined::Unavailable(error.to_string()))?;
+    let who = AclPrincipal { user: user.clone(), groups: groups.clone() };
+    let subscribed = subscribed.iter().filter_map(|name| MailboxName::new(name).ok()).collect();
+    Ok(session::GuestLogin { who, root, condstore: *condstore, qresync: *qresync, subscribed })
+}
+
+fn login_protocol(login: &PendingLogin) -> &'static str {
+    match login {
+        PendingLogin::Imap { .. } | PendingLogin::Visitor(_) => "imap",
+        PendingLogin::Pop3 => "pop3",
+        PendingLogin::ManageSieve { .. } => "managesieve",
+    }
+}
+
+fn refused_outcome(reply: &refused::LmtpReply) -> Outcome {
+    let text = reply.text.chars().take(200).collect();
+    Outcome::Refused(Reply { code: reply.code, enhanced: reply.enhanced.to_owned(), text })
+}
+
+fn connection(front: &Frontend, remote: IpAddr, tls: bool) -> Connection {
+    Connection {
+        remote,
+        tls,
+        // The client's TLS ends at the edge.
+        tls_available: false,
+        plaintext_without_tls: false,
+        mechanisms_plain: [].into(),
+        mechanisms_tls: [].into(),
+        host: Arc::clone(&front.host),
+    }
+}
+
+/// Forwards the edge's end requests and this node's shutdown to the session. Never returns.
+async fn forward_signals(
+    mut wishes: watch::Receiver<Option<RelayEndRequest>>,
+    mut node: watch::Receiver<bool>,
+    stop: watch::Sender<bool>,
+    end: watch::Sender<SessionSignal>,
+) {
+    let edge = async {
+        while wishes.changed().await.is_ok() {
+            let wish = *wishes.borrow_and_update();
+            match wish {
+                Some(RelayEndRequest::Kicked) => {
+                    drop(end.send_replace(SessionSignal::Kicked("ended by the operator")))
+                }
+                Some(RelayEndRequest::Stopping) => drop(stop.send_replace(true)),
+                None => {}
+            }
+        }
+    };
+    let node = async {
+        if node.wait_for(|stopping| *stopping).await.is_ok() {
+            stop.send_replace(true);
+        }
+    };
+    tokio::join!(edge, node);
+    std::future::pending::<()>().await;
+}

@@ -1,0 +1,63 @@
+//! Resumes a session that was exported by the account's previous owner (L-CN3).
+
+use std::sync::Arc;
+
+use session::export::{Protocol, SessionExport};
+use session::{Connection, LoggedIn, Session};
+
+use crate::accounts::Account;
+use crate::accounts::maildrop::MaildropClaimant;
+use crate::frontend::backend::{Backend, Services};
+use crate::frontend::protocols::SessionAdmitter;
+
+/// The context needed to resume a connection's session.
+#[derive(Clone)]
+pub struct ResumeContext {
+    pub services: Arc<Services>,
+    pub admit: Arc<SessionAdmitter>,
+    pub connection: Connection,
+    /// The session id on the node that holds the client's connection.
+    pub id: String,
+}
+
+/// A session and its backend.
+pub struct ResumedSession {
+    pub session: Box<dyn Session>,
+    pub asking: Backend,
+}
+
+/// The protocol's name in metrics and logs.
+pub fn protocol_name(protocol: Protocol) -> &'static str {
+    match protocol {
+        Protocol::Imap => "imap",
+        Protocol::Pop3 => "pop3",
+        Protocol::ManageSieve => "managesieve",
+    }
+}
+
+impl ResumeContext {
+    /// Resumes a session in an account that is open on this node. The error is meant for the log.
+    pub fn resume(
+        &self,
+        account: Arc<Account>,
+        user: String,
+        blob: &SessionExport,
+    ) -> Result<ResumedSession, String> {
+        let told = |error: session::export::ResumeError| error.to_string();
+        let protocol = blob.protocol().map_err(told)?;
+        let Connection { remote, tls, .. } = self.connection;
+        let snapshot = account.snapshot().ok_or("the account was closed")?;
+        let logged_in = LoggedIn { user: user.clone(), snapshot, final_data: None };
+        let services = Arc::clone(&self.services);
+        let name = protocol_name(protocol);
+        let mut asking = Backend::admitted(services, name, remote, tls, account, user, self.id.clone());
+        if protocol == Protocol::Pop3
+            && self.admit.locks_maildrop()
+            && !asking.take_maildrop(MaildropClaimant::Following)
+        {
+            return Err("another POP3 session locked this maildrop during the move".into());
+        }
+        let session = self.admit.resume(self.connection.clone(), logged_in, blob).map_err(told)?;
+        Ok(ResumedSession { session, asking })
+    }
+}

@@ -1,0 +1,303 @@
+//! Shared-mailbox sessions (RFC 4314). To access another user's mailbox, a session opens a second session at
+//! that account's owner, using the proxy mechanism, and relays commands to it.
+//!
+//! Invariants:
+//! - A shared-mailbox session acts for the user whose client started it, however many accounts it passes
+//!   through.
+//! - `root` is absent only if that user is the owner of the target account.
+//! - A shared-mailbox session finishes the commands that it has received, even after the originating session
+//!   has left.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use codec::imap::command_encode::encode_command;
+use codec::imap::mailbox::encode_name;
+use codec::imap::{Body, Command, Tag, WireMailbox};
+use model::MailboxName;
+use model::rights::AclPrincipal;
+use rpc::relay::{Login, RelayOpen, SharedLogin};
+use session::{BackendReply, LoginFailed, SharedSession, SharedSessionError, Ticket};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, ReadHalf};
+use tokio::sync::{Mutex, mpsc};
+
+use crate::accounts::Account;
+use crate::frontend::backend::{Backend, BackendFuture, BackendStep, LocatedAccount, Services};
+use crate::frontend::stream::Stream;
+
+/// Maximum size of one read from a shared-mailbox session.
+const READ_BYTES: usize = 32 * 1024;
+/// Chunks queued in each direction.
+const QUEUE_CAPACITY: usize = 8;
+/// Buffer size of the pipe between two sessions on this node.
+const LOCAL_PIPE_BYTES: usize = 64 * 1024;
+/// Time for a shared-mailbox session to finish its commands after its input has closed.
+const FINISH_TIMEOUT: Duration = Duration::from_secs(60);
+/// A shared-mailbox session that accepts no input for this long is dropped.
+const SEND_TIMEOUT: Duration = Duration::from_secs(60);
+/// User database fields that hold a user's comma-separated groups, as in Dovecot.
+const GROUPS: [&str; 2] = ["acl_groups", "userdb_acl_groups"];
+
+/// One session's shared-mailbox sessions, keyed by the target account's user.
+#[derive(Default)]
+pub struct SharedSessionLinks(BTreeMap<Arc<str>, SharedSessionLink>);
+
+struct SharedSessionLink {
+    tell: mpsc::Sender<Bytes>,
+    heard: Arc<Mutex<mpsc::Receiver<Result<Bytes, SharedSessionError>>>>,
+}
+
+/// A shared-mailbox session whose target account is on this node.
+pub struct LocalSharedSession {
+    pub open: RelayOpen,
+    pub account: Arc<Account>,
+    pub user: String,
+    pub stream: DuplexStream,
+}
+
+/// The queue of shared-mailbox sessions for local accounts. Unset until the node is serving.
+#[derive(Default)]
+pub struct LocalSharedQueue(OnceLock<mpsc::UnboundedSender<LocalSharedSession>>);
+
+impl LocalSharedQueue {
+    /// Opens the queue. The caller must serve the sessions from the returned receiver.
+    pub fn open(&self) -> mpsc::UnboundedReceiver<LocalSharedSession> {
+        let (sender, receiver) = mpsc::unbounded_channel();
+        // Only the first call has an effect.
+        let _ = self.0.set(sender);
+        receiver
+    }
+}
+
+impl Backend {
+    /// Executes one operation on a shared-mailbox session. Sending waits for space in the queue.
+    pub(crate) async fn handle_shared(
+        &mut self,
+        ticket: Ticket,
+        visit: SharedSession,
+    ) -> Option<BackendFuture> {
+        match visit {
+            SharedSession::Begin { user, root, condstore, qresync, subscribed } => {
+                let visitor = SharedLogin {
+                    user: String::new(),
+                    groups: Vec::new(),
+                    root: root.map(|root| root.as_str().to_owned()).unwrap_or_default(),
+                    condstore,
+                    qresync,
+                    subscribed: subscribed.into_iter().map(|name| name.as_str().to_owned()).collect(),
+                };
+                let open = self.open_request(user.to_string(), Login::Visitor(visitor), Bytes::new());
+                let open = RelayOpen { moves: false, ..open };
+                let visiting = SharedSessionLink::begin(Arc::clone(&self.services), self.acting(), open);
+                self.visits.0.insert(user, visiting);
+                None
+            }
+            SharedSession::Tell { user, octets } => {
+                let visiting = self.visits.0.get(&user)?;
+                // If the session has ended, the next `Listen` reports it.
+                if tokio::time::timeout(SEND_TIMEOUT, visiting.tell.send(octets)).await.is_err() {
+                    self.visits.0.remove(&user);
+                }
+                None
+            }
+            SharedSession::Listen { user } => {
+                let heard = self.visits.0.get(&user).map(|visiting| Arc::clone(&visiting.heard));
+                Some(Box::pin(async move {
+                    let ended = || Err(SharedSessionError::Broken("it is over".into()));
+                    let heard = match heard {
+                        Some(heard) => heard.lock().await.recv().await.unwrap_or_else(ended),
+                        None => ended(),
+                    };
+                    (ticket, BackendStep::Answer(BackendReply::Heard(heard)))
+                }))
+            }
+            SharedSession::End { user } => {
+                self.visits.0.remove(&user);
+                None
+            }
+        }
+    }
+}
+
+impl SharedSessionLink {
+    fn begin(services: Arc<Services>, who: ActingUser, open: RelayOpen) -> Self {
+        let (tell, told) = mpsc::channel(QUEUE_CAPACITY);
+        let (hear, heard) = mpsc::channel(QUEUE_CAPACITY);
+        tokio::spawn(async move {
+            match services.open_shared_session(who, open).await {
+                Ok(stream) => relay_bytes(stream, told, &hear).await,
+                // The originating session may have ended.
+                Err(why) => drop(hear.send(Err(why)).await),
+            }
+        });
+        Self { tell, heard: Arc::new(Mutex::new(heard)) }
+    }
+}
+
+/// Relays bytes in both directions until the shared-mailbox session ends.
+async fn relay_bytes(
+    stream: Stream,
+    mut told: mpsc::Receiver<Bytes>,
+    hear: &mpsc::Sender<Result<Bytes, SharedSessionError>>,
+) {
+    let (read, mut write) = tokio::io::split(stream);
+    let tells = async {
+        let mut takes = true;
+        while let Some(octets) = told.recv().await {
+            // Do not stop on a write error, because earlier output must still be read.
+            takes = takes && write.write_all(&octets).await.is_ok() && write.flush().await.is_ok();
+        }
+        // The session sees end of input and closes after finishing its commands.
+        let _ = write.shutdown().await;
+        tokio::time::sleep(FINISH_TIMEOUT).await;
+    };
+    tokio::select! {
+        () = read_output(read, hear) => {}
+        () = tells => {}
+    }
+}
+
+async fn read_output(mut read: ReadHalf<Stream>, hear: &mpsc::Sender<Result<Bytes, SharedSessionError>>) {
+    let mut buffer = vec![0; READ_BYTES];
+    loop {
+        let why = match read.read(&mut buffer).await {
+            Ok(0) => "its account has another owner now, or it was ended there".to_owned(),
+            Ok(count) => {
+                let octets = Bytes::copy_from_slice(buffer.get(..count).unwrap_or_default());
+                // If the originating session has left, discard the output but keep reading, so that the
+                // commands complete.
+                let _ = hear.send(Ok(octets)).await;
+                continue;
+            }
+            Err(error) => error.to_string(),
+        };
+        let _ = hear.send(Err(SharedSessionError::Broken(why))).await;
+        return;
+    }
+}
+
+/// The user on whose behalf a session acts.
+#[derive(Clone)]
+pub enum ActingUser {
+    /// The account's own user.
+    Owner(String),
+    /// Another user, whose identity the originating node has verified.
+    Guest(AclPrincipal),
+}
+
+impl Services {
+    /// Subscribes user `to` to a newly shared mailbox, so that their client lists it, or unsubscribes them if
+    /// `on` is false. This is best effort: the user can also subscribe manually.
+    pub fn announce_share(self: &Arc<Self>, owner: String, mailbox: MailboxName, to: String, on: bool) {
+        let services = Arc::clone(self);
+        tokio::spawn(async move {
+            match services.try_announce(&owner, &mailbox, &to, on).await {
+                Ok(()) => {}
+                Err(SharedSessionError::NoSuchUser) => {
+                    tracing::debug!(user = owner, to, "a mailbox is shared with a user who does not exist")
+                }
+                Err(why) => tracing::warn!(
+                    user = owner,
+                    to,
+                    mailbox = mailbox.as_str(),
+                    "cannot update a user's subscription to a shared mailbox; they can change it \
+                     in their client: {why}"
+                ),
+            }
+        });
+    }
+
+    async fn try_announce(
+        &self,
+        owner: &str,
+        mailbox: &MailboxName,
+        to: &str,
+        on: bool,
+    ) -> Result<(), SharedSessionError> {
+        let Some(prefix) = &self.sharing else { return Ok(()) };
+        let name = |text: String| {
+            MailboxName::new(&text).map_err(|error| SharedSessionError::NotBegun(error.to_string()))
+        };
+        let (root, seen) = (name(format!("{prefix}/{to}"))?, name(format!("{prefix}/{owner}/{mailbox}"))?);
+        let visitor = SharedLogin { root: root.as_str().to_owned(), ..SharedLogin::default() };
+        let open = RelayOpen {
+            user: to.to_owned(),
+            remote: IpAddr::V4(Ipv4Addr::LOCALHOST),
+            tls: false,
+            session: String::new(),
+            login: Login::Visitor(visitor),
+            unread: Bytes::new(),
+            moves: false,
+            known: 0,
+        };
+        let mut stream = self.open_shared_session(ActingUser::Owner(owner.to_owned()), open).await?;
+        let seen = WireMailbox::new(encode_name(seen.as_str(), self.names));
+        let body = if on { Body::Subscribe(seen) } else { Body::Unsubscribe(seen) };
+        let tag = Tag::new(b"share").ok_or_else(|| SharedSessionError::NotBegun("no tag".into()))?;
+        let mut command = BytesMut::new();
+        encode_command(&Command { tag, body }, &mut command);
+        let mut said = String::new();
+        let conversation = async {
+            stream.write_all(&command).await?;
+            stream.shutdown().await?;
+            stream.read_to_string(&mut said).await
+        };
+        match tokio::time::timeout(FINISH_TIMEOUT, conversation).await {
+            Ok(Ok(_)) if said.contains("share OK") => Ok(()),
+            Ok(Ok(_)) => Err(SharedSessionError::Broken(said)),
+            Ok(Err(error)) => Err(SharedSessionError::Broken(error.to_string())),
+            Err(_) => Err(SharedSessionError::Broken("it took too long".into())),
+        }
+    }
+
+    /// Looks up a user's groups, for ACL checks.
+    pub(crate) async fn acl_identity(&self, user: String) -> Result<AclPrincipal, auth::Unavailable> {
+        let own = self.auth.lookup(&user).await?;
+        let groups = own.iter().flat_map(|own| GROUPS.iter().find_map(|key| own.extra.get(*key)));
+        let groups = groups.flat_map(|groups| groups.split(',')).map(|group| group.trim().to_owned());
+        Ok(AclPrincipal { user, groups: groups.filter(|group| !group.is_empty()).collect() })
+    }
+
+    /// Opens a shared-mailbox session at the target account's owner.
+    async fn open_shared_session(
+        &self,
+        acting: ActingUser,
+        mut open: RelayOpen,
+    ) -> Result<Stream, SharedSessionError> {
+        let unavailable = |error: auth::Unavailable| SharedSessionError::NotBegun(error.to_string());
+        let record =
+            self.auth.lookup(&open.user).await.map_err(unavailable)?.ok_or(SharedSessionError::NoSuchUser)?;
+        let who = match acting {
+            ActingUser::Guest(who) => who,
+            ActingUser::Owner(user) => self.acl_identity(user).await.map_err(unavailable)?,
+        };
+        open.user = record.user.as_str().to_owned();
+        if let Login::Visitor(visitor) = &mut open.login {
+            (visitor.user, visitor.groups) = (who.user, who.groups);
+        }
+        match self.open_at_owner(open.clone()).await {
+            BackendStep::Carried(handed) => Ok(Stream::Carried(Box::new(handed.pipe))),
+            BackendStep::Opened(Ok(LocatedAccount::Here(account, user))) => {
+                let (stream, far) = tokio::io::duplex(LOCAL_PIPE_BYTES);
+                let near = LocalSharedSession { open, account, user, stream: far };
+                let starting = || SharedSessionError::NotBegun("this node is starting".into());
+                self.near.0.get().ok_or_else(starting)?.send(near).map_err(|_| starting())?;
+                Ok(Stream::Near(stream))
+            }
+            BackendStep::Opened(Err(LoginFailed::Unavailable(why))) => Err(SharedSessionError::NotBegun(why)),
+            BackendStep::Opened(Err(failed)) => Err(SharedSessionError::NotBegun(format!("{failed:?}"))),
+            BackendStep::Opened(Ok(LocatedAccount::Elsewhere(_)))
+            | BackendStep::Answer(_)
+            | BackendStep::MaildropReleased
+            | BackendStep::Sasl(_)
+            | BackendStep::Login(_)
+            | BackendStep::Octets(..)
+            | BackendStep::Recipient(_) => {
+                Err(SharedSessionError::NotBegun("an answer of the wrong kind".into()))
+            }
+        }
+    }
+}

@@ -1,0 +1,181 @@
+//! TLS certificates for client connections. They are reloaded when their files change. If none is configured,
+//! a self-signed one is generated at startup.
+
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::SystemTime;
+
+use anyhow::{Context, Result, bail};
+use nfs_compat::Fs;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::server::{ClientHello, ResolvesServerCert};
+use rustls::sign::CertifiedKey;
+use rustls::{ServerConfig, version};
+use tokio_rustls::TlsAcceptor;
+
+use crate::frontend::key_files::KeyFiles;
+
+/// Where certificates come from.
+#[derive(Clone, Debug, Default)]
+pub struct Options {
+    pub default: Option<CertificateFiles>,
+    /// Certificates by server name (SNI).
+    pub named: Vec<(String, CertificateFiles)>,
+    pub tls_1_2: bool,
+    /// The names for a self-signed certificate.
+    pub own_names: Vec<String>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CertificateFiles {
+    pub certificate: PathBuf,
+    pub key: PathBuf,
+}
+
+/// Builds the acceptor for all listeners. Reads every file once, so that errors appear at startup.
+pub fn acceptor(options: &Options, fs: Arc<dyn Fs>, keys: Arc<KeyFiles>) -> Result<TlsAcceptor> {
+    let resolver = Resolver::new(options, fs, keys)?;
+    let versions: &[&rustls::SupportedProtocolVersion] =
+        if options.tls_1_2 { &[&version::TLS13, &version::TLS12] } else { &[&version::TLS13] };
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let config = ServerConfig::builder_with_provider(provider)
+        .with_protocol_versions(versions)?
+        .with_no_client_auth()
+        .with_cert_resolver(Arc::new(resolver));
+    Ok(TlsAcceptor::from(Arc::new(config)))
+}
+
+/// Selects a certificate by server name and reloads it if its files have changed.
+struct Resolver {
+    fs: Arc<dyn Fs>,
+    keys: Arc<KeyFiles>,
+    default: WatchedCertificate,
+    named: Vec<(String, WatchedCertificate)>,
+}
+
+impl std::fmt::Debug for Resolver {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Resolver")
+    }
+}
+
+struct WatchedCertificate {
+    files: Option<CertificateFiles>,
+    current: Mutex<LoadedCertificate>,
+}
+
+struct LoadedCertificate {
+    key: Arc<CertifiedKey>,
+    /// The modification times of the files that `key` was read from.
+    modified: Option<(SystemTime, SystemTime)>,
+    /// The last failure that was logged.
+    trouble: Option<String>,
+}
+
+impl Resolver {
+    fn new(options: &Options, fs: Arc<dyn Fs>, keys: Arc<KeyFiles>) -> Result<Self> {
+        let default = match &options.default {
+            Some(files) => WatchedCertificate::read(&*fs, &keys, files)?,
+            None => {
+                tracing::warn!(
+                    names = ?options.own_names,
+                    "no certificate is configured: made one that no client will trust; set tls.certificate and tls.key"
+                );
+                WatchedCertificate::self_signed(&options.own_names)?
+            }
+        };
+        let named = options
+            .named
+            .iter()
+            .map(|(name, files)| Ok((name.to_lowercase(), WatchedCertificate::read(&*fs, &keys, files)?)));
+        let named = named.collect::<Result<_>>()?;
+        Ok(Self { fs, keys, default, named })
+    }
+}
+
+impl ResolvesServerCert for Resolver {
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        let name = hello.server_name().map(str::to_lowercase);
+        let find = |name: &str| self.named.iter().find(|(known, _)| known == name);
+        let named =
+            name.and_then(|name| find(&name).or_else(|| find(&format!("*.{}", name.split_once('.')?.1))));
+        Some(named.map_or(&self.default, |(_, loaded)| loaded).current(&*self.fs, &self.keys))
+    }
+}
+
+impl WatchedCertificate {
+    fn read(fs: &dyn Fs, keys: &KeyFiles, files: &CertificateFiles) -> Result<Self> {
+        let modified = modified(fs, files);
+        let key = read_pair(fs, keys, files)?;
+        Ok(Self {
+            files: Some(files.clone()),
+            current: Mutex::new(LoadedCertificate { key, modified, trouble: None }),
+        })
+    }
+
+    fn self_signed(names: &[String]) -> Result<Self> {
+        let made = rcgen::generate_simple_self_signed(names.to_vec()).context("cannot make a certificate")?;
+        let key = PrivateKeyDer::try_from(made.signing_key.serialize_der())
+            .map_err(|error| anyhow::anyhow!("cannot make a key: {error}"))?;
+        let key = certified(vec![made.cert.der().clone()], key)?;
+        Ok(Self {
+            files: None,
+            current: Mutex::new(LoadedCertificate { key, modified: None, trouble: None }),
+        })
+    }
+
+    /// Returns the certificate and key, reloaded if the files have changed. Keeps the previous pair while the
+    /// new files are unreadable or do not match. Each handshake retries, because fixing the owner or mode
+    /// does not change the modification time.
+    fn current(&self, fs: &dyn Fs, keys: &KeyFiles) -> Arc<CertifiedKey> {
+        let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(files) = &self.files {
+            let modified = modified(fs, files);
+            if modified != current.modified {
+                match read_pair(fs, keys, files) {
+                    Ok(key) => {
+                        tracing::info!(certificate = %files.certificate.display(), "certificate read again");
+                        *current = LoadedCertificate { key, modified, trouble: None };
+                    }
+                    Err(error) => {
+                        let trouble = format!("{error:#}");
+                        if current.trouble.as_ref() != Some(&trouble) {
+                            tracing::error!("the certificate stays as it was: {trouble}");
+                        }
+                        current.trouble = Some(trouble);
+                    }
+                }
+            }
+        }
+        Arc::clone(&current.key)
+    }
+}
+
+fn modified(fs: &dyn Fs, files: &CertificateFiles) -> Option<(SystemTime, SystemTime)> {
+    let at = |path: &Path| fs.metadata(path).map(|metadata| metadata.modified).ok();
+    Some((at(&files.certificate)?, at(&files.key)?))
+}
+
+fn read_pair(fs: &dyn Fs, keys: &KeyFiles, files: &CertificateFiles) -> Result<Arc<CertifiedKey>> {
+    let pem = keys.read(fs, &files.certificate)?;
+    let chain = CertificateDer::pem_slice_iter(&pem)
+        .collect::<Result<Vec<_>, _>>()
+        .with_context(|| format!("{} is not a PEM certificate", files.certificate.display()))?;
+    if chain.is_empty() {
+        bail!("{} has no certificate", files.certificate.display());
+    }
+    let pem = keys.read(fs, &files.key)?;
+    let key = PrivateKeyDer::from_pem_slice(&pem)
+        .with_context(|| format!("{} has no private key", files.key.display()))?;
+    certified(chain, key).with_context(|| {
+        format!("{} and {} do not fit together", files.certificate.display(), files.key.display())
+    })
+}
+
+fn certified(chain: Vec<CertificateDer<'static>>, key: PrivateKeyDer<'static>) -> Result<Arc<CertifiedKey>> {
+    let key = rustls::crypto::ring::sign::any_supported_type(&key)?;
+    let certified = CertifiedKey::new(chain, key);
+    certified.keys_match()?;
+    Ok(Arc::new(certified))
+}

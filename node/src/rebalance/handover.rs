@@ -1,0 +1,326 @@
+//! Hands over buckets whose accounts are in use (L-CN3). This is the old owner's side.
+//!
+//! A handover has four steps:
+//! 1. New sessions and deliveries for the bucket are blocked.
+//! 2. Sessions finish their current command and pause.
+//! 3. Accounts finish their work in progress and start no more.
+//! 4. One Raft entry transfers ownership. The paused sessions and blocked requests continue at the new owner.
+//!
+//! Invariants:
+//! - Once the other node may own the bucket, this node starts no work for its accounts.
+//! - A handover that is not ready within [`HANDOVER_TIMEOUT`] is cancelled, and everything resumes here unaffected.
+//! - A bucket stays while one of its accounts is waiting for committed data to appear on the volume. A new
+//!   owner would restart that wait, so each move would delay the alarm.
+//! - A session gets each response from the old owner or the new one, never from both.
+
+use std::collections::BTreeSet;
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures::stream::{self, StreamExt};
+use model::AccountId;
+use tokio::sync::{mpsc, watch};
+
+use crate::accounts::Account;
+use crate::cluster::router::OwnerNode;
+use crate::frontend::backend::Services;
+use crate::rebalance::plan::pick_successor;
+use crate::time;
+
+/// A handover is cancelled if the bucket is not quiescent within this time.
+pub const HANDOVER_TIMEOUT: Duration = Duration::from_secs(2);
+/// A session whose client has not finished sending its command by this time ends with BYE.
+const CLIENTS_WAIT: Duration = Duration::from_millis(1200);
+/// A command that is still running after this time cancels the handover.
+const SESSIONS_WAIT: Duration = Duration::from_millis(1700);
+const _: () = assert!(
+    CLIENTS_WAIT.as_millis() < SESSIONS_WAIT.as_millis()
+        && SESSIONS_WAIT.as_millis() < HANDOVER_TIMEOUT.as_millis()
+);
+/// How long to wait for the local bucket map to show an ownership change.
+pub(crate) const MAP_UPDATE_WAIT: Duration = Duration::from_secs(2);
+/// Maximum concurrent handovers.
+const CONCURRENT_MAX: usize = 64;
+/// Interval between checks for requested handovers if the bucket map does not change.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Time limit for a stopping node to hand over its accounts.
+pub const SHUTDOWN_HANDOVER_WAIT: Duration = Duration::from_secs(8);
+
+/// Whether a handover moved the bucket.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum HandoverOutcome {
+    Left,
+    Stays,
+}
+
+/// Notifies a session that its account is being handed over.
+#[derive(Clone, Debug)]
+pub struct HandoverNotice {
+    /// The handover waits until every session has dropped this sender at the end of its command.
+    _busy: Option<mpsc::Sender<Infallible>>,
+    outcome: watch::Receiver<Option<HandoverOutcome>>,
+    clients_until: Instant,
+}
+
+impl HandoverNotice {
+    /// A notice for an account that has already moved. Nothing waits for the session.
+    pub fn already_moved() -> Self {
+        let (_, outcome) = watch::channel(Some(HandoverOutcome::Left));
+        Self { _busy: None, outcome, clients_until: time::now() + CLIENTS_WAIT }
+    }
+
+    /// The deadline for the client to finish sending its command.
+    pub fn clients_until(&self) -> Instant {
+        self.clients_until
+    }
+
+    /// Whether the handover has been cancelled.
+    pub fn is_cancelled(&self) -> bool {
+        *self.outcome.borrow() == Some(HandoverOutcome::Stays)
+    }
+
+    /// Signals that the session is at a command boundary, and waits for the outcome.
+    pub async fn wait_for_outcome(self) -> HandoverOutcome {
+        let Self { _busy, mut outcome, .. } = self;
+        drop(_busy);
+        let known = outcome.wait_for(Option::is_some).await.map(|outcome| *outcome);
+        // A closed channel means that the handover task is gone, which ends the attempt.
+        known.ok().flatten().unwrap_or(HandoverOutcome::Stays)
+    }
+}
+
+/// The buckets that are being handed over. Check this before starting work for an account.
+pub struct Departures {
+    leaving: watch::Sender<BTreeSet<u16>>,
+    /// True during shutdown, when a request for a bucket triggers its handover.
+    all: watch::Sender<bool>,
+}
+
+impl Default for Departures {
+    fn default() -> Self {
+        Self { leaving: watch::Sender::default(), all: watch::Sender::new(false) }
+    }
+}
+
+impl Departures {
+    pub fn is_leaving(&self, bucket: u16) -> bool {
+        self.leaving.borrow().contains(&bucket)
+    }
+
+    /// Waits until the bucket is not being handed over. The bucket map then shows its owner.
+    pub async fn wait_for_handover(&self, bucket: u16) {
+        // This cannot fail, because `self` holds the sender.
+        let _ = self.leaving.subscribe().wait_for(|leaving| !leaving.contains(&bucket)).await;
+    }
+
+    fn begin(&self, bucket: u16) -> bool {
+        let has_room = |leaving: &BTreeSet<u16>| leaving.len() < CONCURRENT_MAX;
+        self.leaving.send_if_modified(|leaving| has_room(leaving) && leaving.insert(bucket))
+    }
+
+    /// Marks idle buckets as leaving and returns those that were not already marked. They have no work to
+    /// wait for, so the concurrency limit does not apply.
+    pub(crate) fn begin_unused(&self, buckets: &[u16]) -> BTreeSet<u16> {
+        let mut begun = BTreeSet::new();
+        self.leaving.send_modify(|leaving| {
+            begun.extend(buckets.iter().copied().filter(|bucket| leaving.insert(*bucket)));
+        });
+        begun
+    }
+
+    pub(crate) fn end_unused(&self, buckets: &BTreeSet<u16>) {
+        self.leaving.send_modify(|leaving| leaving.retain(|bucket| !buckets.contains(bucket)));
+    }
+
+    fn end(&self, bucket: u16) {
+        self.leaving.send_modify(|leaving| {
+            leaving.remove(&bucket);
+        });
+    }
+}
+
+/// Starts the handovers requested in the bucket map, until shutdown.
+pub async fn run(services: Arc<Services>, mut ended: watch::Receiver<bool>) {
+    let mut version = services.router.version();
+    let mut freed = services.departures.leaving.subscribe();
+    loop {
+        version.borrow_and_update();
+        freed.borrow_and_update();
+        for (bucket, to) in services.router.pending_handovers() {
+            if services.departures.begin(bucket) {
+                tokio::spawn(hand_over_bucket(Arc::clone(&services), bucket, to));
+            }
+        }
+        tokio::select! {
+            changed = version.changed() => if changed.is_err() { return },
+            _ = freed.changed() => {}
+            () = tokio::time::sleep(POLL_INTERVAL) => {}
+            _ = ended.wait_for(|ended| *ended) => return,
+        }
+    }
+}
+
+/// Hands over one bucket, or resumes it on failure. The caller has marked it as leaving.
+async fn hand_over_bucket(services: Arc<Services>, bucket: u16, to: u8) {
+    let begun = time::now();
+    let (sender, outcome) = watch::channel(None);
+    let (busy, arrived) = mpsc::channel(1);
+    let leaving = HandoverNotice { _busy: Some(busy), outcome, clients_until: begun + CLIENTS_WAIT };
+    let sessions = services.live.notify_handover(bucket, &leaving);
+    drop(leaving);
+    let left = quiesce_and_transfer(&services, bucket, arrived, begun).await;
+    match &left {
+        Ok(accounts) => {
+            services.registry.release_bucket(bucket);
+            services.router.wait_until_moved(bucket, begun + HANDOVER_TIMEOUT + MAP_UPDATE_WAIT).await;
+            sender.send_replace(Some(HandoverOutcome::Left));
+            let ms = millis(begun);
+            tracing::info!(bucket, to, accounts, sessions, ms, "accounts have moved to another node");
+        }
+        Err(why) => {
+            tracing::warn!(bucket, to, %why, ms = millis(begun), "handover failed; the accounts stay here");
+            services.router.cancel_handover(bucket, time::now() + MAP_UPDATE_WAIT).await;
+            services.registry.resume_bucket(bucket);
+            sender.send_replace(Some(HandoverOutcome::Stays));
+        }
+    }
+    services.departures.end(bucket);
+}
+
+fn millis(begun: Instant) -> u64 {
+    u64::try_from(time::now().saturating_duration_since(begun).as_millis()).unwrap_or(u64::MAX)
+}
+
+/// Waits for the bucket's sessions and accounts to pause, then transfers it. Returns the number of accounts
+/// moved.
+async fn quiesce_and_transfer(
+    services: &Services,
+    bucket: u16,
+    mut arrived: mpsc::Receiver<Infallible>,
+    begun: Instant,
+) -> Result<usize, String> {
+    // The channel closes once every notified session has reached a command boundary or ended.
+    let arrived = tokio::time::timeout_at((begun + SESSIONS_WAIT).into(), arrived.recv()).await;
+    arrived.map_err(|_| "client commands are still running".to_owned())?;
+    let held =
+        tokio::time::timeout_at((begun + HANDOVER_TIMEOUT).into(), services.registry.pause_bucket(bucket))
+            .await;
+    let accounts = held.map_err(|_| "account changes are still in progress".to_owned())?;
+    if services.registry.is_retrying_open(bucket) {
+        return Err("an account is waiting for its last changes to appear on the volume".to_owned());
+    }
+    services.router.hand_over(bucket).await?;
+    Ok(accounts)
+}
+
+impl Services {
+    /// Hands every open account to the other nodes before shutdown, spread by weight. Returns the number of
+    /// buckets that remain. Takes at most [`SHUTDOWN_HANDOVER_WAIT`].
+    pub async fn hand_over_all(self: &Arc<Self>) -> usize {
+        let buckets: Vec<u16> = self.registry.buckets().into_iter().collect();
+        self.departures.all.send_replace(true);
+        if self.router.handover_targets().is_empty() {
+            return 0;
+        }
+        let away =
+            stream::iter(buckets).for_each_concurrent(CONCURRENT_MAX, |bucket| self.request_handover(bucket));
+        // Any remaining buckets become free when this node's coordination session closes.
+        let _ = tokio::time::timeout(SHUTDOWN_HANDOVER_WAIT, away).await;
+        self.registry.buckets().len()
+    }
+
+    /// Returns a notice for a session that attaches during or after a handover. The handover does not wait
+    /// for this session, but the session follows the account.
+    pub fn late_handover_notice(self: &Arc<Self>, account: &Arc<Account>) -> Option<HandoverNotice> {
+        if !self.is_moving_or_remote(account.id) && !account.has_moved() {
+            return None;
+        }
+        let (sender, outcome) = watch::channel(None);
+        let (services, account) = (Arc::clone(self), Arc::clone(account));
+        tokio::spawn(async move {
+            services.departures.wait_for_handover(account.id.bucket()).await;
+            // The account may have moved away and returned as a new instance.
+            let left = account.has_moved() || services.router.owner(account.id) != OwnerNode::Here;
+            // The session may have ended.
+            let _ = sender.send(Some(if left { HandoverOutcome::Left } else { HandoverOutcome::Stays }));
+        });
+        Some(HandoverNotice { _busy: None, outcome, clients_until: time::now() + CLIENTS_WAIT })
+    }
+
+    /// Waits for any handover of the account to finish. Call this before starting work for it. A stopping
+    /// node first hands the account over, so that the request goes to the new owner.
+    pub async fn wait_for_handover(&self, account: AccountId) {
+        let bucket = account.bucket();
+        if *self.departures.all.borrow() && self.router.owner(account) == OwnerNode::Here {
+            self.request_handover(bucket).await;
+        }
+        self.departures.wait_for_handover(bucket).await;
+    }
+
+    /// Requests the handover of a local bucket to another node and waits for it, with a timeout.
+    async fn request_handover(&self, bucket: u16) {
+        let Some(to) = pick_successor(bucket, &self.router.handover_targets()) else { return };
+        if let Err(why) = self.router.request_handover(bucket, to).await {
+            tracing::warn!(bucket, to, %why, "cannot start a bucket handover");
+            return;
+        }
+        let (until, account) = (time::now() + HANDOVER_TIMEOUT + MAP_UPDATE_WAIT, any_account(bucket));
+        let mut version = self.router.version();
+        while self.router.owner(account) == OwnerNode::Here {
+            version.borrow_and_update();
+            let changed = tokio::time::timeout_at(until.into(), version.changed()).await;
+            if changed.is_err() {
+                return;
+            }
+        }
+    }
+}
+
+/// An arbitrary account id in `bucket`, for ownership lookups. All accounts in a bucket have the same owner.
+pub fn any_account(bucket: u16) -> AccountId {
+    let mut bytes = [0; AccountId::BYTES];
+    bytes[..2].copy_from_slice(&bucket.to_be_bytes());
+    AccountId::from_bytes(bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn any_account_is_in_the_given_bucket() {
+        for bucket in [0, 1, 255, 256, 40_000, u16::MAX] {
+            assert_eq!(any_account(bucket).bucket(), bucket);
+        }
+    }
+
+    #[tokio::test]
+    async fn new_work_waits_during_the_handover_of_its_bucket() {
+        let departures = Arc::new(Departures::default());
+        assert!(departures.begin(7) && !departures.begin(7));
+        assert!(departures.is_leaving(7) && !departures.is_leaving(8));
+        departures.wait_for_handover(8).await;
+        let waiting = tokio::spawn({
+            let departures = Arc::clone(&departures);
+            async move { departures.wait_for_handover(7).await }
+        });
+        tokio::task::yield_now().await;
+        assert!(!waiting.is_finished());
+        departures.end(7);
+        waiting.await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn a_session_that_ends_is_not_waited_for() {
+        let (sender, outcome) = watch::channel(None);
+        let (busy, mut arrived) = mpsc::channel(1);
+        let leaving = HandoverNotice { _busy: Some(busy), outcome, clients_until: time::now() };
+        let (stays, ends) = (leaving.clone(), leaving.clone());
+        drop((leaving, ends));
+        let arriving = tokio::spawn(stays.wait_for_outcome());
+        assert_eq!(arrived.recv().await, None);
+        sender.send_replace(Some(HandoverOutcome::Left));
+        assert_eq!(arriving.await.unwrap(), HandoverOutcome::Left);
+    }
+}

@@ -1,0 +1,108 @@
+//! The `trust-o-excl` bug: an account permanently belongs to the node that created its claim file on the
+//! volume.
+//!
+//! NFSv3 identifies an exclusive create by the client's clock and thread id. All claims run on the first
+//! thread that a node starts, so hosts that boot identically use the same id.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::sync::mpsc::{Receiver, Sender, channel};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::Duration;
+
+use config::Config;
+use model::AccountId;
+use nfs_compat::{DiskFs, Fs};
+use tokio::sync::watch;
+
+use crate::cluster::router::{OwnerNode, OwnershipMap};
+
+/// Delay before rereading a claim file in which the winner has not yet written its node id.
+const RETRY_DELAY: Duration = Duration::from_millis(20);
+
+type Work = Box<dyn FnOnce() + Send>;
+static CLAIMING: OnceLock<Mutex<Sender<Work>>> = OnceLock::new();
+
+/// Starts the claim thread. Must run before any other thread is spawned.
+pub fn begin() -> anyhow::Result<()> {
+    let (sender, work): (_, Receiver<Work>) = channel();
+    std::thread::Builder::new()
+        .name("claims".to_owned())
+        .spawn(move || work.iter().for_each(|work| work()))?;
+    let _first = CLAIMING.set(Mutex::new(sender));
+    Ok(())
+}
+
+/// Ownership based on claim files.
+pub struct ClaimFileOwnership {
+    node: u8,
+    directory: PathBuf,
+    claimed: Arc<Mutex<BTreeMap<AccountId, u8>>>,
+    asked: Arc<Mutex<BTreeSet<AccountId>>>,
+    version: watch::Sender<u64>,
+}
+
+impl ClaimFileOwnership {
+    pub fn new(config: &Config) -> Arc<Self> {
+        let directory = config.mail.root.join(".roost/claims");
+        if let Err(error) = DiskFs::new().create_dir_all(&directory) {
+            tracing::error!(%error, "cannot create the claims directory");
+        }
+        let version = watch::Sender::new(0);
+        let (claimed, asked) = (Arc::default(), Arc::default());
+        Arc::new(Self { node: config.node.id, directory, claimed, asked, version })
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Tries to claim an account and returns its owner. `None` if the claim file is still empty.
+fn claim(path: &std::path::Path, node: u8) -> nfs_compat::Result<Option<u8>> {
+    let fs = DiskFs::new();
+    match fs.create(path) {
+        Ok(file) => {
+            file.write_at(&[node], 0)?;
+            file.sync()?;
+            Ok(Some(node))
+        }
+        Err(error) if error.is_exists() => Ok(fs.read(path, 1)?.first().copied()),
+        Err(error) => Err(error),
+    }
+}
+
+impl OwnershipMap for ClaimFileOwnership {
+    fn owner(&self, account: AccountId) -> OwnerNode {
+        match lock(&self.claimed).get(&account) {
+            Some(node) if *node == self.node => OwnerNode::Here,
+            Some(node) => OwnerNode::Node(*node),
+            None => OwnerNode::Nobody,
+        }
+    }
+
+    fn version(&self) -> watch::Receiver<u64> {
+        self.version.subscribe()
+    }
+
+    fn request_ownership(&self, account: AccountId) {
+        let Some(claiming) = CLAIMING.get() else { return };
+        if lock(&self.claimed).contains_key(&account) || !lock(&self.asked).insert(account) {
+            return;
+        }
+        let (node, path) = (self.node, self.directory.join(account.to_string()));
+        let (claimed, asked) = (Arc::clone(&self.claimed), Arc::clone(&self.asked));
+        let version = self.version.clone();
+        let work = move || {
+            match claim(&path, node) {
+                Ok(Some(owner)) => drop(lock(&claimed).insert(account, owner)),
+                Ok(None) => std::thread::sleep(RETRY_DELAY),
+                Err(error) => tracing::warn!(%account, %error, "an account cannot be claimed"),
+            }
+            lock(&asked).remove(&account);
+            version.send_modify(|_| ());
+        };
+        // The thread lives as long as the process, so this cannot fail.
+        let _queued = lock(claiming).send(Box::new(work));
+    }
+}

@@ -1,0 +1,68 @@
+//! A faulty witness that trusts the file server. It treats the journal visible on the volume as committed.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use account::api::fencing::{HighWaterMarks, Witness, WitnessError, Witnessed};
+use journal::{Mark, read_tail};
+use model::{AccountId, Epoch};
+use nfs_compat::{DirectoryLock, Fs};
+use store::paths::Home;
+
+use super::{Bug, has};
+
+struct VolumeTrustingWitness {
+    keeper: Arc<dyn Witness>,
+    fs: Arc<dyn Fs>,
+    journal: PathBuf,
+    /// Assumed to be held for as long as the owner exists.
+    _lock: Option<DirectoryLock>,
+}
+
+/// The witness for a new owner: `keeper`, unless a planted bug replaces it. With `trust-flock`, fails while
+/// another host holds the lock.
+pub fn witness(keeper: &Arc<dyn Witness>, fs: &Arc<dyn Fs>, home: &Home) -> Result<Arc<dyn Witness>, String> {
+    if ![Bug::SkipTheHash, Bug::TrustFlock, Bug::TrustOExcl].into_iter().any(has) {
+        return Ok(Arc::clone(keeper));
+    }
+    let journal = home.journal();
+    let lock = if has(Bug::TrustFlock) {
+        fs.create_dir_all(&journal).map_err(|error| error.to_string())?;
+        Some(DirectoryLock::acquire(&journal).map_err(|error| error.to_string())?)
+    } else {
+        None
+    };
+    Ok(Arc::new(VolumeTrustingWitness {
+        keeper: Arc::clone(keeper),
+        fs: Arc::clone(fs),
+        journal,
+        _lock: lock,
+    }))
+}
+
+impl Witness for VolumeTrustingWitness {
+    fn read(&self, account: AccountId) -> Result<Option<Witnessed>, WitnessError> {
+        let tail = read_tail(&*self.fs, &self.journal, account, None).map_err(|error| {
+            tracing::error!(%account, %error, "the journal cannot be read to its end");
+            WitnessError::Unknown
+        })?;
+        let heights = HighWaterMarks::default();
+        let witnessed = |Mark { epoch, segment, length, hash, lsn }| Witnessed {
+            epoch,
+            segment,
+            length,
+            hash,
+            lsn,
+            heights,
+        };
+        Ok(tail.mark.map(witnessed))
+    }
+
+    fn accept(&self, account: AccountId, tenure: Epoch, witnessed: Witnessed) -> Result<(), WitnessError> {
+        if has(Bug::SkipTheHash) { self.keeper.accept(account, tenure, witnessed) } else { Ok(()) }
+    }
+
+    fn note(&self, account: AccountId, tenure: Epoch, witnessed: Witnessed) {
+        self.keeper.note(account, tenure, witnessed);
+    }
+}

@@ -1,0 +1,702 @@
+//! The life cycle of a node: startup, readiness, draining and shutdown.
+//!
+//! Invariants:
+//! - Sockets are bound and root is dropped before anything is read from the network.
+//! - The node logs "ready" and notifies systemd once all listeners accept connections and changes can be
+//!   acknowledged.
+//! - On SIGTERM, the node stops accepting sessions, hands open accounts to other nodes and lets running
+//!   commands finish. It makes everything durable, completes the write-back and exits with status 0.
+
+pub mod cluster_log;
+pub mod health;
+pub mod http;
+pub mod journal_scan;
+pub mod options;
+pub mod peer_listener;
+pub mod privileges;
+pub mod rebuild_cluster;
+pub mod reload;
+pub mod share_volume;
+pub mod sockets;
+pub mod startup;
+
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+use std::time::Duration;
+
+use account::api::fencing::Volume;
+use anyhow::{Context, Result};
+use auth::Authenticator;
+use config::Config;
+use locking::Locking;
+use model::SiteId;
+use nfs_compat::lock::DirectoryLock;
+use nfs_compat::{DiskFs, Fs};
+use rpc::tls::NodeTls;
+use store::dovecot::StoreKind;
+use store::spool::Spool;
+use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+
+use crate::accounts::caches;
+use crate::accounts::directory::{self, AccountDirectory};
+use crate::accounts::homes::Homes;
+use crate::accounts::quota::Quotas;
+use crate::accounts::takeovers::TakeOvers;
+use crate::accounts::witness::RaftWitness;
+use crate::accounts::{Registry, RegistryContext};
+use crate::cluster::ownership::BucketOwners;
+use crate::cluster::router;
+use crate::cluster::router::{OwnershipMap, Router, SingleNodeOwnership};
+use crate::cluster::sessions::SessionTable;
+use crate::delivery::Filter;
+use crate::descriptors::{self, FileLimit};
+use crate::frontend::backend::Services;
+use crate::frontend::key_files::KeyFiles;
+use crate::frontend::listener::{self, Frontend};
+use crate::frontend::proxy_server::ProxyServer;
+use crate::frontend::shared_mailbox::LocalSharedQueue;
+use crate::frontend::{protocols, sasl_service, tls};
+use crate::pool::Pool;
+use crate::rebalance::handover::Departures;
+use crate::rebalance::{self, drain_idle, evacuate, handover};
+use crate::server::peer_listener::PeerHandlers;
+use crate::server::sockets::{Sockets, StdListener};
+use crate::sites::Replicator;
+use crate::sites::receive::ChangeReceiver;
+use crate::sites::standby::{self, Standby};
+use crate::telemetry::metrics::Metrics;
+use crate::time;
+use crate::volume::ballast::Ballast;
+use crate::volume::io_pool::IoPool;
+use crate::volume::metered_fs::MeteredFs;
+use crate::volume::monitor::{VolumeMonitor, VolumeProber};
+use crate::volume::nosync_fs::NoSyncFs;
+use crate::volume::{self, monitor, startup_check};
+
+/// Interval between checks for accounts with background work.
+const TICK: Duration = Duration::from_secs(1);
+/// Interval between checks for remaining sessions while draining.
+const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Delay between attempts to write the superblock to an unwritable volume.
+const SUPERBLOCK_RETRY_DELAY: Duration = Duration::from_secs(5);
+
+/// Grace period for admin commands that are running at shutdown.
+const COMMANDS_WAIT: Duration = Duration::from_secs(1);
+
+/// Time limit for confirming a quorum at shutdown. It allows for a leader election.
+const MAJORITY_WAIT: Duration = Duration::from_secs(3);
+
+/// The shared state of a running node.
+pub struct NodeContext {
+    pub name: String,
+    pub config: Config,
+    pub config_file: PathBuf,
+    pub metrics: Arc<Metrics>,
+    pub services: Arc<Services>,
+    pub locking: Locking,
+    /// The TLS identity for connections between nodes.
+    pub node_tls: NodeTls,
+    pub keys: Arc<KeyFiles>,
+    pub fs: Arc<dyn Fs>,
+    pub volume: Arc<VolumeMonitor>,
+    pub sites: Arc<Replicator>,
+    /// True in a multi-node site whose ownership is managed by the coordination service.
+    pub balances: bool,
+    pub started_unix_s: i64,
+    pub run: u32,
+}
+
+/// The configuration names a user or a file that cannot be used.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct Misconfigured(String);
+
+impl Misconfigured {
+    fn of(error: anyhow::Error) -> Self {
+        Self(format!("{error:#}"))
+    }
+}
+
+/// Runs a node until it is signalled to stop. Returns `Ok` after an orderly shutdown.
+pub fn run(config: Config, config_file: PathBuf) -> Result<()> {
+    #[cfg(feature = "seeded-bugs")]
+    crate::seeded_bugs::plant()?;
+    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
+    // Without a handler, SIGHUP would kill a node that is still starting.
+    let hangup = runtime.block_on(async { signal(SignalKind::hangup()) })?;
+    descriptors::raise_limit();
+    let run_as = privileges::run_as(config.node.run_as.as_deref()).map_err(Misconfigured::of)?;
+    let silent = startup_check::log_if_unresponsive(&config.mail.root)?;
+    sockets::prepare_directories(&config, run_as)?;
+    let sockets = Sockets::bind(&config, run_as)?;
+    if let Some(run_as) = run_as {
+        run_as.drop_privileges()?;
+    }
+    sockets.keys.log_unreadable(&DiskFs::new());
+    if let Some((what, change)) = FileLimit::current().shortage(config.limits.connections) {
+        tracing::warn!("{what}: {change}");
+    }
+    let _lock = DirectoryLock::acquire(&config.node.state_dir).context(
+        "node.state_dir belongs to another process: stop that, or give this node a directory of its own",
+    )?;
+    startup_check::examine_at_start(&config, silent)?;
+    let outcome = runtime.block_on(serve(config, config_file, sockets, hangup));
+    // Reads from a hung file server must not block the exit. Everything committed is already on disk.
+    runtime.shutdown_timeout(Duration::from_secs(5));
+    outcome
+}
+
+async fn serve(config: Config, config_file: PathBuf, sockets: Sockets, hangup: Signal) -> Result<()> {
+    let node = Node::start(config, config_file, sockets, Ownership::OfMembers).await?;
+    // Install the signal handlers first, because a supervisor may stop the node as soon as it is ready.
+    let ended = {
+        let mut end = std::pin::pin!(wait_for_shutdown(&node.running, hangup));
+        tokio::select! {
+            ended = &mut end => ended,
+            () = announce_ready(&node.running, &node.addresses) => end.await,
+        }
+    };
+    tracing::info!(
+        why = ended.as_ref().map_or("the coordination service stopped", |why| why),
+        "stopping: no new sessions"
+    );
+    let _ = sd_notify::notify(&[sd_notify::NotifyState::Stopping]);
+    node.stop().await?;
+    tracing::info!("stopped");
+    // Exit with an error if the stop was not requested, so that the supervisor notices.
+    ended.map(drop).map_err(|why| anyhow::anyhow!("the coordination service stopped: {why}"))
+}
+
+/// Selects the source of account ownership.
+pub enum Ownership {
+    /// The coordination service of the configured members. A single node owns everything.
+    OfMembers,
+    /// A caller-supplied source, which overrides this node's own coordination service.
+    Told(Arc<dyn OwnershipMap>),
+}
+
+impl Ownership {
+    fn site(&self, tls: &NodeTls, config: &Config, doors: &PeerHandlers) -> Option<locking::SitePeers> {
+        match self {
+            Self::OfMembers => peer_listener::site(tls, config, doors),
+            Self::Told(_) => None,
+        }
+    }
+
+    fn owners(self, config: &Config, locking: &Locking) -> Arc<dyn OwnershipMap> {
+        #[cfg(feature = "seeded-bugs")]
+        if crate::seeded_bugs::has(crate::seeded_bugs::Bug::TrustOExcl) {
+            return crate::seeded_bugs::claims::ClaimFileOwnership::new(config);
+        }
+        match self {
+            Self::Told(owners) => owners,
+            Self::OfMembers if config.cluster.member.0.len() > 1 => BucketOwners::start(locking.clone()),
+            Self::OfMembers => Arc::new(SingleNodeOwnership::default()),
+        }
+    }
+}
+
+/// Signals for the successive phases of shutdown.
+struct ShutdownPhases {
+    stopping: watch::Receiver<bool>,
+    closing: watch::Receiver<bool>,
+    ended: watch::Receiver<bool>,
+}
+
+/// A running node and the handles that stop it.
+pub struct Node {
+    pub running: Arc<NodeContext>,
+    /// The listening address of each protocol.
+    pub addresses: Vec<(String, SocketAddr)>,
+    stop: watch::Sender<bool>,
+    /// Ends the sessions that other nodes proxy to this one.
+    close: watch::Sender<bool>,
+    end: watch::Sender<bool>,
+    /// The peer listener's task.
+    peers: Option<JoinHandle<()>>,
+    /// The admin socket's task.
+    commands: JoinHandle<()>,
+    pool: Arc<Pool>,
+}
+
+impl Node {
+    /// Starts a node on the real filesystem. It is serving clients when this returns.
+    pub async fn start(
+        config: Config,
+        config_file: PathBuf,
+        sockets: Sockets,
+        ownership: Ownership,
+    ) -> Result<Self> {
+        Self::start_on(Arc::new(disk(&config)?), config, config_file, sockets, ownership).await
+    }
+
+    /// Starts a node on the given filesystem, so that tests can inject faults.
+    pub async fn start_on(
+        disk: Arc<dyn Fs>,
+        config: Config,
+        config_file: PathBuf,
+        sockets: Sockets,
+        ownership: Ownership,
+    ) -> Result<Self> {
+        let metrics = Metrics::new();
+        let measured = |volume| MeteredFs::new(Arc::clone(&disk), volume, Arc::clone(&metrics));
+        let own: Arc<dyn Fs> = Arc::new(measured("state")?);
+        let measured: Arc<dyn Fs> = Arc::new(measured("mail")?);
+        let fs: Arc<dyn Fs> = match config.mail.durability {
+            config::Durability::Fsync => measured,
+            config::Durability::Relaxed => Arc::new(NoSyncFs::new(measured)),
+        };
+        let (stop, stopping) = watch::channel(false);
+        let (close, closing) = watch::channel(false);
+        let (end, ended) = watch::channel(false);
+        let Sockets { protocols, sasl, http, peer: peers, admin, counts, keys } = sockets;
+        let keys = Arc::new(keys);
+        let node_tls = peer_listener::tls(&config, &*disk, &keys)?;
+        let certificates = options::tls(&config, &options::node_name(&config));
+        let acceptor =
+            tls::acceptor(&certificates, Arc::clone(&fs), Arc::clone(&keys)).map_err(Misconfigured::of)?;
+        let startup::EarlyListeners { started, http_addresses, commands } =
+            startup::listen(&config, admin, http, &ended)?;
+        // The peer listener must be up before the coordination service starts, because that needs an
+        // election.
+        let sites = Replicator::new(&config, &disk, &node_tls, Arc::clone(&metrics))?;
+        let (doors, channels) = (PeerHandlers::default(), peer_listener::channels(node_tls.clone(), &config));
+        let peers =
+            peers.map(|socket| doors.serve(socket, &config, (&node_tls, &channels), &metrics, &ended));
+        let (peer_address, peers) = peers.transpose()?.unzip();
+        let locking = start_locking(&config, &own, ownership.site(&node_tls, &config, &doors)).await?;
+        let balances = matches!(ownership, Ownership::OfMembers) && config.cluster.member.0.len() > 1;
+        let router = Router::new(ownership.owners(&config, &locking), Some(channels), Arc::clone(&metrics));
+        let pool = Arc::new(Pool::start("account", workers(&config))?);
+        let running = Arc::new(assemble(
+            config,
+            config_file,
+            metrics,
+            fs,
+            (locking, node_tls, keys, sites),
+            (router, balances),
+            &pool,
+        )?);
+        crate::server::share_volume::prepare(&running).await?;
+        let phases = ShutdownPhases { stopping, closing, ended };
+        let mut addresses =
+            listen(&running, Listeners { protocols, sasl, acceptor, counts }, &doors, &phases)?;
+        started.send_replace(Some(Arc::clone(&running)));
+        addresses.extend(http_addresses.into_iter().map(|address| ("admin_http".to_owned(), address)));
+        addresses.extend(peer_address.map(|address| ("peer".to_owned(), address)));
+        Ok(Self { running, addresses, stop, close, end, peers, commands, pool })
+    }
+
+    /// Stops the node once running commands have finished and everything is durable and written back.
+    pub async fn stop(self) -> Result<()> {
+        self.stop.send_replace(true);
+        self.running.locking.decline_leadership();
+        self.hand_over_accounts().await;
+        self.close.send_replace(true);
+        drain(&self.running).await;
+        let closed = self.running.services.registry.stop().await;
+        // Do this while peers can still reach the node. If two of three nodes remain, each needs the other's
+        // replies to lead.
+        self.running.locking.shutdown().await;
+        self.end.send_replace(true);
+        if let Some(peers) = self.peers {
+            peers.await?;
+        }
+        // Wait for the admin socket to be released, so that a restart can bind it. A command that runs too
+        // long is cut off.
+        let _ = tokio::time::timeout(COMMANDS_WAIT, self.commands).await;
+        if closed {
+            tokio::task::spawn_blocking(move || self.pool.stop()).await?;
+        } else {
+            tracing::warn!(
+                "the mail volume does not answer: unfinished work is left to the accounts' next owners"
+            );
+        }
+        Ok(())
+    }
+}
+
+impl Node {
+    /// Hands open accounts to other nodes if a quorum can record it. Without a quorum nothing can be
+    /// acknowledged either, so all waits are ended.
+    async fn hand_over_accounts(&self) {
+        let voter = self.running.locking.voter();
+        let confirmed = tokio::time::timeout(MAJORITY_WAIT, voter.read_barrier()).await;
+        if !matches!(confirmed, Ok(Ok(()))) {
+            tracing::warn!("no majority of the site answers: this node stops without handing anything over");
+            voter.shutdown().await;
+            return self.running.services.router.close();
+        }
+        let left = self.running.services.hand_over_all().await;
+        if left > 0 {
+            tracing::info!(
+                left,
+                "some buckets were not handed over; other nodes can take them once this node has stopped"
+            );
+        }
+    }
+}
+
+/// Whether deliveries only append to files. If each delivery creates a file, the filesystem batches syncs
+/// better by itself.
+fn wants_group_commit(config: &Config) -> bool {
+    options::format(config) == StoreKind::Mdbox
+}
+
+fn disk(config: &Config) -> Result<DiskFs> {
+    let grouped = wants_group_commit(config).then(|| DiskFs::with_group_commit(&config.mail.root));
+    Ok(grouped.transpose()?.flatten().unwrap_or_default())
+}
+
+/// The thread limit for owners. They mostly wait for I/O, and concurrent waiters can share a sync.
+fn workers(config: &Config) -> usize {
+    let least = if wants_group_commit(config) { 64 } else { 0 };
+    (std::thread::available_parallelism().map_or(2, usize::from) * 8).max(least)
+}
+
+async fn start_locking(
+    config: &Config,
+    fs: &Arc<dyn Fs>,
+    peers: Option<locking::SitePeers>,
+) -> Result<Locking> {
+    let site = &config.cluster.site;
+    let block = volume::read(&**fs, &config.mail.root, site)?;
+    let floor = block.as_ref().map_or(0, |block| block.incarnation);
+    let directory = config.node.state_dir.join("raft");
+    fs.create_dir_all(&directory)?;
+    let mut options =
+        locking::Options::new(directory, Arc::clone(fs), config.node.id, config.replication.slot, floor);
+    options.weight = config.node.weight;
+    options.groups = config.cluster.groups;
+    options.lease =
+        locking::LeaseLength::new(config.cluster.lease).context("cluster.lease is out of bounds")?;
+    if let Some(site) = &peers {
+        tracing::info!(members = site.members.len(), "waiting for a majority of the site");
+    }
+    options.peers = peers;
+    options.ballast = options.peers.is_some();
+    options.frozen_read_max = config.cluster.frozen_read_max;
+    // On a shared volume only witnessed changes are committed, so lost Raft state must not be recreated
+    // automatically.
+    options.found_anew = volume::kind(&config.mail.root, config.cluster.member.0.len())? == Volume::Private;
+    let locking = Locking::start(options).await.context("the coordination service cannot start")?;
+    let incarnation = locking.incarnation();
+    if block.is_none_or(|block| block.incarnation < incarnation) {
+        // Record the incarnation before any of its epochs is used in a file name.
+        let block = volume::Superblock { version: 1, site: site.clone(), incarnation };
+        write_superblock(&**fs, config, &block).await?;
+    }
+    startup_check::remember_served(&**fs, &config.node.state_dir, &config.mail.root)?;
+    Ok(locking)
+}
+
+/// Writes the superblock, retrying while the volume is full or read-only. Nothing else may be written before
+/// it.
+async fn write_superblock(fs: &dyn Fs, config: &Config, block: &volume::Superblock) -> Result<()> {
+    let mut is_told = false;
+    loop {
+        let Err(error) = volume::write(fs, &config.mail.root, block) else { return Ok(()) };
+        let passes = error.downcast_ref::<nfs_compat::Error>().is_some_and(nfs_compat::Error::is_unwritable);
+        if !passes {
+            return Err(error);
+        }
+        if !std::mem::replace(&mut is_told, true) {
+            tracing::error!("{error:#}: this node starts when the mail volume takes writes");
+        }
+        tokio::time::sleep(SUPERBLOCK_RETRY_DELAY).await;
+    }
+}
+
+fn assemble(
+    config: Config,
+    config_file: PathBuf,
+    metrics: Arc<Metrics>,
+    fs: Arc<dyn Fs>,
+    (locking, node_tls, keys, sites): (Locking, NodeTls, Arc<KeyFiles>, Arc<Replicator>),
+    (router, balances): (Router, bool),
+    pool: &Arc<Pool>,
+) -> Result<NodeContext> {
+    let started_us = time::unix_us();
+    let watch = Arc::<VolumeMonitor>::default();
+    let secret = options::decoy_secret(&*fs, &config.node.state_dir)?;
+    let directory = Arc::new(AccountDirectory::open(&config, Arc::clone(&fs), Arc::clone(&watch))?);
+    let auth = Authenticator::new(config.auth.options(secret), Arc::clone(&fs), directory.clone())?;
+    let keeper = Arc::new(RaftWitness::new(locking.clone(), tokio::runtime::Handle::current()));
+    let mut spool = Spool::open(Arc::clone(&fs), &config.mail.root, config.node.id, started_us);
+    let remover = spool.remover();
+    std::thread::Builder::new().name("spool".to_owned()).spawn(move || remover.run())?;
+    let caches = config.node.state_dir.join("cache");
+    fs.create_dir_all(&caches)?;
+    let threads = Arc::new(IoPool::start(Arc::clone(&watch))?);
+    let standby = Arc::new(Standby::new(&config, &fs));
+    let shared = RegistryContext {
+        fs: Arc::clone(&fs),
+        site: SiteId::new(config.replication.slot).context("replication.slot is above 15")?,
+        sites: Arc::clone(&sites),
+        standby: Arc::clone(&standby),
+        node: config.node.id,
+        volume: volume::kind(&config.mail.root, config.cluster.member.0.len())?,
+        witness: keeper.clone(),
+        tenures: keeper,
+        limits: options::limits(&config),
+        configured: options::mailboxes(&config),
+        format: options::format(&config),
+        location: config.mail.location.clone(),
+        claims: config.mail.root.join(".roost/stores"),
+        caches,
+        observe_us: u64::try_from(config.mail.observe.as_micros()).unwrap_or(u64::MAX),
+        metrics: Arc::clone(&metrics),
+        takeovers: TakeOvers::default(),
+        watch: Arc::clone(&watch),
+        threads: Arc::clone(&threads),
+        directory: Arc::clone(&directory),
+        slots: FileLimit::current().account_slots(),
+    };
+    let services = Services {
+        auth: Arc::new(auth),
+        registry: Registry::new(shared, Arc::clone(pool)),
+        spool: Arc::new(spool),
+        threads,
+        homes: Homes::new(config.mail.root.clone(), config.mail.account_dir.clone()),
+        directory,
+        live: Arc::new(SessionTable::default()),
+        sessions_per_user_max: config.limits.connections_per_user as usize,
+        recipient_delimiter: config.mail.recipient_delimiter.clone(),
+        quotas: Quotas::new(&config),
+        filter: Filter::new(&config, &options::node_name(&config), Arc::clone(&fs))?,
+        metrics: Arc::clone(&metrics),
+        router,
+        departures: Departures::default(),
+        standby,
+        near: LocalSharedQueue::default(),
+        sharing: protocols::sharing(&config.acl).map(|sharing| sharing.prefix.clone()),
+        names: protocols::names(&config),
+    };
+    Ok(NodeContext {
+        name: options::node_name(&config),
+        config,
+        config_file,
+        metrics,
+        services: Arc::new(services),
+        locking,
+        node_tls,
+        keys,
+        fs,
+        volume: watch,
+        sites,
+        balances,
+        started_unix_s: time::unix_s(),
+        run: (started_us / 1_000_000) as u32,
+    })
+}
+
+/// The listeners that start only once the node is ready.
+struct Listeners {
+    protocols: Vec<(&'static str, StdListener)>,
+    sasl: Vec<StdListener>,
+    acceptor: tokio_rustls::TlsAcceptor,
+    counts: Option<nfs_compat::traffic::MountStats>,
+}
+
+fn listen(
+    running: &Arc<NodeContext>,
+    sockets: Listeners,
+    doors: &PeerHandlers,
+    phases: &ShutdownPhases,
+) -> Result<Vec<(String, SocketAddr)>> {
+    let config = &running.config;
+    let ShutdownPhases { stopping, closing, ended } = phases;
+    let front = Arc::new(Frontend {
+        services: Arc::clone(&running.services),
+        admit: Arc::new(protocols::admit(config, &running.services.standby)),
+        acceptor: Some(sockets.acceptor),
+        host: running.name.as_str().into(),
+        connections_max: FileLimit::current().connections(config.limits.connections),
+        unauthenticated_max: config.limits.connections_unauthenticated as usize,
+        open: AtomicUsize::new(0),
+        login_timeout: config.limits.login_timeout,
+        output_stall: config.limits.output_stall,
+        stopping: stopping.clone(),
+        metrics: Arc::clone(&running.metrics),
+        run: running.run,
+    });
+    let mut addresses = Vec::new();
+    for (name, bound) in sockets.protocols {
+        let bound = bound.into_async()?;
+        addresses.extend(bound.address().map(|address| (name.to_owned(), address)));
+        let protocol = protocols::protocol(name, config, &running.services.standby);
+        tokio::spawn(listener::serve(bound, protocol, Arc::clone(&front)));
+    }
+    for bound in sockets.sasl {
+        let (bound, services) = (bound.into_async()?, Arc::clone(&running.services));
+        addresses.extend(bound.address().map(|address| ("sasl".to_owned(), address)));
+        tokio::spawn(sasl_service::serve(bound, services, stopping.clone()));
+    }
+    let receiving = Arc::new(new_proxy_server(config, &front, closing));
+    tokio::spawn(Arc::clone(&receiving).serve_local_shared(running.services.near.open()));
+    doors.relay.open(receiving);
+    doors.admin.open(Arc::clone(running));
+    doors.replication.open(new_replication_receiver(running));
+    running.sites.start(Arc::clone(&running.services), running.locking.clone(), ended);
+    tokio::spawn(handover::run(Arc::clone(&running.services), ended.clone()));
+    tokio::spawn(drain_idle::run(Arc::clone(&running.services), ended.clone()));
+    tokio::spawn(standby::watch_promotion(Arc::clone(&running.services), ended.clone()));
+    tokio::spawn(router::end_moved(running.services.router.clone(), Arc::clone(&running.services.live)));
+    tokio::spawn(tick(Arc::clone(running), ended.clone()));
+    let caches = running.config.node.state_dir.join("cache");
+    tokio::spawn(caches::prune_periodically(Arc::clone(&running.fs), caches, ended.clone()));
+    tokio::spawn(time::watch_for_steps(ended.clone()));
+    if running.balances {
+        tokio::spawn(directory::poll_renames(Arc::clone(&running.services), ended.clone()));
+        let (locking, metrics) = (running.locking.clone(), Arc::clone(&running.metrics));
+        tokio::spawn(rebalance::run(locking, metrics, ended.clone()));
+        tokio::spawn(cluster_log::run(running.locking.clone(), ended.clone()));
+        let (locking, volume) = (running.locking.clone(), Arc::clone(&running.volume));
+        tokio::spawn(evacuate::run(locking, volume, config.node.weight));
+    }
+    let looker = VolumeProber {
+        thread: Pool::start("volume-watch", 1)?,
+        fs: Arc::clone(&running.fs),
+        root: config.mail.root.clone(),
+        spool: Arc::clone(&running.services.spool),
+        ballast: Arc::new(Ballast::new(&config.mail.root, options::limits(config))),
+        counts: sockets.counts.map(Arc::new),
+    };
+    tokio::spawn(monitor::run(Arc::clone(&running.volume), looker, ended.clone()));
+    let registry = Arc::clone(&running.services.registry);
+    tokio::spawn(monitor::refuse_queued_requests(Arc::clone(&running.volume), registry));
+    tokio::spawn(follow_addresses(running.locking.clone(), running.services.router.clone()));
+    Ok(addresses)
+}
+
+/// Builds the server for sessions and deliveries proxied from other nodes.
+fn new_proxy_server(config: &Config, front: &Arc<Frontend>, closing: &watch::Receiver<bool>) -> ProxyServer {
+    ProxyServer {
+        front: Arc::clone(front),
+        closing: closing.clone(),
+        message_bytes_max: config.limits.message_size.0,
+        site: config.cluster.site.clone(),
+        node: config.node.id,
+    }
+}
+
+/// Builds the receiver for replication from peer sites.
+fn new_replication_receiver(running: &Arc<NodeContext>) -> ChangeReceiver {
+    let (locking, members) = (running.locking.clone(), running.config.cluster.member.0.clone());
+    let address_of = move |node: u8| {
+        let known = locking.nodes().into_iter().find(|known| known.id.0 == node && !known.address.is_empty());
+        let member = || members.iter().find(|member| member.id == node).map(|member| member.peer.clone());
+        known.map(|known| known.address).or_else(member)
+    };
+    ChangeReceiver {
+        sites: Arc::downgrade(&running.sites),
+        services: Arc::clone(&running.services),
+        address_of: Box::new(address_of),
+    }
+}
+
+async fn tick(running: Arc<NodeContext>, mut ended: watch::Receiver<bool>) {
+    let mut interval = tokio::time::interval(TICK);
+    interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    loop {
+        tokio::select! {
+            _ = interval.tick() => running.services.registry.tick(),
+            _ = ended.wait_for(|ended| *ended) => return,
+        }
+    }
+}
+
+/// Keeps the router's addresses up to date, including those of nodes added by command.
+async fn follow_addresses(locking: Locking, router: Router) {
+    let mut map = locking.map_changes();
+    loop {
+        map.borrow_and_update();
+        for node in locking.nodes() {
+            router.update_address(node.id.0, &node.address);
+        }
+        if map.changed().await.is_err() {
+            return;
+        }
+        // The map changes in bursts, but membership rarely changes.
+        tokio::time::sleep(TICK).await;
+    }
+}
+
+/// Logs "ready" and notifies systemd as soon as the user databases are readable.
+async fn announce_ready(running: &NodeContext, addresses: &[(String, SocketAddr)]) {
+    for (protocol, address) in addresses {
+        tracing::info!(%protocol, %address, "listening");
+    }
+    let mut is_told = false;
+    while let Err(why) = running.services.auth.check_readable().await {
+        if !std::mem::replace(&mut is_told, true) {
+            tracing::error!("logins and deliveries are deferred until the user database can be read: {why}");
+        }
+        tokio::time::sleep(TICK).await;
+    }
+    tracing::info!(
+        node = %running.name,
+        site = %running.config.cluster.site,
+        root = %running.config.mail.root.display(),
+        incarnation = running.locking.incarnation(),
+        "ready"
+    );
+    let _ = sd_notify::notify(&[sd_notify::NotifyState::Ready]);
+}
+
+/// Completes on SIGTERM, SIGINT or a permanent failure of the coordination service, and reloads on SIGHUP.
+/// The handlers are installed by this call, before the first poll.
+fn wait_for_shutdown(
+    running: &Arc<NodeContext>,
+    mut hangup: Signal,
+) -> impl Future<Output = Result<&'static str, String>> {
+    let signals = (signal(SignalKind::terminate()), signal(SignalKind::interrupt()));
+    async move {
+        let (Ok(mut terminate), Ok(mut interrupt)) = signals else {
+            tracing::error!("cannot listen to signals");
+            return Ok("no signals");
+        };
+        loop {
+            tokio::select! {
+                _ = terminate.recv() => return Ok("SIGTERM"),
+                _ = interrupt.recv() => return Ok("SIGINT"),
+                _ = hangup.recv() => crate::server::reload::reload(running),
+                why = running.locking.stopped() => {
+                    tracing::error!(why, "the coordination service stopped: nothing can be acknowledged any more");
+                    return Err(why);
+                }
+            }
+        }
+    }
+}
+
+/// Waits up to `limits.drain_timeout` for all sessions to end.
+async fn drain(running: &NodeContext) {
+    let live = &running.services.live;
+    let empty = async {
+        while !live.list().is_empty() {
+            tokio::time::sleep(DRAIN_POLL_INTERVAL).await;
+        }
+    };
+    if tokio::time::timeout(running.config.limits.drain_timeout, empty).await.is_err() {
+        tracing::warn!(sessions = live.list().len(), "sessions are cut off: limits.drain_timeout has passed");
+    }
+}
+
+/// Loads a configuration file. Fails with one message per error.
+pub fn load_config(file: &Path) -> Result<Config, Vec<String>> {
+    let text =
+        DiskFs::new().read(file, 1 << 20).map_err(|error| vec![error.to_string()]).and_then(|bytes| {
+            String::from_utf8(bytes).map_err(|error| {
+                let valid = error.as_bytes().iter().take(error.utf8_error().valid_up_to());
+                let line = 1 + valid.filter(|byte| **byte == b'\n').count();
+                vec![format!("{}:{line}: this line is not UTF-8; save the file as UTF-8", file.display())]
+            })
+        })?;
+    config::load(&text, file).map_err(|mistakes| mistakes.iter().map(ToString::to_string).collect())
+}

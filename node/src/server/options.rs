@@ -1,0 +1,101 @@
+//! Converts the configuration into the options of the lower crates, which do not read it themselves.
+
+use std::path::Path;
+
+use account::owner::ops::auto_create::ConfiguredMailbox;
+use account::owner::setup::Limits;
+use anyhow::Result;
+use config::{Config, MailFormat, Purpose};
+use model::{MailboxName, SpecialUse};
+use nfs_compat::Fs;
+use store::dovecot::StoreKind;
+
+use crate::frontend::tls;
+
+const DECOY_FILE: &str = "decoy-secret";
+
+/// Loads or creates the secret that derives the salts of nonexistent users. It persists across restarts.
+pub fn decoy_secret(fs: &dyn Fs, state_dir: &Path) -> Result<[u8; 32]> {
+    let path = state_dir.join(DECOY_FILE);
+    match fs.read(&path, 32) {
+        Ok(bytes) => {
+            if let Ok(secret) = bytes.try_into() {
+                return Ok(secret);
+            }
+            tracing::warn!("{} is corrupt; generating a new secret", path.display());
+        }
+        Err(error) if error.is_not_found() => {}
+        Err(error) => return Err(error.into()),
+    }
+    let secret = auth::authenticator::fresh_secret();
+    nfs_compat::publish::publish(fs, state_dir, DECOY_FILE, &secret)?;
+    Ok(secret)
+}
+
+pub fn limits(config: &Config) -> Limits {
+    Limits {
+        mailboxes: config.limits.mailboxes,
+        reserve_percent: config.limits.volume_reserve_percent,
+        hold: config.mail.hold,
+        hold_expunged: config.mail.hold_expunged,
+        purge_adopted: config.mail.purge_adopted,
+        uidl_format: account::snapshot::uidl::UidlFormat::read(&config.quirks.pop3_uidl_format),
+        ..Limits::default()
+    }
+}
+
+/// Converts `[[mail.mailbox]]`. The names were validated when the configuration was loaded.
+pub fn mailboxes(config: &Config) -> Vec<ConfiguredMailbox> {
+    let configured = |mailbox: &config::Mailbox| {
+        Some(ConfiguredMailbox {
+            name: MailboxName::new(&mailbox.name).ok()?,
+            special_use: mailbox.special_use.map(purpose),
+            create: mailbox.create,
+        })
+    };
+    config.mail.mailbox.iter().filter_map(configured).collect()
+}
+
+fn purpose(purpose: Purpose) -> SpecialUse {
+    match purpose {
+        Purpose::Archive => SpecialUse::Archive,
+        Purpose::Drafts => SpecialUse::Drafts,
+        Purpose::Junk => SpecialUse::Junk,
+        Purpose::Sent => SpecialUse::Sent,
+        Purpose::Trash => SpecialUse::Trash,
+    }
+}
+
+/// The storage format for new accounts.
+pub fn format(config: &Config) -> StoreKind {
+    kind(config.mail.format)
+}
+
+pub fn kind(format: MailFormat) -> StoreKind {
+    match format {
+        MailFormat::Maildir => StoreKind::Maildir,
+        MailFormat::Mdbox => StoreKind::Mdbox,
+        MailFormat::Sdbox => StoreKind::Sdbox,
+    }
+}
+
+pub fn tls(config: &Config, host: &str) -> tls::Options {
+    let default = config.tls.certificate.clone().zip(config.tls.key.clone());
+    let named = config.tls.sni.0.iter().map(|sni| {
+        (
+            sni.name.clone(),
+            tls::CertificateFiles { certificate: sni.certificate.clone(), key: sni.key.clone() },
+        )
+    });
+    tls::Options {
+        default: default.map(|(certificate, key)| tls::CertificateFiles { certificate, key }),
+        named: named.collect(),
+        tls_1_2: config.tls.min_version == config::TlsVersion::V12,
+        own_names: vec![host.to_owned(), "localhost".to_owned(), "127.0.0.1".to_owned(), "::1".to_owned()],
+    }
+}
+
+/// The node's name in greetings and logs, and as shown to other nodes.
+pub fn node_name(config: &Config) -> String {
+    config.node.name.clone().unwrap_or_else(|| format!("{}{}", config.cluster.site, config.node.id))
+}

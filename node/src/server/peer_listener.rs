@@ -1,0 +1,304 @@
+//! Node-to-node communication: this node's certificate, the peer listener and the channels to other nodes.
+//!
+//! Invariants:
+//! - No data from a peer is read before its certificate is verified. A refused connection is logged with the
+//!   remedy, and repeats are suppressed.
+//! - A node without `[cluster.tls]` generates its own CA and certificate once, in `state_dir`. It can serve
+//!   alone but cannot talk to other nodes.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result};
+use config::Config;
+use locking::peer::grpc;
+use nfs_compat::Fs;
+use nfs_compat::publish::publish_new;
+use rpc::PeerIdentity;
+use rpc::peer::{self, Channels, HANDSHAKES_MAX, PeerStream, Routes};
+use rpc::pki::{self, CertificateAndKey};
+use rpc::tls::{NodeTls, Pems};
+use rpc::tunnel;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{Semaphore, mpsc, watch};
+use tokio::task::JoinHandle;
+
+use crate::cli::handler;
+use crate::cluster::router::unknown_node;
+use crate::frontend::key_files::KeyFiles;
+use crate::frontend::proxy_server::ProxyHandler;
+use crate::telemetry::metrics::Metrics;
+use crate::{sites, time};
+
+/// The directory in `state_dir` for generated certificates.
+const DIRECTORY: &str = "pki";
+const CA: &str = "ca";
+/// Delay after a failed `accept`, to give descriptors time to be freed.
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
+/// Minimum interval between log lines with the same refusal reason.
+const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(60);
+/// Maximum connections that have completed the handshake and wait to be served.
+const WAITING_MAX: usize = 16;
+
+/// The identity that this node presents to its peers.
+pub fn identity(config: &Config) -> PeerIdentity {
+    PeerIdentity { site: config.cluster.site.clone(), node: config.node.id }
+}
+
+/// Loads this node's certificate, from `[cluster.tls]` or generated locally, with the trusted CAs and
+/// revocations.
+pub fn tls(config: &Config, fs: &dyn Fs, keys: &KeyFiles) -> Result<NodeTls> {
+    let identity = identity(config);
+    let tls = &config.cluster.tls;
+    let files = match (&tls.ca, &tls.certificate, &tls.key) {
+        (Some(ca), Some(certificate), Some(key)) => (ca.clone(), certificate.clone(), key.clone()),
+        (None, None, None) => generated_files(fs, &config.node.state_dir.join(DIRECTORY), &identity)?,
+        _ => anyhow::bail!(
+            "[cluster.tls] takes ca, certificate and key together; `roost cluster pki` makes them"
+        ),
+    };
+    let (ca, certificate, key) =
+        (read(fs, keys, &files.0)?, read(fs, keys, &files.1)?, read(fs, keys, &files.2)?);
+    let pems = Pems { ca: &ca, certificate: &certificate, key: &key };
+    let mut node = NodeTls::new(identity, pems)
+        .with_context(|| format!("cluster.tls.certificate {}", files.1.display()))?;
+    for site in &config.replication.site.0 {
+        let theirs = site.ca.as_ref().map(|path| read(fs, keys, path)).transpose();
+        let theirs = theirs.with_context(|| format!("replication.site {}, ca", site.name))?;
+        node = node.trusting(&site.name, theirs.as_ref().unwrap_or(&ca))?;
+    }
+    if let Some(revoked) = &tls.revoked {
+        node = node.revoking(&read(fs, keys, revoked)?).context("cluster.tls.revoked")?;
+    }
+    Ok(node)
+}
+
+/// Reloads the certificate files. Returns `None` if none are configured or they have not changed.
+pub fn renewed(config: &Config, fs: &dyn Fs, keys: &KeyFiles, in_use: &NodeTls) -> Result<Option<NodeTls>> {
+    if config.cluster.tls.certificate.is_none() {
+        return Ok(None);
+    }
+    let renewed = tls(config, fs, keys)?;
+    let (new, own) = (renewed.identity(), in_use.identity());
+    anyhow::ensure!(
+        new == own,
+        "cluster.tls.certificate is for {new}, and this is {own} until it is restarted"
+    );
+    Ok((!in_use.same_config(&renewed)).then_some(renewed))
+}
+
+/// Channels to the members of this site. After one lease without a connection, they tunnel through other
+/// nodes. A dead node has lost its buckets by then, so a node that is still needed is alive and others may
+/// reach it.
+pub fn channels(tls: NodeTls, config: &Config) -> Channels {
+    let members = config.cluster.member.0.iter().map(|member| (member.id, member.peer.clone()));
+    Channels::new(tls, &config.cluster.site, members).tunnel_after(config.cluster.lease)
+}
+
+/// The RPC handlers at `listen.peer`. They accept calls during startup and reply that the node is not ready.
+#[derive(Default)]
+pub struct PeerHandlers {
+    pub relay: Arc<ProxyHandler>,
+    pub admin: Arc<handler::ForwardedCommandHandler>,
+    pub coordination: Arc<locking::PeerHandler>,
+    pub replication: Arc<sites::receive::ReplicationHandler>,
+}
+
+impl PeerHandlers {
+    /// Serves peers until `ended`, including tunnels to the nodes in `channels`. Returns the listening
+    /// address and a task that finishes once the address is released.
+    pub fn serve(
+        &self,
+        socket: std::net::TcpListener,
+        config: &Config,
+        (tls, channels): (&NodeTls, &Channels),
+        metrics: &Arc<Metrics>,
+        ended: &watch::Receiver<bool>,
+    ) -> Result<(SocketAddr, JoinHandle<()>)> {
+        let listener = TcpListener::from_std(socket)?;
+        let address = listener.local_addr()?;
+        let site = &config.cluster.site;
+        let coordination = grpc::service(site, config.node.id, Arc::clone(&self.coordination));
+        let commands = rpc::admin::peer_service(site, Arc::clone(&self.admin));
+        let news = rpc::replication::service(site, Arc::clone(&self.replication));
+        let routes =
+            routes(site, &self.relay).add_service(coordination).add_service(commands).add_service(news);
+        let handshakes = PeerAcceptor {
+            tls: tls.clone(),
+            channels: channels.clone(),
+            metrics: Arc::clone(metrics),
+            refused: Arc::default(),
+        };
+        let ended = ended.clone();
+        let serving = tokio::spawn(async move {
+            if let Err(error) = serve(listener, handshakes, routes, ended).await {
+                tracing::error!("no other node can reach this one: {error:#}");
+            }
+        });
+        Ok((address, serving))
+    }
+}
+
+/// The coordination service's view of the other nodes, or `None` for a single node. It has its own channels,
+/// so that mail traffic never delays an election.
+pub fn site(tls: &NodeTls, config: &Config, doors: &PeerHandlers) -> Option<locking::SitePeers> {
+    let members: BTreeMap<u8, String> =
+        config.cluster.member.0.iter().map(|member| (member.id, member.peer.clone())).collect();
+    if members.len() < 2 {
+        return None;
+    }
+    let mut others = members.clone();
+    others.remove(&config.node.id);
+    let channels = Channels::new(tls.clone(), &config.cluster.site, others.clone());
+    let dial = move |node: u8, address: &str| {
+        channels.set_address(node, address.to_owned());
+        channels.to(node).ok_or_else(|| unknown_node(node))
+    };
+    let peers = grpc::GrpcPeers::new(&config.cluster.site, config.node.id, others, Box::new(dial));
+    Some(locking::SitePeers { members, peers, door: Arc::clone(&doors.coordination) })
+}
+
+/// Returns the paths of the generated CA, certificate and key, creating them if needed. A renamed node gets a
+/// new certificate.
+fn generated_files(
+    fs: &dyn Fs,
+    directory: &Path,
+    identity: &PeerIdentity,
+) -> Result<(PathBuf, PathBuf, PathBuf)> {
+    fs.create_dir_all(directory)?;
+    let name = format!("{}-{}", identity.site, identity.node);
+    let (ca, ca_key) = paths(directory, CA);
+    let (certificate, key) = paths(directory, &name);
+    if !fs.exists(&ca)? {
+        write(fs, directory, CA, &pki::make_ca()?)?;
+    }
+    if !fs.exists(&certificate)? {
+        let keys = KeyFiles::default();
+        let ca = CertificateAndKey { certificate: read(fs, &keys, &ca)?, key: read(fs, &keys, &ca_key)? };
+        write(fs, directory, &name, &pki::issue(&ca, identity, &[])?)?;
+    }
+    Ok((ca, certificate, key))
+}
+
+fn paths(directory: &Path, name: &str) -> (PathBuf, PathBuf) {
+    (directory.join(format!("{name}.pem")), directory.join(format!("{name}.key")))
+}
+
+/// Writes the key and then the certificate. Overwrites a key that a crash left without its certificate.
+fn write(fs: &dyn Fs, directory: &Path, name: &str, pair: &CertificateAndKey) -> Result<()> {
+    nfs_compat::publish::publish(fs, directory, &format!("{name}.key"), pair.key.as_bytes())?;
+    publish_new(fs, directory, &format!("{name}.pem"), pair.certificate.as_bytes())?;
+    Ok(())
+}
+
+fn read(fs: &dyn Fs, keys: &KeyFiles, path: &Path) -> Result<String> {
+    let bytes = keys.read(fs, path).context("certificates between nodes")?;
+    String::from_utf8(bytes).with_context(|| format!("{} is not a PEM file", path.display()))
+}
+
+/// Routes with the relay service. More can be added with `Routes::add_service`.
+pub fn routes(site: &str, door: &Arc<ProxyHandler>) -> Routes {
+    Routes::new(rpc::relay::service(site, Arc::clone(door)))
+}
+
+/// Serves these services to peers until `ended`.
+async fn serve(
+    listener: TcpListener,
+    handshakes: PeerAcceptor,
+    routes: Routes,
+    ended: watch::Receiver<bool>,
+) -> Result<()> {
+    let (sender, connections) = mpsc::channel(WAITING_MAX);
+    let mut accepting_ended = ended.clone();
+    let accepting = async {
+        tokio::select! {
+            () = accept(&listener, &handshakes, &sender) => {}
+            _ = accepting_ended.wait_for(|ended| *ended) => {}
+        }
+    };
+    let mut serving_ended = ended;
+    let shutdown = async move {
+        // A dropped sender also means that the node has stopped.
+        let _ = serving_ended.wait_for(|ended| *ended).await;
+    };
+    tokio::select! {
+        served = peer::serve(routes, connections, shutdown) => served?,
+        () = accepting => {}
+    }
+    Ok(())
+}
+
+async fn accept(listener: &TcpListener, handshakes: &PeerAcceptor, sender: &mpsc::Sender<PeerStream>) {
+    let permits = Arc::new(Semaphore::new(HANDSHAKES_MAX));
+    loop {
+        let Ok(permit) = Arc::clone(&permits).acquire_owned().await else { return };
+        match listener.accept().await {
+            Ok((stream, _)) => {
+                let (handshakes, sender) = (handshakes.clone(), sender.clone());
+                tokio::spawn(async move {
+                    let shaken = handshakes.handshake(stream).await;
+                    drop(permit);
+                    match shaken {
+                        Some(stream) if stream.wants_tunnel() => handshakes.serve_tunnel(stream).await,
+                        // Sending fails only if the node has stopped.
+                        Some(stream) => _ = sender.send(stream).await,
+                        None => {}
+                    }
+                });
+            }
+            Err(error) => {
+                tracing::warn!(%error, "cannot accept a connection from another node");
+                tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
+            }
+        }
+    }
+}
+
+/// Authenticates incoming peer connections.
+#[derive(Clone)]
+struct PeerAcceptor {
+    tls: NodeTls,
+    channels: Channels,
+    metrics: Arc<Metrics>,
+    /// The last refusal reason that was logged, and when.
+    refused: Arc<Mutex<Option<(String, Instant)>>>,
+}
+
+impl PeerAcceptor {
+    async fn handshake(&self, stream: TcpStream) -> Option<PeerStream> {
+        let remote = stream.peer_addr().map_or_else(|_| "unknown".to_owned(), |remote| remote.to_string());
+        match peer::accept(&self.tls.acceptor(), stream).await {
+            Ok(stream) => {
+                tracing::debug!(%remote, peer = %stream.identity(), "another node has connected");
+                Some(stream)
+            }
+            Err(why) => {
+                self.metrics.peers_refused.inc();
+                self.log_refusal(&remote, why.to_string());
+                None
+            }
+        }
+    }
+
+    /// Logs a refusal, suppressing repeats. A refused peer retries twice a second.
+    fn log_refusal(&self, remote: &str, why: String) {
+        let mut refused = self.refused.lock().unwrap_or_else(PoisonError::into_inner);
+        let said =
+            refused.as_ref().is_some_and(|(said, at)| *said == why && at.elapsed() < REFUSAL_LOG_INTERVAL);
+        if !said {
+            tracing::warn!(%remote, "connection at listen.peer refused: {why}");
+            *refused = Some((why, time::now()));
+        }
+    }
+
+    async fn serve_tunnel(&self, stream: PeerStream) {
+        let peer = stream.identity().clone();
+        tracing::info!(%peer, "tunnelling a peer's connection to a node that it cannot reach");
+        if let Err(error) = tunnel::serve_tunnel(stream, &self.channels).await {
+            tracing::debug!(%peer, %error, "a tunnel closed with an error");
+        }
+    }
+}

@@ -1,0 +1,185 @@
+//! Rebuilds the coordination service from the mail volume after all nodes have lost their Raft state.
+//!
+//! Invariants:
+//! - A rebuild runs only while every node of the site is stopped and no previous coordination state exists
+//!   here.
+//! - The volume's incarnation is raised before any journal is read, which fences any overlooked node.
+//! - An account's witness is the end of the longest valid chain in its journal. An unreadable journal is
+//!   reported, and on a shared volume its account stays closed instead of opening as empty.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use account::api::fencing::{HighWaterMarks, Volume, Witnessed};
+use anyhow::{Context, Result, bail};
+use config::Config;
+use journal::{Mark, ReadError, read_tail};
+use locking::RebuiltState;
+use model::{AccountId, Epoch};
+use nfs_compat::lock::DirectoryLock;
+use nfs_compat::{DiskFs, Fs};
+
+use crate::accounts::witness;
+use crate::server::journal_scan::{self, PROGRESS_EVERY};
+use crate::server::peer_listener::{self, PeerHandlers};
+use crate::server::{privileges, sockets};
+use crate::volume;
+
+/// Longer than a host caches the state of a network filesystem.
+const CACHE_EXPIRY_WAIT: Duration = Duration::from_secs(65);
+
+/// The result of a rebuild.
+#[derive(Debug, Default)]
+pub struct ClusterRebuildReport {
+    pub incarnation: u32,
+    pub accounts: u64,
+    /// Accounts without a record in their journal.
+    pub empty: u64,
+    /// Accounts whose journal cannot be read, and why.
+    pub skipped: Vec<(PathBuf, String)>,
+    /// Other members of the site.
+    pub others: Vec<u8>,
+}
+
+/// Runs the rebuild and passes progress messages to `say`.
+pub fn run(config: &Config, say: &mut dyn FnMut(String)) -> Result<ClusterRebuildReport> {
+    let run_as = privileges::run_as(config.node.run_as.as_deref())?;
+    sockets::prepare_directories(config, run_as)?;
+    if let Some(run_as) = run_as {
+        run_as.drop_privileges()?;
+    }
+    let _lock = DirectoryLock::acquire(&config.node.state_dir).context("stop this node first")?;
+    let fs: Arc<dyn Fs> = Arc::new(DiskFs::new());
+    let (root, site) = (&config.mail.root, &config.cluster.site);
+    let Some(block) = volume::read(&*fs, root, site)? else {
+        bail!("{} was never served: start the nodes, there is nothing to rebuild", root.display());
+    };
+    let state_dir = config.node.state_dir.join("raft");
+    if let Some(what) = RebuiltState::check_existing_state(&fs, &state_dir)? {
+        bail!(
+            "this node still has its coordination state ({what}): start it. Only if that state is \
+             lost or unusable on all nodes, move {} away and run this again",
+            state_dir.display()
+        );
+    }
+    let incarnation = block.incarnation.checked_add(1).context("the volume's incarnations are used up")?;
+    let mut founding = RebuiltState::new(config.replication.slot, incarnation, config.cluster.groups);
+    let others = ensure_others_stopped(config, &fs, &founding)?;
+    volume::write(&*fs, root, &volume::Superblock { incarnation, ..block })?;
+    say(format!("incarnation {incarnation}: what older nodes still hold is refused from now on"));
+
+    if volume::is_on_network(root)? {
+        say(format!("waiting {} s for what other hosts have not written yet", CACHE_EXPIRY_WAIT.as_secs()));
+        std::thread::sleep(CACHE_EXPIRY_WAIT);
+    }
+    let kind = volume::kind(root, others.len() + 1)?;
+    let mut rebuilt = ClusterRebuildReport { incarnation, others, ..ClusterRebuildReport::default() };
+    let mut scan = Scan { fs: &*fs, kind, founding: &mut founding, rebuilt: &mut rebuilt, say };
+    journal_scan::for_each(&*fs, root, &mut |home, journal| scan.add_account(home, journal))?;
+    let mut voters = rebuilt.others.clone();
+    voters.push(config.node.id);
+    voters.sort_unstable();
+    founding.write(&fs, &state_dir, config.node.id, &voters)?;
+    Ok(rebuilt)
+}
+
+/// Returns the ids of the other members. Fails if any of them responds.
+fn ensure_others_stopped(config: &Config, fs: &Arc<dyn Fs>, founding: &RebuiltState) -> Result<Vec<u8>> {
+    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
+    let others: Vec<u8> =
+        config.cluster.member.0.iter().map(|member| member.id).filter(|id| *id != config.node.id).collect();
+    let answering = runtime.block_on(async {
+        let tls = peer_listener::tls(config, &**fs, &crate::frontend::key_files::KeyFiles::default())?;
+        let Some(site) = peer_listener::site(&tls, config, &PeerHandlers::default()) else {
+            return Ok(Vec::new());
+        };
+        anyhow::Ok(founding.reachable_nodes(&site.peers, &others).await)
+    })?;
+    if let Some(node) = answering.first() {
+        bail!(
+            "node {node} is running: it may have state that a rebuild would discard. If its \
+             state_dir is lost too, stop it and all other nodes first; if it has its state, add \
+             the others with `roost cluster add`"
+        );
+    }
+    Ok(others)
+}
+
+struct Scan<'a> {
+    fs: &'a dyn Fs,
+    kind: Volume,
+    founding: &'a mut RebuiltState,
+    rebuilt: &'a mut ClusterRebuildReport,
+    say: &'a mut dyn FnMut(String),
+}
+
+impl Scan<'_> {
+    fn add_account(&mut self, home: &Path, journal: &Path) -> Result<()> {
+        self.rebuilt.accounts += 1;
+        if self.rebuilt.accounts.is_multiple_of(PROGRESS_EVERY) {
+            (self.say)(format!("{} accounts", self.rebuilt.accounts));
+        }
+        match journal::account_of(self.fs, journal) {
+            Ok(Some(account)) => self.witness(home, journal, account),
+            Ok(None) => {
+                self.rebuilt.empty += 1;
+                Ok(())
+            }
+            Err(error) => {
+                self.skip(home, error.to_string());
+                Ok(())
+            }
+        }
+    }
+
+    fn skip(&mut self, home: &Path, why: String) {
+        self.rebuilt.skipped.push((home.to_owned(), why));
+    }
+
+    fn witness(&mut self, home: &Path, journal: &Path, account: AccountId) -> Result<()> {
+        match read_tail(self.fs, journal, account, None) {
+            Ok(tail) => match tail.mark {
+                Some(mark) => self.record_witness(account, &mark),
+                None => {
+                    self.rebuilt.empty += 1;
+                    Ok(())
+                }
+            },
+            Err(error) => {
+                self.skip(home, error.to_string());
+                match self.kind {
+                    // Without a witness, the account would open as if it had never been written.
+                    Volume::Shared => self.record_witness(account, &unreachable_mark(&error)),
+                    // The owner recovers what is readable and reports the loss.
+                    Volume::Private => Ok(()),
+                }
+            }
+        }
+    }
+
+    fn record_witness(&mut self, account: AccountId, mark: &Mark) -> Result<()> {
+        // The high-water marks come from the journal and are stored with the next witness.
+        let value = witness::value(&Witnessed::at(*mark, HighWaterMarks::default()));
+        let value = value.context("a witness is too long")?;
+        let (bucket, subkey) = witness::key(account);
+        self.founding.witness(bucket, &subkey, value, mark.lsn, mark.epoch);
+        Ok(())
+    }
+}
+
+/// A mark that no journal can satisfy, so that opening the account reports missing changes.
+fn unreachable_mark(error: &ReadError) -> Mark {
+    let (segment, lsn) = match error {
+        ReadError::Garbled(garbled) => {
+            let last = garbled.before.iter().chain(&garbled.after).map(|entry| entry.lsn).max();
+            (Some(garbled.segment), last.unwrap_or(0))
+        }
+        ReadError::Stale { segment, .. }
+        | ReadError::Mismatch { segment }
+        | ReadError::Foreign { segment, .. } => (Some(*segment), 0),
+        ReadError::Fs(_) => (None, 0),
+    };
+    let epoch = segment.map_or(Epoch::from_u64(0), |segment| segment.epoch);
+    Mark { epoch, segment: segment.map_or(0, |segment| segment.segment), length: u32::MAX, hash: 0, lsn }
+}

@@ -1,0 +1,113 @@
+//! Converts a private mail volume into a shared one, when the site gains members or the mail tree moves to a
+//! file server.
+//!
+//! On a private volume, every synced record is committed and witnesses may lag. On a shared volume, nothing
+//! beyond the witness is committed (L-CM1), so the witnesses must catch up first.
+//!
+//! Invariants:
+//! - Before the node serves clients or admits another node, every witness points to the end of its journal.
+//!   This covers all listable users and any other account in the mail tree. If a journal's end cannot be
+//!   determined, the node does not start.
+//! - An interrupted conversion is repeated at the next start.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use account::api::fencing::{HighWaterMarks, Volume, Witness, Witnessed};
+use anyhow::{Context, Result};
+use journal::{ReadError, read_tail};
+use nfs_compat::Fs;
+use sd_notify::NotifyState;
+use tokio::runtime::Handle;
+
+use crate::accounts::witness::RaftWitness;
+use crate::server::NodeContext;
+use crate::server::journal_scan::{self, PROGRESS_EVERY};
+use crate::volume;
+
+/// Extension of systemd's start timeout, requested with each progress message.
+const TIMEOUT_EXTENSION_US: u32 = 600_000_000;
+
+/// Switches the coordination service to the witness mode that the volume needs.
+pub async fn prepare(running: &NodeContext) -> Result<()> {
+    let NodeContext { locking, config, .. } = running;
+    if volume::kind(&config.mail.root, config.cluster.member.0.len())? == Volume::Private {
+        return Ok(locking.enable_local_witnesses()?);
+    }
+    if !locking.has_local_witnesses() {
+        return Ok(());
+    }
+    // With more members, the site grew under a release without local witnesses, and other nodes already own
+    // accounts.
+    let group = locking.status().group;
+    if group.voters.len() + group.learners.len() == 1 {
+        tracing::info!(
+            "the mail volume is no longer private to this node; updating each witness from its journal"
+        );
+        let (homes, fs, root) = (homes(running).await?, Arc::clone(&running.fs), config.mail.root.clone());
+        let keeper = RaftWitness::new(locking.clone(), Handle::current());
+        tokio::task::spawn_blocking(move || update_witnesses(&keeper, &*fs, &root, homes)).await??;
+        locking.flush_local_witnesses().await?;
+    }
+    Ok(locking.disable_local_witnesses()?)
+}
+
+/// The homes of all listable users. A tree scan would miss those outside the mail tree or behind symbolic
+/// links.
+async fn homes(running: &NodeContext) -> Result<BTreeSet<PathBuf>> {
+    let (services, mut homes) = (&running.services, BTreeSet::new());
+    for listed in services.auth.users().await? {
+        let record = services.auth.lookup(listed.user.as_str()).await?;
+        homes.extend(record.and_then(|record| services.homes.home(&record).ok()));
+    }
+    Ok(homes)
+}
+
+fn update_witnesses(
+    keeper: &RaftWitness,
+    fs: &dyn Fs,
+    root: &Path,
+    mut homes: BTreeSet<PathBuf>,
+) -> Result<()> {
+    let go_on = |count: usize, what: &str| {
+        if (count as u64).is_multiple_of(PROGRESS_EVERY) {
+            tracing::info!(count, "{what}");
+            let _ = sd_notify::notify(&[NotifyState::ExtendTimeoutUsec(TIMEOUT_EXTENSION_US)]);
+        }
+    };
+    let mut found = 0;
+    journal_scan::for_each(fs, root, &mut |home, _| {
+        go_on(found, "scanning for homes");
+        homes.insert(home.to_owned());
+        found += 1;
+        Ok(())
+    })?;
+    homes.iter().enumerate().try_for_each(|(count, home)| {
+        go_on(count, "reading journals");
+        update_witness(keeper, fs, &journal_scan::journal_dir(home)).with_context(|| {
+            format!(
+                "cannot find the end of the journal in {}, so the mail volume cannot be shared \
+                 yet: start this node with its previous setup, and run `roost verify --repair` \
+                 for that user",
+                home.display()
+            )
+        })
+    })
+}
+
+fn update_witness(keeper: &RaftWitness, fs: &dyn Fs, journal: &Path) -> Result<()> {
+    let Some(account) = journal::account_of(fs, journal)? else { return Ok(()) };
+    let known = keeper.read(account)?;
+    let mark = match read_tail(fs, journal, account, known.as_ref().map(Witnessed::mark).as_ref()) {
+        // Either this home is a copy, or the journal is behind its witness, which is reported when the
+        // account is opened.
+        Err(ReadError::Stale { .. } | ReadError::Mismatch { .. }) if known.is_some() => None,
+        tail => tail?.mark,
+    };
+    let heights = known.map_or_else(HighWaterMarks::default, |known| known.heights);
+    if let Some(found) = mark.map(|mark| Witnessed::at(mark, heights)).filter(|found| Some(*found) != known) {
+        keeper.note(account, found.epoch, found);
+    }
+    Ok(())
+}

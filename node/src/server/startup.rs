@@ -1,0 +1,70 @@
+//! Serves the admin socket and HTTP during startup. Until the node is running, they report what it is waiting
+//! for.
+
+use std::net::{SocketAddr, TcpListener};
+use std::os::unix::net::UnixListener;
+use std::sync::Arc;
+use std::time::Duration;
+
+use config::Config;
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+
+use crate::cli::handler;
+use crate::server::NodeContext;
+use crate::server::http;
+
+/// A handle to a node that may still be starting.
+#[derive(Clone)]
+pub struct Startup {
+    running: watch::Receiver<Option<Arc<NodeContext>>>,
+    waiting_for: Arc<str>,
+}
+
+/// The listeners that run during startup.
+pub struct EarlyListeners {
+    /// Publishes the node once it is running.
+    pub started: watch::Sender<Option<Arc<NodeContext>>>,
+    pub http_addresses: Vec<SocketAddr>,
+    /// The task of the admin socket.
+    pub commands: JoinHandle<()>,
+}
+
+impl Startup {
+    /// Waits up to `within` for the node to start. The error says what it is waiting for.
+    pub async fn running(&self, within: Duration) -> Result<Arc<NodeContext>, Arc<str>> {
+        let mut running = self.running.clone();
+        // After a timeout or a failed start, the value is still `None`.
+        let _ = tokio::time::timeout(within, running.wait_for(Option::is_some)).await;
+        running.borrow().clone().ok_or_else(|| Arc::clone(&self.waiting_for))
+    }
+}
+
+pub fn listen(
+    config: &Config,
+    admin: UnixListener,
+    http: Vec<TcpListener>,
+    ended: &watch::Receiver<bool>,
+) -> std::io::Result<EarlyListeners> {
+    let (started, running) = watch::channel(None);
+    let startup = Startup { running, waiting_for: waiting_for(config).into() };
+    let mut http_addresses = Vec::new();
+    for listener in http {
+        let listener = tokio::net::TcpListener::from_std(listener)?;
+        http_addresses.push(listener.local_addr()?);
+        tokio::spawn(http::serve(listener, startup.clone(), config.metrics.token.clone(), ended.clone()));
+    }
+    let commands = tokio::spawn(handler::serve(admin, startup, ended.clone()));
+    Ok(EarlyListeners { started, http_addresses, commands })
+}
+
+fn waiting_for(config: &Config) -> String {
+    let others = config.cluster.member.iter().filter(|member| member.id != config.node.id);
+    let others: Vec<String> = others.map(|member| member.id.to_string()).collect();
+    let nodes = match others.as_slice() {
+        [] => return "this node is starting; its log says what it waits for".to_owned(),
+        [only] => format!("node {only}"),
+        [first @ .., last] => format!("nodes {} and {last}", first.join(", ")),
+    };
+    format!("this node is starting, and waiting for {nodes}: a majority of the site must be up")
+}

@@ -1,0 +1,327 @@
+//! The node's metrics, in Prometheus text format.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use prometheus_client::encoding::EncodeLabelSet;
+use prometheus_client::encoding::text::encode;
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
+use prometheus_client::registry::Registry;
+
+use crate::sites::metrics::ReplicationMetrics;
+use crate::telemetry::cluster_metrics::ClusterMetrics;
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
+pub struct ByProtocol {
+    pub protocol: &'static str,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
+pub struct ByResult {
+    pub protocol: &'static str,
+    pub result: &'static str,
+}
+
+/// Labels for proxied sessions.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
+pub struct ByDirection {
+    pub protocol: &'static str,
+    /// `to` if the client is connected here and the account is remote; `from` for the reverse.
+    pub direction: &'static str,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
+pub struct ByName {
+    pub protocol: &'static str,
+    pub name: &'static str,
+    pub result: &'static str,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
+pub struct ByOperation {
+    /// `mail`, or `state` for the node's own disk.
+    pub volume: &'static str,
+    pub operation: &'static str,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
+pub struct ByKind {
+    pub kind: &'static str,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
+pub struct BySite {
+    pub site: String,
+}
+
+/// Labels for the replication level towards a peer site, as shown by `roost replication status`.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
+pub struct ByLevel {
+    pub site: String,
+    pub level: &'static str,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
+pub struct ByClass {
+    pub site: String,
+    pub class: &'static str,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
+pub struct ByRow {
+    /// The row of the conflict table.
+    pub row: u32,
+}
+
+/// All metrics of one node. They are not global, because a test process can run several nodes.
+pub struct Metrics {
+    registry: Registry,
+    pub connections: Family<ByProtocol, Gauge>,
+    pub connections_total: Family<ByProtocol, Counter>,
+    pub connections_refused: Family<ByProtocol, Counter>,
+    pub commands: Family<ByName, Counter>,
+    pub command_seconds: Family<ByProtocol, Histogram>,
+    pub logins: Family<ByResult, Counter>,
+    pub deliveries: Family<ByResult, Counter>,
+    pub received_bytes: Family<ByProtocol, Counter>,
+    pub sent_bytes: Family<ByProtocol, Counter>,
+    pub accounts_owned: Gauge,
+    pub fs_operations: Family<ByOperation, Counter>,
+    pub fs_seconds: Family<ByOperation, Histogram>,
+    pub heals: Family<ByKind, Counter>,
+    pub raft_term: Gauge,
+    pub raft_leader: Gauge,
+    pub raft_commit_seconds: Gauge<f64, AtomicU64>,
+    pub lease_remaining_seconds: Gauge<f64, AtomicU64>,
+    pub site: ClusterMetrics,
+    pub balancer_buckets: Family<ByKind, Counter>,
+    pub balancer_pending: Gauge,
+    pub takeovers: Counter,
+    pub takeover_seconds: Histogram,
+    pub witness_batches: Gauge,
+    pub stale_epochs: Gauge,
+    pub stale_views: Counter,
+    pub durability_offline: Gauge,
+    pub volume_suspended: Gauge,
+    pub penalised_addresses: Gauge,
+    pub forwarded_sessions: Family<ByDirection, Gauge>,
+    pub forwarded_sessions_total: Family<ByDirection, Counter>,
+    pub router_retries: Family<ByKind, Counter>,
+    pub peers_refused: Counter,
+    pub sites: ReplicationMetrics,
+    pub replication_unconfirmed: Counter,
+    pub replication_conflicts: Family<ByRow, Counter>,
+    pub replication_renumbered: Counter,
+    pub replication_uid_fallback: Counter,
+    pub replication_hollow: Gauge,
+    pub replication_hollow_seconds: Gauge<f64, AtomicU64>,
+    pub replication_roaming: Family<ByKind, Counter>,
+}
+
+fn latency() -> Histogram {
+    Histogram::new(exponential_buckets(0.000_05, 4.0, 10))
+}
+
+impl Default for Metrics {
+    fn default() -> Self {
+        Self {
+            registry: Registry::default(),
+            connections: Family::default(),
+            connections_total: Family::default(),
+            connections_refused: Family::default(),
+            commands: Family::default(),
+            command_seconds: Family::new_with_constructor(latency),
+            logins: Family::default(),
+            deliveries: Family::default(),
+            received_bytes: Family::default(),
+            sent_bytes: Family::default(),
+            accounts_owned: Gauge::default(),
+            fs_operations: Family::default(),
+            fs_seconds: Family::new_with_constructor(latency),
+            heals: Family::default(),
+            raft_term: Gauge::default(),
+            raft_leader: Gauge::default(),
+            raft_commit_seconds: Gauge::default(),
+            lease_remaining_seconds: Gauge::default(),
+            site: ClusterMetrics::default(),
+            balancer_buckets: Family::default(),
+            balancer_pending: Gauge::default(),
+            takeovers: Counter::default(),
+            takeover_seconds: Histogram::new(exponential_buckets(0.001, 2.0, 14)),
+            witness_batches: Gauge::default(),
+            stale_epochs: Gauge::default(),
+            stale_views: Counter::default(),
+            durability_offline: Gauge::default(),
+            volume_suspended: Gauge::default(),
+            penalised_addresses: Gauge::default(),
+            forwarded_sessions: Family::default(),
+            forwarded_sessions_total: Family::default(),
+            router_retries: Family::default(),
+            peers_refused: Counter::default(),
+            sites: ReplicationMetrics::default(),
+            replication_unconfirmed: Counter::default(),
+            replication_conflicts: Family::default(),
+            replication_renumbered: Counter::default(),
+            replication_uid_fallback: Counter::default(),
+            replication_hollow: Gauge::default(),
+            replication_hollow_seconds: Gauge::default(),
+            replication_roaming: Family::default(),
+        }
+    }
+}
+
+impl Metrics {
+    pub fn new() -> Arc<Self> {
+        let mut metrics = Self::default();
+        metrics.register();
+        Arc::new(metrics)
+    }
+
+    fn register(&mut self) {
+        let mut registry = Registry::with_prefix("roost");
+        registry.register("sessions_connections", "Open connections", self.connections.clone());
+        registry.register("sessions_accepted", "Connections accepted", self.connections_total.clone());
+        registry.register(
+            "sessions_refused",
+            "Connections refused by a limit",
+            self.connections_refused.clone(),
+        );
+        registry.register("commands", "Commands by name and result", self.commands.clone());
+        let help = "From the client's last input until the reply to a command is written";
+        registry.register("commands_latency_seconds", help, self.command_seconds.clone());
+        registry.register("auth_logins", "Logins by result", self.logins.clone());
+        registry.register(
+            "auth_penalised_addresses",
+            "Addresses slowed for failures",
+            self.penalised_addresses.clone(),
+        );
+        registry.register(
+            "lmtp_deliveries",
+            "Deliveries by result, one per recipient",
+            self.deliveries.clone(),
+        );
+        registry.register("sessions_received_bytes", "Bytes from clients", self.received_bytes.clone());
+        registry.register("sessions_sent_bytes", "Bytes to clients", self.sent_bytes.clone());
+        registry.register("accounts_owned", "Accounts open on this node", self.accounts_owned.clone());
+        registry.register("accounts_takeovers", "Accounts opened under a new epoch", self.takeovers.clone());
+        registry.register(
+            "accounts_takeover_seconds",
+            "Time to open an account under a new epoch, until its first snapshot",
+            self.takeover_seconds.clone(),
+        );
+        registry.register("fs_operations", "File operations by volume and kind", self.fs_operations.clone());
+        registry.register(
+            "fs_latency_seconds",
+            "Latency of syncs by volume and kind",
+            self.fs_seconds.clone(),
+        );
+        registry.register(
+            "heals",
+            "Damage found in accounts, by kind; each case is also logged",
+            self.heals.clone(),
+        );
+        registry.register("raft_term", "Raft term", self.raft_term.clone());
+        registry.register("raft_leader", "1 if this node leads", self.raft_leader.clone());
+        registry.register(
+            "raft_commit_seconds",
+            "Latency of the last commit",
+            self.raft_commit_seconds.clone(),
+        );
+        registry.register(
+            "lease_remaining_seconds",
+            "Time left on this node's lease",
+            self.lease_remaining_seconds.clone(),
+        );
+        let help = "Witness batches committed; prefer roost_witness_committed_batches_total";
+        registry.register("witness_batches", help, self.witness_batches.clone());
+        registry.register(
+            "stale_view",
+            "Account openings delayed by a stale view of the volume",
+            self.stale_views.clone(),
+        );
+        let help = "Accounts that are offline: the volume lost acknowledged changes";
+        registry.register("durability_offline", help, self.durability_offline.clone());
+        let help = "1 while the mail volume is unresponsive and requests that need it are refused";
+        registry.register("volume_suspended", help, self.volume_suspended.clone());
+        let help = "Witnesses refused; prefer roost_witness_stale_records_total";
+        registry.register("witness_stale_epochs", help, self.stale_epochs.clone());
+        self.register_peers(&mut registry);
+        self.register_balancer(&mut registry);
+        self.site.register(&mut registry);
+        self.registry = registry;
+    }
+
+    fn register_peers(&self, registry: &mut Registry) {
+        registry.register(
+            "forwarded_sessions",
+            "Open sessions proxied to or from another node",
+            self.forwarded_sessions.clone(),
+        );
+        registry.register(
+            "forwarded_sessions_begun",
+            "Proxied sessions started",
+            self.forwarded_sessions_total.clone(),
+        );
+        registry.register(
+            "router_retries",
+            "Retries to reach an account's owner, by reason",
+            self.router_retries.clone(),
+        );
+        registry.register("peers_refused", "Connections refused at listen.peer", self.peers_refused.clone());
+        self.sites.register(registry);
+        let help = "Messages that no peer site acknowledged in time (semi-prefer, semi-require)";
+        registry.register("replication_unconfirmed", help, self.replication_unconfirmed.clone());
+        let help = "Concurrent changes at this site and a peer site, by row of the conflict table";
+        registry.register("replication_conflicts", help, self.replication_conflicts.clone());
+        let help = "Replicated messages that got new UIDs because clients had already seen higher ones";
+        registry.register("replication_renumbered", help, self.replication_renumbered.clone());
+        let help = "UIDs assigned here because the mailbox's home site did not respond";
+        registry.register("replication_uid_fallback", help, self.replication_uid_fallback.clone());
+        let help = "Messages whose bodies are missing or have not arrived from a peer site";
+        registry.register("replication_hollow_entries", help, self.replication_hollow.clone());
+        let help = "Longest time that an account here has been missing a message body";
+        registry.register("replication_hollow_seconds", help, self.replication_hollow_seconds.clone());
+        let help = "Clients that presented another site's mod-sequence, by result: translated, or full \
+         resynchronization";
+        registry.register("replication_roaming", help, self.replication_roaming.clone());
+    }
+
+    fn register_balancer(&self, registry: &mut Registry) {
+        registry.register(
+            "balancer_buckets",
+            "Buckets handled by the balancer, by action: assigned, moved, refused, taken_back",
+            self.balancer_buckets.clone(),
+        );
+        registry.register(
+            "balancer_pending",
+            "Bucket handovers in progress, as seen by the leader",
+            self.balancer_pending.clone(),
+        );
+    }
+
+    /// Renders the body of `/metrics`.
+    pub fn text(&self) -> String {
+        let mut text = String::new();
+        // Writing into a String cannot fail.
+        let _ = encode(&mut text, &self.registry);
+        text
+    }
+
+    /// Counts one file operation, and records its latency if given.
+    pub fn fs(&self, volume: &'static str, operation: &'static str, took: Option<Duration>) {
+        let by = ByOperation { volume, operation };
+        self.fs_operations.get_or_create(&by).inc();
+        if let Some(took) = took {
+            self.fs_seconds.get_or_create(&by).observe(took.as_secs_f64());
+        }
+    }
+
+    /// Sets a floating-point gauge.
+    pub fn set_float(gauge: &Gauge<f64, AtomicU64>, value: f64) {
+        gauge.inner().store(value.to_bits(), Ordering::Relaxed);
+    }
+}

@@ -1,0 +1,5 @@
+//! Logs and metrics. Every layer of the node reports through this module.
+
+pub mod cluster_metrics;
+pub mod logging;
+pub mod metrics;

@@ -1,0 +1,99 @@
+//! Thread pools for mail volume I/O by sessions, admin commands and replication: reading messages and writing
+//! the spool. Owners ([`crate::server`]) and the volume monitor have their own threads.
+//!
+//! Invariants:
+//! - A hung volume blocks a bounded number of threads, and work that needs no disk never waits for them.
+//! - No work is submitted while the volume is suspended. Callers that can retry get an error instead of
+//!   waiting.
+
+use std::io;
+use std::sync::Arc;
+
+use crate::pool::Pool;
+use crate::volume::monitor::{SUSPENDED, VolumeMonitor};
+
+/// Maximum concurrent volume operations for sessions. They mostly wait for the disk or file server.
+pub const SESSION_THREADS: usize = 32;
+/// Maximum concurrent volume operations for admin commands, whose output may be read slowly.
+pub const COMMAND_THREADS: usize = 8;
+/// Maximum concurrent volume operations for replication. A disk can sync many files in the time that one
+/// takes.
+pub const SITE_THREADS: usize = 32;
+
+/// Why a job did not return a result. It may have run in part.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum NotRun {
+    #[error("{SUSPENDED}")]
+    Suspended,
+    /// The job panicked, or the node has stopped.
+    #[error("what was to do it has died")]
+    Died,
+}
+
+pub struct IoPool {
+    sessions: Pool,
+    commands: Pool,
+    sites: Pool,
+    watch: Arc<VolumeMonitor>,
+}
+
+impl IoPool {
+    pub fn start(watch: Arc<VolumeMonitor>) -> io::Result<Self> {
+        Ok(Self {
+            sessions: Pool::start("volume", SESSION_THREADS)?,
+            commands: Pool::start("command", COMMAND_THREADS)?,
+            sites: Pool::start("site", SITE_THREADS)?,
+            watch,
+        })
+    }
+
+    /// Runs a job for a session. The wait ends with an error if the volume is suspended, so the client must
+    /// not have seen partial output.
+    pub async fn run<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, NotRun> {
+        self.unless_suspended(&self.sessions, work).await
+    }
+
+    /// Runs a job for an admin command. Fails if the volume is or becomes suspended.
+    pub async fn run_command<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, NotRun> {
+        self.unless_suspended(&self.commands, work).await
+    }
+
+    /// Runs a job for replication. Fails if the volume is or becomes suspended.
+    pub async fn run_for_site<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, NotRun> {
+        self.unless_suspended(&self.sites, work).await
+    }
+
+    /// Runs a job that cannot be abandoned, such as the rest of a partly sent response. Waits for the volume
+    /// indefinitely.
+    pub async fn run_to_completion<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, NotRun> {
+        self.watch.wait_available().await;
+        self.sessions.once(work).await.map_err(|_| NotRun::Died)
+    }
+
+    async fn unless_suspended<T: Send + 'static>(
+        &self,
+        threads: &Pool,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, NotRun> {
+        if self.watch.is_suspended() {
+            return Err(NotRun::Suspended);
+        }
+        tokio::select! {
+            biased;
+            done = threads.once(work) => done.map_err(|_| NotRun::Died),
+            () = self.watch.wait_suspended() => Err(NotRun::Suspended),
+        }
+    }
+}

@@ -1,0 +1,208 @@
+//! A filesystem wrapper that counts operations and measures sync latency.
+//!
+//! Invariants:
+//! - Async worker threads never close a file on the mail volume, because on NFS `close` waits for the server.
+
+use std::io;
+use std::path::Path;
+use std::sync::{Arc, mpsc};
+use std::time::SystemTime;
+
+use nfs_compat::{DirEntry, File, Fs, Metadata, Result, Space};
+use tokio::runtime::Handle;
+
+use crate::telemetry::metrics::Metrics;
+use crate::time;
+
+/// An [`Fs`] that updates the `roost_fs_*` metrics.
+pub struct MeteredFs {
+    fs: Arc<dyn Fs>,
+    /// The value of the `volume` label.
+    volume: &'static str,
+    metrics: Arc<Metrics>,
+    closer: Closer,
+}
+
+/// Sends files to a thread that closes them, for callers that must not block.
+type Closer = mpsc::Sender<Box<dyn File>>;
+
+fn start_closer(volume: &str) -> io::Result<Closer> {
+    let (closer, files) = mpsc::channel();
+    let close = move || files.into_iter().for_each(drop);
+    std::thread::Builder::new().name(format!("close-{volume}")).spawn(close)?;
+    Ok(closer)
+}
+
+impl MeteredFs {
+    pub fn new(fs: Arc<dyn Fs>, volume: &'static str, metrics: Arc<Metrics>) -> io::Result<Self> {
+        Ok(Self { fs, volume, metrics, closer: start_closer(volume)? })
+    }
+
+    fn file(&self, file: Box<dyn File>) -> Box<dyn File> {
+        let (metrics, closer) = (Arc::clone(&self.metrics), self.closer.clone());
+        Box::new(MeteredFile { file: Some(file), volume: self.volume, metrics, closer })
+    }
+
+    fn count(&self, operation: &'static str) {
+        self.metrics.fs(self.volume, operation, None);
+    }
+}
+
+impl Fs for MeteredFs {
+    fn open(&self, path: &Path) -> Result<Box<dyn File>> {
+        self.count("open");
+        self.fs.open(path).map(|file| self.file(file))
+    }
+
+    fn open_write(&self, path: &Path) -> Result<Box<dyn File>> {
+        self.count("open");
+        self.fs.open_write(path).map(|file| self.file(file))
+    }
+
+    fn create(&self, path: &Path) -> Result<Box<dyn File>> {
+        self.count("create");
+        self.fs.create(path).map(|file| self.file(file))
+    }
+
+    fn link(&self, from: &Path, to: &Path) -> Result<()> {
+        self.count("link");
+        self.fs.link(from, to)
+    }
+
+    fn rename(&self, from: &Path, to: &Path) -> Result<()> {
+        self.count("rename");
+        self.fs.rename(from, to)
+    }
+
+    fn unlink(&self, path: &Path) -> Result<()> {
+        self.count("unlink");
+        self.fs.unlink(path)
+    }
+
+    fn create_dir(&self, path: &Path) -> Result<()> {
+        self.count("mkdir");
+        self.fs.create_dir(path)
+    }
+
+    fn remove_dir(&self, path: &Path) -> Result<()> {
+        self.count("rmdir");
+        self.fs.remove_dir(path)
+    }
+
+    fn read_dir(&self, path: &Path) -> Result<Vec<DirEntry>> {
+        self.count("readdir");
+        self.fs.read_dir(path)
+    }
+
+    fn sync_dir(&self, path: &Path) -> Result<()> {
+        let start = time::now();
+        let synced = self.fs.sync_dir(path);
+        self.metrics.fs(self.volume, "sync_dir", Some(start.elapsed()));
+        synced
+    }
+
+    /// Not counted here, because the file counts its own sync.
+    fn sync_new(&self, file: &dyn File) -> Result<()> {
+        self.fs.sync_new(file)
+    }
+
+    fn sync_linked(&self, file: &dyn File, name: &Path) -> Result<()> {
+        let start = time::now();
+        let synced = self.fs.sync_linked(file, name);
+        self.metrics.fs(self.volume, "sync_linked", Some(start.elapsed()));
+        synced
+    }
+
+    fn metadata(&self, path: &Path) -> Result<Metadata> {
+        self.count("stat");
+        self.fs.metadata(path)
+    }
+
+    fn fresh_dir_metadata(&self, path: &Path) -> Result<Metadata> {
+        self.count("stat");
+        self.fs.fresh_dir_metadata(path)
+    }
+
+    fn space(&self, path: &Path) -> Result<Space> {
+        self.count("statfs");
+        self.fs.space(path)
+    }
+
+    fn set_modified(&self, path: &Path, to: SystemTime) -> Result<()> {
+        self.count("utimes");
+        self.fs.set_modified(path, to)
+    }
+
+    fn revalidate(&self, path: &Path) -> Result<()> {
+        self.count("revalidate");
+        self.fs.revalidate(path)
+    }
+}
+
+struct MeteredFile {
+    /// `None` only during `drop`.
+    file: Option<Box<dyn File>>,
+    volume: &'static str,
+    metrics: Arc<Metrics>,
+    closer: Closer,
+}
+
+impl MeteredFile {
+    fn file(&self) -> &dyn File {
+        self.file.as_deref().unwrap_or_else(|| unreachable!("the file is taken only in drop"))
+    }
+}
+
+impl Drop for MeteredFile {
+    fn drop(&mut self) {
+        // Owner and reader threads are outside the runtime and close their files directly.
+        if Handle::try_current().is_ok()
+            && let Some(file) = self.file.take()
+        {
+            // The closer thread is gone only if the process is exiting.
+            let _ = self.closer.send(file);
+        }
+    }
+}
+
+impl File for MeteredFile {
+    fn read_at(&self, buffer: &mut [u8], offset: u64) -> Result<usize> {
+        self.metrics.fs(self.volume, "read", None);
+        self.file().read_at(buffer, offset)
+    }
+
+    fn write_at(&self, bytes: &[u8], offset: u64) -> Result<()> {
+        self.metrics.fs(self.volume, "write", None);
+        self.file().write_at(bytes, offset)
+    }
+
+    fn begin_sync(&self) {
+        self.file().begin_sync();
+    }
+
+    fn sync(&self) -> Result<()> {
+        let start = time::now();
+        let synced = self.file().sync();
+        self.metrics.fs(self.volume, "sync", Some(start.elapsed()));
+        synced
+    }
+
+    fn allocate(&self, length: u64) -> Result<()> {
+        self.metrics.fs(self.volume, "allocate", None);
+        self.file().allocate(length)
+    }
+
+    fn set_modified(&self, to: SystemTime) -> Result<()> {
+        self.metrics.fs(self.volume, "utimes", None);
+        self.file().set_modified(to)
+    }
+
+    fn metadata(&self) -> Result<Metadata> {
+        self.metrics.fs(self.volume, "stat", None);
+        self.file().metadata()
+    }
+
+    fn path(&self) -> &Path {
+        self.file().path()
+    }
+}

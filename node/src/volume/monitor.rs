@@ -1,0 +1,325 @@
+//! Monitors whether the mail volume responds, accepts writes and has free space. A dedicated thread probes it
+//! every two seconds, unless the NFS traffic counters make that unnecessary ([`crate::volume::nfs_traffic`]).
+//!
+//! Invariants:
+//! - A volume that has not responded for [`HANGS_S`] seconds is suspended. New requests fail immediately,
+//!   requests in progress wait, and service resumes when it responds. Each transition is logged once.
+//! - Only one probe runs at a time, so a hung volume blocks only the probe thread.
+//! - A stall is counted when it is detected, before any blocked work can continue, and again when it ends.
+
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use account::api::fencing::WatchedVolume;
+use nfs_compat::traffic::{MountStats, NfsMount};
+use nfs_compat::{Fs, Space};
+use store::spool::Spool;
+use tokio::sync::{Notify, oneshot, watch};
+
+use crate::accounts::Registry;
+use crate::pool::Pool;
+use crate::time;
+use crate::volume::ballast::Ballast;
+use crate::volume::nfs_traffic::{ProbeSchedule, ReconnectDetector, VolumeProbeKind};
+
+const SECOND: Duration = Duration::from_secs(1);
+/// The volume is suspended after this many seconds without a response.
+pub const HANGS_S: u32 = 5;
+/// A probe that takes this long is a stall, after which the file server may have failed over. Probes start
+/// two seconds apart, so every outage of [`HANGS_S`] seconds is detected.
+const STALL_S: u32 = HANGS_S - 2;
+const PROBE_TEXT: &[u8] = b"Roost looks whether this volume takes writes.\n";
+
+/// The refusal reason while the volume is suspended.
+pub const SUSPENDED: &str = "the mail volume does not answer";
+
+#[derive(Default)]
+struct VolumeMonitorState {
+    /// When the outstanding probe started.
+    asking_since: Option<Instant>,
+    /// Why the last write probe failed.
+    failure: Option<String>,
+    /// True if a regular write has failed since the last write probe.
+    doubted: bool,
+    space: Option<Space>,
+}
+
+/// The health of the mail volume, as of the last probe.
+#[derive(Default)]
+pub struct VolumeMonitor {
+    seen: Mutex<VolumeMonitorState>,
+    suspended: watch::Sender<bool>,
+    /// True while work in progress on the volume is abandoned.
+    given_up: watch::Sender<bool>,
+    stalls: AtomicU64,
+    /// Triggers an early probe.
+    doubts: Notify,
+    listening: ReconnectDetector,
+}
+
+struct VolumeProbeResult {
+    space: nfs_compat::Result<Space>,
+    /// The result of the test write, or `None` if there was none.
+    writes: Option<Result<(), String>>,
+    /// The NFS mount's counters. Only write probes look them up.
+    wire: Option<NfsMount>,
+}
+
+impl VolumeMonitor {
+    fn lock(&self) -> MutexGuard<'_, VolumeMonitorState> {
+        self.seen.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub fn is_suspended(&self) -> bool {
+        *self.suspended.borrow()
+    }
+
+    /// Waits until the volume is suspended. Returns immediately if it already is.
+    pub async fn wait_suspended(&self) {
+        // This cannot fail, because `self` holds the sender.
+        let _ = self.suspended.subscribe().wait_for(|suspended| *suspended).await;
+    }
+
+    /// Waits while the volume is suspended.
+    pub async fn wait_available(&self) {
+        // This cannot fail, because `self` holds the sender.
+        let _ = self.suspended.subscribe().wait_for(|suspended| !*suspended).await;
+    }
+
+    /// Ends the waits for work in progress, because other nodes are taking over the accounts. Lasts until the
+    /// volume responds.
+    pub fn abandon(&self) {
+        self.given_up.send_replace(true);
+    }
+
+    /// Waits until work in progress is abandoned. Returns immediately if it already is.
+    pub async fn wait_abandoned(&self) {
+        // This cannot fail, because `self` holds the sender.
+        let _ = self.given_up.subscribe().wait_for(|given_up| *given_up).await;
+    }
+
+    /// The reason why the volume is unwritable, or `None` if it is healthy.
+    pub fn failure(&self, now: Instant) -> Option<String> {
+        let seen = self.lock();
+        match seen.asking_since.filter(|_| self.is_suspended()) {
+            Some(since) => {
+                let hangs_s = now.saturating_duration_since(since).as_secs();
+                Some(format!("the mail volume has not answered for {hangs_s} s"))
+            }
+            None => seen.failure.as_ref().map(|why| format!("the mail volume takes no writes: {why}")),
+        }
+    }
+
+    /// Requests a write probe after a failed write, so that readiness reflects the failure within about a
+    /// second.
+    pub fn report_write_failure(&self) {
+        self.lock().doubted = true;
+        self.doubts.notify_one();
+    }
+
+    /// Decides which probe to run in this cycle.
+    fn next_probe(&self, rhythm: &mut ProbeSchedule) -> VolumeProbeKind {
+        let heard = self.listening.sample(&self.stalls);
+        let seen = self.lock();
+        let turn = rhythm.next(heard, seen.failure.is_some(), seen.doubted);
+        self.listening.set_probe_skipped(turn == VolumeProbeKind::Rest);
+        turn
+    }
+
+    fn begin(&self) {
+        self.lock().asking_since = Some(time::now());
+    }
+
+    /// Records that the current probe has had no response for `seconds`.
+    fn waited(&self, seconds: u32) {
+        if seconds == STALL_S {
+            self.stalls.fetch_add(1, Ordering::AcqRel);
+        }
+        if seconds == HANGS_S {
+            tracing::error!(
+                "the mail volume has not answered for {HANGS_S} s and is suspended: requests that \
+                 need it are refused until it answers; sessions stay connected"
+            );
+            self.suspended.send_replace(true);
+        }
+    }
+
+    fn finish(&self, found: VolumeProbeResult) {
+        let mut seen = self.lock();
+        let took = seen.asking_since.take().map(|since| since.elapsed()).unwrap_or_default();
+        if took >= SECOND * STALL_S {
+            self.stalls.fetch_add(1, Ordering::AcqRel);
+        }
+        // If free space is unknown, a full volume still shows up as failed writes.
+        seen.space = found.space.ok();
+        if let Some(writes) = found.writes {
+            if writes.is_err() != seen.failure.is_some() {
+                match &writes {
+                    Ok(()) => tracing::info!("the mail volume takes writes again"),
+                    Err(why) => tracing::error!("the mail volume takes no writes: {why}"),
+                }
+            }
+            seen.failure = writes.err();
+            seen.doubted = false;
+            self.listening.set_mount(found.wire);
+        }
+        drop(seen);
+        self.given_up.send_replace(false);
+        if self.suspended.send_replace(false) {
+            tracing::warn!(seconds = took.as_secs(), "the mail volume answers again: service resumes");
+        }
+    }
+}
+
+impl WatchedVolume for VolumeMonitor {
+    fn stalls(&self) -> u64 {
+        self.listening.sample_if_skipped(&self.stalls);
+        self.stalls.load(Ordering::Acquire)
+    }
+
+    fn space(&self) -> Option<Space> {
+        self.lock().space
+    }
+}
+
+/// Runs probes of the volume on a dedicated thread.
+pub struct VolumeProber {
+    pub thread: Pool,
+    pub fs: Arc<dyn Fs>,
+    pub root: PathBuf,
+    pub spool: Arc<Spool>,
+    pub ballast: Arc<Ballast>,
+    pub counts: Option<Arc<MountStats>>,
+}
+
+impl VolumeProber {
+    fn start_probe(&self, writes: bool) -> oneshot::Receiver<VolumeProbeResult> {
+        let (fs, root) = (Arc::clone(&self.fs), self.root.clone());
+        let (spool, ballast) = (Arc::clone(&self.spool), Arc::clone(&self.ballast));
+        let counts = self.counts.clone();
+        self.thread.once(move || {
+            let space = fs.space(&root);
+            if let Ok(space) = &space
+                && writes
+            {
+                ballast.maintain(&*fs, *space);
+            }
+            let wire = counts.filter(|_| writes).and_then(|counts| NfsMount::containing(&root, &counts));
+            VolumeProbeResult { space, writes: writes.then(|| probe_write(&spool)), wire }
+        })
+    }
+}
+
+/// Probes the volume until shutdown.
+pub async fn run(watch: Arc<VolumeMonitor>, looker: VolumeProber, mut ended: watch::Receiver<bool>) {
+    let mut rhythm = ProbeSchedule::default();
+    loop {
+        let look = async {
+            match watch.next_probe(&mut rhythm) {
+                VolumeProbeKind::Rest => {}
+                VolumeProbeKind::Look => await_probe(&watch, looker.start_probe(false)).await,
+                VolumeProbeKind::Write => await_probe(&watch, looker.start_probe(true)).await,
+            }
+            tokio::time::sleep(SECOND).await;
+            tokio::select! {
+                () = tokio::time::sleep(SECOND) => {}
+                () = watch.doubts.notified() => {}
+            }
+        };
+        tokio::select! {
+            () = look => {}
+            _ = ended.wait_for(|ended| *ended) => return,
+        }
+    }
+}
+
+async fn await_probe(watch: &VolumeMonitor, mut answer: oneshot::Receiver<VolumeProbeResult>) {
+    watch.begin();
+    // Count one-second timeouts, so that a pause of this process is not blamed on the volume.
+    for seconds in 1..=HANGS_S {
+        match tokio::time::timeout(SECOND, &mut answer).await {
+            Ok(found) => return found.map_or((), |found| watch.finish(found)),
+            Err(_) => watch.waited(seconds),
+        }
+    }
+    if let Ok(found) = answer.await {
+        watch.finish(found);
+    }
+}
+
+/// Writes a test message to the spool. Dropping it removes the file.
+fn probe_write(spool: &Spool) -> Result<(), String> {
+    let mut incoming = spool.begin();
+    incoming.write(PROBE_TEXT).map_err(|error| error.to_string())?;
+    incoming.finish().map(drop).map_err(|error| error.to_string())
+}
+
+/// Refuses the accounts' queued requests whenever the volume is suspended. Never returns.
+pub async fn refuse_queued_requests(watch: Arc<VolumeMonitor>, registry: Arc<Registry>) {
+    loop {
+        watch.wait_suspended().await;
+        registry.refuse_waiting();
+        // Repeat, because a request may have been queued concurrently.
+        tokio::time::sleep(SECOND).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SPACE: Space = Space { available_bytes: 7, total_bytes: 9 };
+
+    fn found(writes: Result<(), String>) -> VolumeProbeResult {
+        VolumeProbeResult { space: Ok(SPACE), writes: Some(writes), wire: None }
+    }
+
+    #[test]
+    fn a_write_failure_is_reported_until_a_write_succeeds() {
+        let watch = VolumeMonitor::default();
+        assert_eq!(watch.failure(time::now()), None);
+        watch.finish(found(Err("disk full".into())));
+        assert_eq!(watch.failure(time::now()).as_deref(), Some("the mail volume takes no writes: disk full"));
+        watch.finish(VolumeProbeResult { space: Ok(SPACE), writes: None, wire: None });
+        assert!(watch.failure(time::now()).is_some(), "nothing was written");
+        watch.finish(found(Ok(())));
+        assert_eq!((watch.failure(time::now()), watch.space()), (None, Some(SPACE)));
+    }
+
+    #[test]
+    fn a_reported_write_failure_triggers_a_write_probe() {
+        let (watch, mut rhythm) = (VolumeMonitor::default(), ProbeSchedule::default());
+        assert_eq!(watch.next_probe(&mut rhythm), VolumeProbeKind::Write);
+        watch.finish(found(Ok(())));
+        assert_eq!(watch.next_probe(&mut rhythm), VolumeProbeKind::Look);
+        watch.report_write_failure();
+        assert_eq!(watch.next_probe(&mut rhythm), VolumeProbeKind::Write);
+        watch.finish(found(Err("read-only".into())));
+        watch.report_write_failure();
+        assert_eq!(
+            watch.next_probe(&mut rhythm),
+            VolumeProbeKind::Look,
+            "what is known to fail is not tried every time"
+        );
+        assert_eq!(watch.next_probe(&mut rhythm), VolumeProbeKind::Write);
+        watch.finish(found(Ok(())));
+        assert_eq!(watch.next_probe(&mut rhythm), VolumeProbeKind::Look, "it is settled");
+    }
+
+    #[tokio::test]
+    async fn an_unresponsive_volume_is_suspended_after_five_seconds_until_it_responds() {
+        let watch = VolumeMonitor::default();
+        watch.begin();
+        (1..HANGS_S).for_each(|seconds| watch.waited(seconds));
+        assert!(!watch.is_suspended());
+        assert_eq!(watch.stalls(), 1, "counted before anything that waited can go on");
+        watch.waited(HANGS_S);
+        watch.wait_suspended().await;
+        assert!(watch.failure(time::now()).is_some_and(|why| why.contains("has not answered")));
+        watch.finish(found(Ok(())));
+        watch.wait_available().await;
+        assert_eq!(watch.failure(time::now()), None);
+    }
+}

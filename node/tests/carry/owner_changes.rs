@@ -1,0 +1,114 @@
+//! Proxied sessions whose owner dies, stops or changes, and unauthenticated connections to the peer listener.
+
+use std::time::Duration;
+
+use roost::cluster::router::OwnerNode;
+
+use crate::world::{ADA, BOB, Client, EVE, eventually, message, world};
+
+#[test]
+fn clients_of_a_dead_owner_get_bye_or_are_disconnected() {
+    let world = world();
+    let mut idle = world.edge.imap(ADA);
+    idle.request("a SELECT INBOX", "a OK ");
+    idle.request("b IDLE", "+ ");
+    let mut pop3 = world.edge.pop3(ADA);
+    pop3.read_until("+OK Maildrop");
+    let mut unharmed = world.edge.imap(BOB);
+    drop(world.two);
+    idle.read_until("* BYE [UNAVAILABLE]");
+    assert!(idle.read_rest().is_empty());
+    assert!(pop3.read_rest().is_empty());
+    unharmed.request("a NOOP", "a OK ");
+}
+
+#[test]
+fn no_bye_is_appended_to_a_truncated_response() {
+    let world = world();
+    let mut client = world.edge.imap(ADA);
+    let text = message("long", 5_000_000);
+    client.send(format!("a APPEND INBOX {{{}+}}\r\n{text}\r\n", text.len()).as_bytes());
+    client.read_until("a OK ");
+    client.request("b SELECT INBOX", "b OK ");
+    client.send_line("c FETCH 1 BODY.PEEK[]");
+    client.read_until("* 1 FETCH (");
+    drop(world.two);
+    std::thread::sleep(Duration::from_millis(300));
+    let rest = client.read_rest();
+    let tail = String::from_utf8_lossy(&rest[rest.len().saturating_sub(200)..]).into_owned();
+    assert!(rest.len() < text.len(), "the message was cut off");
+    assert!(!tail.contains("BYE"), "{tail}");
+}
+
+#[test]
+fn sessions_resume_at_the_next_owner_or_end_if_there_is_none() {
+    let world = world();
+    let mut carried = world.edge.imap(ADA);
+    let mut local = world.edge.imap(EVE);
+    let mut unharmed = world.edge.imap(BOB);
+    world.edge.told.set(ADA, OwnerNode::Nobody);
+    carried.read_until("* BYE [UNAVAILABLE] Account has moved");
+    assert!(carried.read_rest().is_empty());
+    world.edge.told.set(EVE, OwnerNode::Node(2));
+    eventually("a session that goes on at the next owner", || {
+        world.two.live().iter().any(|who| who.user.as_deref() == Some(EVE))
+    });
+    local.request("a NOOP", "a OK ");
+    unharmed.request("a NOOP", "a OK ");
+    // The owner can learn of the change before the edge node does.
+    world.three.told.set(BOB, OwnerNode::Nobody);
+    unharmed.read_until("* BYE [UNAVAILABLE] Account has moved");
+}
+
+#[test]
+fn a_session_gets_bye_if_its_account_moves_during_proxy_setup() {
+    let world = world();
+    let edge = std::sync::Arc::clone(&world.edge.told);
+    world.two.told.on_next_lookup(ADA, move || {
+        edge.set(ADA, OwnerNode::Nobody);
+        // Give the edge node time to scan its sessions, before this one is registered as Ada's.
+        std::thread::sleep(Duration::from_millis(300));
+    });
+    world.edge.imap(ADA).read_until("* BYE [UNAVAILABLE] Account has moved");
+}
+
+#[test]
+fn logins_wait_until_a_dead_owner_is_replaced() {
+    let world = world();
+    drop(world.two);
+    let told = std::sync::Arc::clone(&world.edge.told);
+    let granted = std::thread::spawn(move || {
+        std::thread::sleep(Duration::from_millis(700));
+        told.set(ADA, OwnerNode::Nobody);
+        std::thread::sleep(Duration::from_millis(700));
+        told.set(ADA, OwnerNode::Here);
+    });
+    let mut client = world.edge.imap(ADA);
+    granted.join().unwrap();
+    client.request("a SELECT INBOX", "a OK ");
+    assert_eq!(world.edge.live()[0].via, None);
+}
+
+#[test]
+fn a_stopping_node_sends_bye_to_proxied_sessions() {
+    let mut world = world();
+    let mut of_two = world.edge.imap(ADA);
+    let mut of_three = world.edge.imap(BOB);
+    world.two.stop();
+    of_two.read_until("* BYE [UNAVAILABLE] Server is going down");
+    of_three.request("a NOOP", "a OK ");
+    world.edge.stop();
+    of_three.read_until("* BYE [UNAVAILABLE] Server is going down");
+    eventually("an empty house", || world.three.live().is_empty());
+}
+
+#[test]
+fn unauthenticated_peer_connections_are_refused_and_counted() {
+    let world = world();
+    let mut stranger = Client::connect(world.two.address("peer"));
+    stranger.send(b"EHLO garbage\r\n\0\xff\xfe");
+    let _ = stranger.read_rest();
+    eventually("a refusal", || world.two.has_metric("roost_peers_refused_total 1"));
+    let mut client = world.edge.imap(ADA);
+    client.request("a NOOP", "a OK ");
+}

@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use account::owner::migrate::import::ImportNote;
+use account::api::import::ImportNote;
 use bincode::Options;
 use model::{Dot, EntryId, MailboxId, MessageId};
 use serde::de::DeserializeOwned;

@@ -6,7 +6,7 @@
 use std::collections::{BTreeSet, HashMap, HashSet};
 
 use account::MessageView;
-use account::owner::migrate::import::{FlagChange, MessageVersion};
+use account::api::import::{FlagChange, MessageVersion};
 use model::{EntryId, MessageId};
 
 use super::DsyncMode;

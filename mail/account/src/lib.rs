@@ -16,8 +16,6 @@ pub mod inspect;
 pub mod owner;
 pub mod reader;
 pub mod snapshot;
-#[cfg(test)]
-mod tests;
 
 pub use api::fencing::{Fencing, Witness};
 pub use api::open_retry::{OpenRetry, Shortfall};

@@ -20,10 +20,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use account::api::fencing::{Fencing, Volume, WatchedVolume, Witness, WitnessError, Witnessed};
+use account::api::now::Now;
 use account::api::{Append, NewMessage, Request};
 use account::owner::Owner;
 use account::owner::replica::rollback::RollbackState;
-use account::owner::setup::{Limits, NoPeerSites, Now, Setup};
+use account::owner::setup::{Limits, NoPeerSites, Setup};
 use account::reader::cache::FieldCache;
 use account::reader::{ReadError, Reader};
 use bytes::Bytes;

@@ -5,8 +5,8 @@
 //! sessions disconnect. LMTP replies 451, which promises nothing (L-CM2).
 
 use account::Refused;
-use account::owner::ops::metadata::{AnnotationRefused, VALUE_BYTES_MAX};
-use account::owner::ops::scripts::ScriptRefused;
+use account::api::metadata::{AnnotationRefused, VALUE_BYTES_MAX};
+use account::api::scripts::ScriptRefused;
 use codec::imap::Code;
 use codec::{managesieve, pop3};
 

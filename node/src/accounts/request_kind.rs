@@ -1,7 +1,7 @@
 //! Distinguishes changes made by users from maintenance and replication requests.
 
 use account::Request;
-use account::owner::migrate::import::Import;
+use account::api::import::Import;
 
 /// Whether the request is a user's change. A standby site accepts those only through replication.
 pub(super) fn is_user_change(request: &Request) -> bool {

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
 
-use account::owner::replica::{SyncReply, SyncRequest};
+use account::api::replication::{SyncReply, SyncRequest};
 use account::{Reply, Request};
 use model::{MailboxName, SiteId, VersionVector};
 use tokio::sync::watch;

@@ -9,7 +9,7 @@
 use std::collections::HashSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use account::owner::ops::sieve_history::SieveHistoryKey;
+use account::snapshot::sieve_history::SieveHistoryKey;
 use tokio::sync::Notify;
 
 /// The Sieve locks of one account.

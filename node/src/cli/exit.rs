@@ -4,8 +4,8 @@ use std::io::Write as _;
 use std::process::ExitCode;
 
 use account::Refused;
-use account::owner::ops::acl::GrantRefused;
-use account::owner::ops::scripts::ScriptRefused;
+use account::api::acl::GrantRefused;
+use account::api::scripts::ScriptRefused;
 use account::reader::ReadError;
 
 use crate::volume::io_pool::NotRun;

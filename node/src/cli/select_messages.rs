@@ -2,8 +2,7 @@
 
 use std::sync::Arc;
 
-use account::owner::admin::restore::{Restore, Restored};
-use account::owner::ops::retained_messages::ExpungedMail;
+use account::api::admin::{ExpungedMail, Restore, Restored};
 use account::reader::Reader;
 use account::{MailboxView, MessageView};
 use clap::Args;

@@ -26,7 +26,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use account::api::{Append, NewMessage};
-use account::owner::ops::sieve_history::{SieveHistoryEntry, SieveHistoryKey};
+use account::snapshot::sieve_history::{SieveHistoryEntry, SieveHistoryKey};
 use account::{Refused, Request, Snapshot};
 use anyhow::Result;
 use codec::imap::MailboxNaming;
@@ -38,7 +38,6 @@ use sieve::{Action, GeneratedMail, Store};
 
 use crate::accounts::Account;
 use crate::accounts::sieve_lock::EvaluationGuard;
-pub use crate::accounts::sieve_lock::SieveLocks;
 use crate::frontend::backend::Services;
 use crate::frontend::protocols;
 use crate::time;
@@ -48,8 +47,10 @@ use global_scripts::GlobalScripts;
 use log_limit::SieveLogLimiter;
 use outgoing::Outgoing;
 use progress::{HistoryClaims, StepKeys, done, forgotten};
-pub use report::DeliveryReport;
 use submission::{Submission, SubmissionError};
+
+pub use crate::accounts::sieve_lock::SieveLocks;
+pub use report::DeliveryReport;
 
 /// Time limit for all redirects of one message. A node that forwarded the delivery waits five minutes.
 const REDIRECTS_TIMEOUT: Duration = Duration::from_secs(240);

@@ -7,7 +7,7 @@
 //!   on. An interrupted delivery that is retried is not treated as a duplicate of itself.
 
 use account::api::Append;
-use account::owner::ops::sieve_history::{SieveHistoryEntry, SieveHistoryKey};
+use account::snapshot::sieve_history::{SieveHistoryEntry, SieveHistoryKey};
 use session::Envelope;
 use sieve::{ExpiringKey, Store};
 

@@ -3,7 +3,7 @@
 use std::collections::{HashSet, VecDeque};
 use std::time::Duration;
 
-use account::owner::migrate::import::{Import, ImportChanges, ImportOutcome, ImportedMessage, SourceUids};
+use account::api::import::{Import, ImportChanges, ImportOutcome, ImportedMessage, SourceUids};
 use account::{Refused, Request};
 use dsync::DsyncMode;
 use dsync::brain::messages::MessageChange;

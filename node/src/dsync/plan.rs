@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use account::api::Reply;
-use account::owner::migrate::import::{Import, ImportOutcome};
+use account::api::import::{Import, ImportOutcome};
 use account::{MailboxView, MessageView, Refused, Request, Snapshot};
 use dsync::brain::messages::{self, MessagePlan};
 use dsync::brain::{DsyncMode, mailboxes, uids};

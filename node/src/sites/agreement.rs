@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use account::owner::replica::{SyncReply, SyncRequest};
+use account::api::replication::{SyncReply, SyncRequest};
 use account::{Reply, Request};
 use auth::UserRecord;
 use futures::future::join_all;

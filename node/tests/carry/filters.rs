@@ -1,7 +1,8 @@
 //! Sieve at delivery. Scripts run on the account's owner, whichever node receives the message.
 
 use account::Request;
-use account::owner::ops::scripts::{EditScript, ScriptName};
+use account::api::scripts::EditScript;
+use account::snapshot::scripts::ScriptName;
 
 use crate::mta::Mta;
 use crate::world::{ADA, BOB, Client, EVE, InProcessNode, eventually, world};

@@ -3,9 +3,16 @@
 //! A session names messages by the UIDs that its client has seen. The owner resolves them in its current
 //! state and skips any that no longer exist.
 
+pub mod acl;
+pub mod admin;
 pub mod fencing;
 pub(crate) mod high_water;
+pub mod import;
+pub mod metadata;
+pub mod now;
 pub mod open_retry;
+pub mod replication;
+pub mod scripts;
 
 use std::sync::Arc;
 
@@ -17,14 +24,13 @@ use model::{
 use store::format::dbox::Freed;
 use store::spool::Spooled;
 
-use crate::owner::admin::explain::{ExplainTarget, Explanation};
-use crate::owner::admin::restore::{Restore, Restored};
-use crate::owner::migrate::import::{Import, ImportOutcome};
-use crate::owner::ops::acl::{Grant, GrantRefused};
-use crate::owner::ops::metadata::{Annotation, AnnotationRefused};
-use crate::owner::ops::scripts::{EditScript, ScriptRefused};
-use crate::owner::ops::sieve_history::SieveHistoryEntry;
-use crate::owner::replica::{SyncReply, SyncRequest};
+use crate::api::acl::{Grant, GrantRefused};
+use crate::api::admin::{ExplainTarget, Explanation, Restore, Restored};
+use crate::api::import::{Import, ImportOutcome};
+use crate::api::metadata::{Annotation, AnnotationRefused};
+use crate::api::replication::{SyncReply, SyncRequest};
+use crate::api::scripts::{EditScript, ScriptRefused};
+use crate::snapshot::sieve_history::SieveHistoryEntry;
 use crate::snapshot::{MailboxView, Snapshot};
 
 /// Matches a reply to its request within one session.

@@ -5,7 +5,7 @@
 
 use store::format::dbox::altmove::{AltMove, AltMoveDirection, Message};
 
-use crate::owner::setup::Now;
+use crate::api::now::Now;
 use crate::reader::Reader;
 use crate::snapshot::Snapshot;
 

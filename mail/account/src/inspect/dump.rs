@@ -6,8 +6,8 @@ use serde::Serialize;
 use sha2::{Digest, Sha256};
 use store::dovecot::Guids;
 
-use crate::owner::migrate::legacy_metadata::LegacyMetadata;
 use crate::reader::{ReadError, Reader};
+use crate::snapshot::legacy_metadata::LegacyMetadata;
 use crate::snapshot::uidl::UidlFormat;
 use crate::snapshot::{MailboxEntry, MailboxView, MessageView, Snapshot};
 

@@ -4,7 +4,6 @@ use model::{AccountId, SiteId};
 use store::index::checkpoint::CheckpointRef;
 
 use crate::owner::admin::verify_progress::VerifyProgress;
-use crate::owner::ops::sieve_history;
 use crate::owner::persist::clean_close;
 use crate::owner::replica::conflicts;
 use crate::owner::state::AccountImage;
@@ -15,7 +14,7 @@ use crate::owner::state::AccountImage;
 /// # Panics
 /// If a decoded value does not survive a round trip.
 pub fn state(data: &[u8]) {
-    drop((conflicts::decode(data), sieve_history::decode(data)));
+    drop((conflicts::decode(data), crate::snapshot::sieve_history::decode(data)));
     if let Some(bookmark) = VerifyProgress::parse(data) {
         assert_eq!(
             VerifyProgress::parse(bookmark.to_string().as_bytes()),

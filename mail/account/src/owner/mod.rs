@@ -24,6 +24,8 @@ pub mod recovery;
 pub mod replica;
 pub mod setup;
 pub mod state;
+#[cfg(test)]
+pub(crate) mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -52,70 +54,95 @@ use crate::owner::replica::modseq_map::TranslationCounts;
 use crate::owner::replica::outbound::OutboundBuffer;
 use crate::owner::replica::removal_guard::RemovalGuard;
 use crate::owner::replica::uid_home::SiteActivity;
-pub use crate::owner::setup::{Limits, Now, Setup};
 use crate::owner::state::AccountImage;
 use crate::snapshot::{Snapshot, VisibleVersion};
+
+pub use crate::api::now::Now;
+pub use crate::owner::setup::{Limits, Setup};
 
 /// Maximum entries in one operation. Larger requests are split.
 pub(crate) const OP_ENTRIES_MAX: usize = 1000;
 
 /// The owner of one account.
 pub struct Owner {
-    pub(crate) setup: Setup,
-    pub(crate) image: AccountImage,
-    pub(crate) log: CommitLog,
-    pub(crate) replica: ReplicaId,
-    pub(crate) random: StdRng,
-    pub(crate) turn: CommitBatch,
-    pub(crate) snapshot: Arc<Snapshot>,
-    pub(crate) timers: Timers,
-    /// Messages whose files were not found, with their mailbox and the time of the first miss
-    /// ([`crate::owner::persist::stale_renames`]).
-    pub(crate) missed: BTreeMap<EntryId, (MailboxId, u64)>,
-    /// Mailboxes whose last listing still differs from the journal.
-    pub(crate) unmatched: BTreeSet<MailboxId>,
-    pub(crate) vanished: VanishedFiles,
-    pub(crate) burst: RemovalBurst,
+    setup: Setup,
+    image: AccountImage,
+    log: CommitLog,
+    replica: ReplicaId,
+    random: StdRng,
+    batch: CommitBatch,
+    snapshot: Arc<Snapshot>,
+    timers: Timers,
+    burst: RemovalBurst,
     /// The number of keywords last passed to the store.
-    pub(crate) keywords_told: usize,
-    /// The high-water marks when this owner started.
-    pub(crate) inherited: HighWaterMarks,
-    pub(crate) uncounted: UncommittedTail,
-    /// Recent records to send to peer sites.
-    pub(crate) feed: OutboundBuffer,
-    /// The last known version vector of each peer site.
-    pub(crate) heard: BTreeMap<SiteId, VersionVector>,
-    /// A peer's latest report of what its clients can see. It is processed when the current batch commits.
-    pub(crate) shown_elsewhere: Option<(SiteId, VisibleVersion)>,
+    keywords_stored: usize,
     /// When this owner started.
-    pub(crate) began: Now,
+    began: Now,
+    replication: ReplicationState,
+    scan: RescanState,
+    recovery: RecoveryState,
+    adoption: AdoptionState,
+    /// Why the owner has stopped, if it has.
+    broken: Option<&'static str>,
+}
+
+/// What the owner tracks about peer sites and the changes exchanged with them.
+struct ReplicationState {
+    /// Recent records to send to peer sites.
+    outbound: OutboundBuffer,
+    /// The last known version vector of each peer site.
+    peer_versions: BTreeMap<SiteId, VersionVector>,
+    /// A peer's latest report of what its clients can see. It is processed when the current batch commits.
+    peer_visible: Option<(SiteId, VisibleVersion)>,
     /// True if peers may have operations of this replica that a rollback lost here ([`crate::owner::replica::rollback`]).
-    pub(crate) doubts_past: bool,
+    suspects_rollback: bool,
     /// True once a peer has returned operations that this site had lost.
-    pub(crate) learns_own_past: bool,
+    recovers_own_operations: bool,
     /// How long to wait for the bodies of merged messages, as a deadline in UNIX milliseconds
     /// ([`Owner::awaits_bodies`]).
-    pub(crate) filling_until_ms: u64,
-    /// True during recovery from a journal loss, when clients may know the files under other UIDs.
-    pub(crate) lost_state: bool,
-    pub(crate) carried_over: Option<LegacyModSeqs>,
+    bodies_deadline_ms: u64,
+    conflicts: Conflicts,
+    removal_guard: RemovalGuard,
+    renumbered: Renumbered,
+    translations: TranslationCounts,
+    blocked_merge: Option<BlockedMerge>,
+    activity: SiteActivity,
+    creation: CreationTiming,
+}
+
+/// Differences between the files and the journal that scans have found.
+#[derive(Default)]
+struct RescanState {
+    /// Messages whose files were not found, with their mailbox and the time of the first miss
+    /// ([`crate::owner::persist::stale_renames`]).
+    missed: BTreeMap<EntryId, (MailboxId, u64)>,
+    /// Mailboxes whose last listing still differs from the journal.
+    unmatched: BTreeSet<MailboxId>,
+    vanished: VanishedFiles,
     /// True if the current scan found that another program removed or moved messages.
-    pub(crate) others_removed: bool,
+    others_removed: bool,
     /// True if a scan found message files that could not be read.
-    pub(crate) has_unread: bool,
-    /// True if the previous server's subscription list could not be read during adoption.
-    pub(crate) lacks_subscriptions: bool,
+    has_unreadable: bool,
+}
+
+/// Damage and uncommitted work that the owner has to report or work around.
+struct RecoveryState {
+    /// The high-water marks when this owner started.
+    initial_high_water: HighWaterMarks,
+    uncommitted: UncommittedTail,
+    /// True during recovery from a journal loss, when clients may know the files under other UIDs.
+    lost_state: bool,
     /// Damage reports that have not been collected yet.
-    pub(crate) healed: Vec<Healed>,
-    pub(crate) suspects: SuspectBodies,
-    pub(crate) conflicts: Conflicts,
-    pub(crate) doubts: RemovalGuard,
-    pub(crate) renumbered: Renumbered,
-    pub(crate) roamed: TranslationCounts,
-    pub(crate) guarded: Option<BlockedMerge>,
-    pub(crate) activity: SiteActivity,
-    pub(crate) creation: CreationTiming,
-    broken: Option<&'static str>,
+    healed: Vec<Healed>,
+    suspects: SuspectBodies,
+}
+
+/// State that matters only while another server's store is adopted.
+#[derive(Default)]
+struct AdoptionState {
+    legacy_modseqs: Option<LegacyModSeqs>,
+    /// True if the previous server's subscription list could not be read during adoption.
+    subscriptions_unreadable: bool,
 }
 
 /// The uncommitted records and staged bodies of the current batch.
@@ -141,42 +168,41 @@ impl Owner {
         let feed = OutboundBuffer::after(image.state.version());
         let doubts_past = setup.sites.count() > 0 && image.state.version().seq(replica) > 0;
         Self {
-            creation: CreationTiming::at_opening(&setup),
+            replication: ReplicationState {
+                outbound: feed,
+                peer_versions: BTreeMap::new(),
+                peer_visible: None,
+                suspects_rollback: doubts_past,
+                recovers_own_operations: false,
+                bodies_deadline_ms: 0,
+                conflicts: Conflicts::default(),
+                removal_guard: RemovalGuard::default(),
+                renumbered: Renumbered::default(),
+                translations: TranslationCounts::default(),
+                blocked_merge: None,
+                activity: SiteActivity::default(),
+                creation: CreationTiming::at_opening(&setup),
+            },
+            scan: RescanState::default(),
+            recovery: RecoveryState {
+                initial_high_water: inherited,
+                uncommitted: UncommittedTail::default(),
+                lost_state: false,
+                healed: Vec::new(),
+                suspects: SuspectBodies::default(),
+            },
+            adoption: AdoptionState::default(),
             setup,
             image,
             log,
             replica,
             random,
-            turn: CommitBatch::default(),
+            batch: CommitBatch::default(),
             snapshot,
             timers: Timers::default(),
-            missed: BTreeMap::new(),
-            unmatched: BTreeSet::new(),
-            vanished: VanishedFiles::default(),
             burst: RemovalBurst::default(),
-            keywords_told: 0,
-            inherited,
-            uncounted: UncommittedTail::default(),
-            feed,
-            heard: BTreeMap::new(),
-            shown_elsewhere: None,
+            keywords_stored: 0,
             began: now,
-            doubts_past,
-            learns_own_past: false,
-            filling_until_ms: 0,
-            lost_state: false,
-            carried_over: None,
-            has_unread: false,
-            lacks_subscriptions: false,
-            others_removed: false,
-            healed: Vec::new(),
-            suspects: SuspectBodies::default(),
-            conflicts: Conflicts::default(),
-            doubts: RemovalGuard::default(),
-            renumbered: Renumbered::default(),
-            roamed: TranslationCounts::default(),
-            guarded: None,
-            activity: SiteActivity::default(),
             broken: None,
         }
     }
@@ -224,7 +250,7 @@ impl Owner {
 
     /// Returns the damage reports since the last call. They have already been logged.
     pub fn take_healed(&mut self) -> Vec<Healed> {
-        std::mem::take(&mut self.healed)
+        std::mem::take(&mut self.recovery.healed)
     }
 
     fn needs_commit_before(&mut self, request: &Request) -> bool {
@@ -256,7 +282,7 @@ impl Owner {
             | Request::MoveHomes { .. } => return false,
         };
         let named = self.image.building.named(&self.image.state, to);
-        named.is_none_or(|named| !named.exists || self.turn.created.contains(&named.id))
+        named.is_none_or(|named| !named.exists || self.batch.created.contains(&named.id))
     }
 
     /// Creates an append's mailbox if the append asks for that. Returns the error on failure.
@@ -309,10 +335,10 @@ impl Owner {
         now: Now,
         decided: Vec<Result<Reply, Refused>>,
     ) -> Vec<Result<AccountResponse, Refused>> {
-        if !self.turn.records.is_empty() {
+        if !self.batch.records.is_empty() {
             self.skip_uncommitted(now);
         }
-        let turn = std::mem::take(&mut self.turn);
+        let turn = std::mem::take(&mut self.batch);
         if let Err(failure) = self.commit_batch(&turn) {
             tracing::error!(account = %self.setup.account, user = self.setup.user, %failure, "commit failed; the account will be reopened from its journal");
             if matches!(failure, CommitFailure::NotStored { .. }) {
@@ -370,7 +396,7 @@ impl Owner {
 
     /// Whether the current batch has uncommitted records or has failed.
     pub(crate) fn has_pending(&self) -> bool {
-        !self.turn.records.is_empty() || self.turn.failed.is_some()
+        !self.batch.records.is_empty() || self.batch.failed.is_some()
     }
 }
 
@@ -420,39 +446,39 @@ impl Owner {
     pub(crate) fn issue_record(&mut self, stamp: Stamp, modseq: ModSeq, op: Op, kept: Option<BodyLocation>) {
         self.ensure_safe_incarnation();
         let Some(dot) = self.next_dot(0) else {
-            self.turn.failed = Some("this replica has used all its operation numbers".to_owned());
+            self.batch.failed = Some("this replica has used all its operation numbers".to_owned());
             return;
         };
-        let modseq = self.carried_over.map_or(modseq, |mailbox| mailbox.modseq(&op, modseq));
+        let modseq = self.adoption.legacy_modseqs.map_or(modseq, |mailbox| mailbox.modseq(&op, modseq));
         self.apply_record(Record { dot, stamp, modseq, op, kept });
     }
 
     /// Applies a local or replicated record to the state and adds it to the batch.
     pub(crate) fn apply_record(&mut self, record: Record) {
-        self.activity.note(&record);
+        self.replication.activity.note(&record);
         match self.image.apply(&record) {
-            Ok(_) => self.turn.records.push(record),
-            Err(error) => self.turn.failed = Some(error),
+            Ok(_) => self.batch.records.push(record),
+            Err(error) => self.batch.failed = Some(error),
         }
     }
 
     /// Ends the batch and returns its records. The caller is responsible for committing them.
     pub(crate) fn take_records(&mut self) -> Result<Vec<Record>, String> {
-        let turn = std::mem::take(&mut self.turn);
+        let turn = std::mem::take(&mut self.batch);
         turn.failed.map_or(Ok(turn.records), Err)
     }
 
     pub(crate) fn note_staged(&mut self, mailbox: MailboxId, base: Arc<str>) {
-        self.turn.staged.push((mailbox, base));
+        self.batch.staged.push((mailbox, base));
     }
 
     pub(crate) fn note_created(&mut self, mailbox: MailboxId) {
-        self.turn.created.insert(mailbox);
+        self.batch.created.insert(mailbox);
     }
 
     /// Whether the current batch created the mailbox, so that it may have no directory yet.
     pub(crate) fn is_created(&self, mailbox: MailboxId) -> bool {
-        self.turn.created.contains(&mailbox)
+        self.batch.created.contains(&mailbox)
     }
 
     /// Records the mailbox in which a received message's body is staged.

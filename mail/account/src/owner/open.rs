@@ -24,6 +24,7 @@ use store::paths::Home;
 use crate::api::Refused;
 use crate::api::fencing::{Volume, WitnessError, Witnessed};
 use crate::api::high_water::HighWaterMarks;
+use crate::api::now::Now;
 use crate::api::open_retry::Shortfall;
 use crate::owner::persist::clean_close::{self, CleanClose};
 use crate::owner::persist::commit::{CommitLog, JournalAtOpen};
@@ -31,7 +32,7 @@ use crate::owner::persist::writeback::CHECKPOINT_AT_ONCE;
 use crate::owner::recovery::heal_log;
 use crate::owner::recovery::journal_loss::JournalLoss;
 use crate::owner::recovery::uncommitted::UncommittedTail;
-use crate::owner::setup::{Now, Setup};
+use crate::owner::setup::Setup;
 use crate::owner::state::AccountImage;
 use crate::owner::state::paging::{CheckpointAuthor, checkpoint_ref};
 use crate::owner::{Owner, seed};
@@ -86,7 +87,7 @@ impl Owner {
         Reader::new(
             Arc::clone(&self.setup.format),
             self.setup.cache.clone(),
-            Arc::clone(&self.suspects.unread),
+            Arc::clone(&self.recovery.suspects.unread),
         )
     }
 
@@ -119,7 +120,7 @@ impl Owner {
         let (fs, tenure) = (Arc::clone(&setup.fs), setup.tenure.clone());
         let log = CommitLog::new(fs, &home, setup.account, setup.node, tenure, found, (heights, stalls));
         let mut owner = Self::assemble(setup, image, log, (replica, heights), now);
-        owner.uncounted = uncounted;
+        owner.recovery.uncommitted = uncounted;
         healed.into_iter().for_each(|healed| owner.report_damage(healed));
         let wanted = owner.existing_mailboxes().into_iter().map(|(id, _)| id).collect();
         owner.image.dues.cancel_placements(&wanted);
@@ -178,8 +179,8 @@ impl Owner {
         self.load_dir_times();
         self.scan_recreated(now);
         self.check_healthy().map_err(refused)?;
-        self.write_commit_marker(is_new || self.lost_state)?;
-        self.lost_state = false;
+        self.write_commit_marker(is_new || self.recovery.lost_state)?;
+        self.recovery.lost_state = false;
         if self.wants_checkpoint()
             && let Err(what) = self.checkpoint(now)
         {

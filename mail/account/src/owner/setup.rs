@@ -34,22 +34,6 @@ pub const HOLD_DEFAULT: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 /// The minimum reserve, regardless of volume size and configuration.
 pub const RESERVE_BYTES_MIN: u64 = 1 << 20;
 
-/// The current time, which callers pass in.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Now {
-    pub unix_us: u64,
-}
-
-impl Now {
-    pub fn unix_ms(self) -> u64 {
-        self.unix_us / 1000
-    }
-
-    pub fn unix_s(self) -> i64 {
-        i64::try_from(self.unix_us / 1_000_000).unwrap_or(i64::MAX)
-    }
-}
-
 /// An account's limits, retention periods and storage options.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Limits {

@@ -9,6 +9,7 @@
 //!   than a small one.
 
 pub mod cache;
+pub mod failures;
 pub(crate) mod parallel;
 pub mod query;
 mod recent;
@@ -25,20 +26,20 @@ use model::MailboxId;
 use store::body::Body;
 use store::format::Format;
 
-use crate::owner::recovery::read_failures::{ReadFailures, open_checked};
-use crate::owner::replica::outbound::BodyRef;
-use crate::owner::setup::Now;
+use crate::api::now::Now;
+use crate::api::replication::BodyRef;
 use crate::reader::cache::fields::Fields;
 use crate::reader::cache::record::CachedFields;
 use crate::reader::cache::{FieldCache, day};
+use crate::reader::failures::{ReadFailures, open_checked};
 use crate::reader::sort::cache::SortCache;
 use crate::reader::sort::{SortSpec, SortValues};
 use crate::snapshot::MessageView;
 use recent::RecentFields;
+use window::Window;
 
 /// A cache record larger than this stays decoded in memory while its message is downloaded.
 const DECODED_BYTES_MIN: usize = 8 << 10;
-use window::Window;
 
 /// Maximum bytes of a message that are parsed and searched. The rest is still served.
 const PARSE_BYTES_MAX: usize = 256 << 20;

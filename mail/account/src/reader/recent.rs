@@ -100,7 +100,7 @@ fn lock(queue: &Mutex<Queue>) -> MutexGuard<'_, Queue> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Fields;
+    use crate::reader::cache::fields::Fields;
 
     fn entry(number: u8) -> EntryId {
         EntryId::from_bytes([number; 16])

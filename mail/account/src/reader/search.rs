@@ -12,7 +12,7 @@ use model::MailboxId;
 
 use super::window::Window;
 use super::{ReadError, Reader};
-use crate::owner::setup::Now;
+use crate::api::now::Now;
 use crate::reader::cache::fields::Fields;
 use crate::reader::parallel;
 use crate::reader::query::Query;

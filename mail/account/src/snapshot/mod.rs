@@ -6,10 +6,15 @@
 //! - A mailbox's messages ascend by UID. A message's rank is its sequence number minus one (RFC 3501
 //!   §2.3.1.2).
 
+pub mod acl;
 pub(crate) mod chunks;
 pub(crate) mod columns;
+pub mod legacy_metadata;
 mod mailboxes;
+pub mod metadata;
 pub mod quota;
+pub mod scripts;
+pub mod sieve_history;
 pub mod uidl;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,12 +28,13 @@ use model::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::owner::ops::acl::AccessLists;
-use crate::owner::ops::metadata::Metadata;
-use crate::owner::ops::scripts::Scripts;
+use crate::snapshot::acl::AccessLists;
 use crate::snapshot::chunks::{MessageList, is_unseen};
-pub use crate::snapshot::columns::{BaseName, BodyChecksum};
+use crate::snapshot::metadata::Metadata;
 use crate::snapshot::quota::{QuotaAmount, QuotaLimits};
+use crate::snapshot::scripts::Scripts;
+
+pub use crate::snapshot::columns::{BaseName, BodyChecksum};
 pub use mailboxes::Mailboxes;
 
 /// An account at one point in its journal.

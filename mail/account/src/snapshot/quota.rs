@@ -11,7 +11,6 @@ use std::sync::{Arc, PoisonError, RwLock};
 
 use model::MailboxName;
 
-use crate::api::Refused;
 use crate::snapshot::Snapshot;
 
 /// A number of messages and their total size as clients see it.
@@ -61,32 +60,6 @@ impl Quota {
             .iter()
             .filter(|(_, share)| **share == MailboxAllowance::Uncounted)
             .map(|(name, _)| name)
-    }
-
-    /// Checks that `more` may be added to the mailbox `to`.
-    pub(crate) fn check(
-        &self,
-        to: Option<&MailboxName>,
-        used: QuotaAmount,
-        more: QuotaAmount,
-        is_delivered: bool,
-    ) -> Result<(), Refused> {
-        let extra = match to.and_then(|to| self.mailboxes.get(to)) {
-            Some(MailboxAllowance::Uncounted) => return Ok(()),
-            Some(MailboxAllowance::More(extra)) => *extra,
-            None => QuotaAmount::default(),
-        };
-        let check = |what, used: u64, more: u64, limit: Option<u64>, extra: u64, grace: u64| {
-            let Some(limit) = limit.map(|limit| limit.saturating_add(extra)) else { return Ok(()) };
-            let grace = if is_delivered && used < limit { grace } else { 0 };
-            // An account that is over quota may still make changes that add nothing.
-            if more > 0 && used.saturating_add(more) > limit.saturating_add(grace) {
-                return Err(Refused::OverQuota { what, used, limit, more });
-            }
-            Ok(())
-        };
-        check("bytes", used.bytes, more.bytes, self.bytes, extra.bytes, self.grace_bytes)?;
-        check("messages", used.messages, more.messages, self.messages, extra.messages, 0)
     }
 }
 

@@ -6,7 +6,8 @@
 //!   does not learn that it exists (RFC 4314 §6).
 
 use account::Request;
-use account::owner::ops::acl::{Grant, RightsUpdate};
+use account::api::acl::Grant;
+use account::owner::ops::acl::RightsUpdate;
 use codec::imap::access::{AclEntry, SetAcl};
 use codec::imap::{Code, Encoder, Tag, WireMailbox};
 use model::rights::{AclSubject, Identifier, Right, Rights};

@@ -7,7 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
-use account::owner::ops::metadata::{Annotation, KeyError, MetadataKey, VALUE_BYTES_MAX};
+use account::api::metadata::{Annotation, VALUE_BYTES_MAX};
+use account::snapshot::metadata::{KeyError, MetadataKey};
 use account::{Request, Snapshot};
 use codec::imap::metadata::{Depth, GetMetadata, MetadataValue, SetMetadata};
 use codec::imap::{Code, Encoder, Tag, WireMailbox};

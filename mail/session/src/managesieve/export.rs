@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use account::owner::ops::scripts::SCRIPT_BYTES_MAX;
+use account::api::scripts::SCRIPT_BYTES_MAX;
 use codec::managesieve::Limits;
 
 use super::{ManageSieve, Options, State, User};

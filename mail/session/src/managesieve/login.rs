@@ -4,7 +4,7 @@
 //! - Plaintext mechanisms are offered only if `Connection` allows them.
 //! - Input buffered before the TLS handshake is discarded.
 
-use account::owner::ops::scripts::SCRIPT_BYTES_MAX;
+use account::api::scripts::SCRIPT_BYTES_MAX;
 use bytes::Bytes;
 use codec::managesieve::{
     Authenticate, Code, Command, Limits, ManageSieveSyntaxError, Status, capability,

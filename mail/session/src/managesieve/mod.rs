@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use account::Snapshot;
-use account::owner::ops::scripts::SCRIPT_BYTES_MAX;
+use account::api::scripts::SCRIPT_BYTES_MAX;
 use codec::managesieve::{Code, Command, Frame, Framer, Limits, Status, parse_response};
 
 use crate::export::SessionExport;
@@ -23,8 +23,9 @@ use crate::{
     BackendReply, CloseReason, CommandTally, Connection, FinishedCommand, Input, LoggedIn, Output, Session,
     SessionActivity, Ticket,
 };
-pub use scripts::check;
 use scripts::{AfterCheck, OnScriptReply};
+
+pub use scripts::check;
 
 /// Reading pauses when this many input bytes are buffered. Larger than a command line.
 const INPUT_HIGH: usize = 64 * 1024;

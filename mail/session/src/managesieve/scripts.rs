@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
-use account::owner::ops::metadata::Annotation;
-use account::owner::ops::scripts::{EditScript, SCRIPT_BYTES_MAX, ScriptName, ScriptRefused, Scripts};
+use account::api::metadata::Annotation;
+use account::api::scripts::{EditScript, SCRIPT_BYTES_MAX, ScriptRefused};
+use account::snapshot::scripts::{ScriptName, Scripts};
 use account::{Refused, Request, Snapshot, api};
 use codec::managesieve::{Code, Command, bare_string, script_line};
 

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use account::owner::migrate::legacy_metadata::LegacyMetadata;
+use account::snapshot::legacy_metadata::LegacyMetadata;
 use account::{MailboxView, MessageView};
 use model::{EntryId, MailboxId};
 

@@ -1,7 +1,7 @@
 //! GETACL, SETACL, DELETEACL, LISTRIGHTS, MYRIGHTS and LIST's MYRIGHTS option.
 
 use account::Refused;
-use account::owner::ops::acl::GrantRefused;
+use account::api::acl::GrantRefused;
 
 use crate::script::{check, check_in};
 use crate::world::World;

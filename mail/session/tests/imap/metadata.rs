@@ -1,7 +1,7 @@
 //! GETMETADATA, SETMETADATA and LIST's METADATA option.
 
 use account::Refused;
-use account::owner::ops::metadata::AnnotationRefused;
+use account::api::metadata::AnnotationRefused;
 use model::SpecialUse;
 
 use crate::script::{check, check_in};
@@ -92,7 +92,7 @@ fn metadata_that_cannot_be_set_is_refused_with_the_reason() {
         S: d BAD ...
         ",
     );
-    let long = "x".repeat(account::owner::ops::metadata::VALUE_BYTES_MAX + 1);
+    let long = "x".repeat(account::api::metadata::VALUE_BYTES_MAX + 1);
     check_in(
         &mut world,
         &format!("C: e SETMETADATA INBOX (/private/a \"{long}\")\nS: e NO [METADATA MAXSIZE 32768] ..."),

@@ -1,7 +1,7 @@
 //! Storing, listing, activating and deleting scripts.
 
 use account::Refused;
-use account::owner::ops::scripts::SCRIPT_BYTES_MAX;
+use account::api::scripts::SCRIPT_BYTES_MAX;
 use session::{BackendReply, BackendRequest, CloseReason, Input};
 
 use crate::world::World;

@@ -5,8 +5,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use account::Snapshot;
+use account::api::scripts::{EditScript, ScriptRefused};
 use account::api::{AccountResponse, Refused, Reply, Request};
-use account::owner::ops::scripts::{EditScript, ScriptRefused, Scripts, ShownScript};
+use account::owner::ops::scripts::ShownScript;
+use account::snapshot::scripts::Scripts;
 use model::{AccountId, Stamp};
 use session::managesieve::{ManageSieve, Options};
 use session::{

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use account::Request;
-use account::owner::ops::acl::{Grant, RightsUpdate};
+use account::api::acl::Grant;
+use account::owner::ops::acl::RightsUpdate;
 use clap::{Args, Subcommand};
 use model::rights::{AclSubject, Identifier, Right, Rights};
 use model::{MailboxId, MailboxName};

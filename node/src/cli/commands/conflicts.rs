@@ -1,6 +1,6 @@
 //! `roost replication conflicts`: lists conflicting changes that two sites made to an account concurrently.
 
-use account::owner::migrate::import::{Import, ImportOutcome};
+use account::api::import::{Import, ImportOutcome};
 use account::owner::replica::conflicts::{CONFLICTS_PREFIX, ConflictRecord, decode};
 use account::{Reply, Request};
 use clap::Args;

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use account::Refused;
-use account::owner::replica::removal_guard::BlockedRemoval;
+use account::api::replication::BlockedRemoval;
 use clap::{Args, Subcommand};
 use dsync::address::ServerAddress;
 use dsync::imap::{Credentials, Secret};

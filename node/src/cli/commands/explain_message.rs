@@ -1,6 +1,6 @@
 //! `roost explain USER MESSAGE`: shows the recorded state of one message and why it is or is not visible.
 
-use account::owner::admin::explain::{ExplainTarget, Explanation, MessageVisibility};
+use account::api::admin::{ExplainTarget, Explanation, MessageVisibility};
 use account::{Reply, Request};
 use model::{EntryId, MailboxId, MailboxName, SiteId, Stamp, Uid};
 use serde_json::{Value, json};

@@ -1,7 +1,8 @@
 //! `roost sieve list|get|put|activate|delete`
 
 use account::Request;
-use account::owner::ops::scripts::{EditScript, SCRIPT_BYTES_MAX, ScriptName};
+use account::api::scripts::{EditScript, SCRIPT_BYTES_MAX};
+use account::snapshot::scripts::ScriptName;
 use clap::{Args, Subcommand};
 use futures::FutureExt as _;
 use serde_json::json;

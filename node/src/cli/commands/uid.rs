@@ -2,7 +2,7 @@
 
 use account::Request;
 use account::api::Reply;
-use account::owner::replica::{SyncReply, SyncRequest};
+use account::api::replication::{SyncReply, SyncRequest};
 use account::snapshot::MailboxView;
 use clap::{Args, Subcommand};
 use model::MailboxName;

@@ -1,7 +1,6 @@
 //! `roost mailbox list --deleted` and `roost mailbox undelete`
 
-use account::owner::admin::restore::{Restore, Restored};
-use account::owner::ops::deleted_mailboxes::RetainedMailbox;
+use account::api::admin::{Restore, Restored, RetainedMailbox};
 use account::{Reply, Request};
 use futures::FutureExt as _;
 use serde_json::json;

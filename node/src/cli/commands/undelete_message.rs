@@ -1,6 +1,6 @@
 //! `roost undelete`
 
-use account::owner::admin::restore::{Restore, Restored};
+use account::api::admin::{Restore, Restored};
 use clap::Args;
 use futures::FutureExt as _;
 use model::{EntryId, MailboxName};

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use account::Request;
-use account::owner::admin::restore::{Restore, Restored};
+use account::api::admin::{Restore, Restored};
 use account::owner::admin::verify::{Problem, Verified};
 use account::owner::admin::verify_progress::VerifyProgress;
 use auth::UserRecord;
@@ -24,8 +24,7 @@ use crate::cli::per_user::{UserOutcome, for_each_user};
 use crate::cli::select_users::{SelectedAccount, UserPosition, UserSelector, open, resolve_users};
 use crate::cli::target::{CommandTarget, OutputShape};
 use crate::dsync::source::throttle::ReadThrottle;
-use crate::time;
-use crate::time::format;
+use crate::time::{self, format};
 
 /// How long a repair waits for the next message body from a peer site.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(10);

@@ -15,8 +15,8 @@ use std::sync::Arc;
 
 use account::Request;
 use account::api::Reply;
+use account::api::replication::{SyncReply, SyncRequest};
 use account::owner::replica::outbound::{decode_state, encode_state};
-use account::owner::replica::{SyncReply, SyncRequest};
 use bytes::Bytes;
 use dsync::Report;
 use dsync::site_diff::difference;

@@ -4,8 +4,7 @@ use std::sync::Arc;
 
 use account::Request;
 use account::api::Reply;
-use account::owner::replica::removal_guard::BlockedRemoval;
-use account::owner::replica::{SyncReply, SyncRequest};
+use account::api::replication::{BlockedRemoval, SyncReply, SyncRequest};
 use dsync::Report;
 use model::VersionVector;
 use serde::Serialize;

@@ -18,8 +18,7 @@ use std::time::Duration;
 
 use account::Request;
 use account::api::Reply;
-use account::owner::replica::inbound::ReceivedRecord;
-use account::owner::replica::{SyncReply, SyncRequest};
+use account::api::replication::{ReceivedRecord, SyncReply, SyncRequest};
 use account::snapshot::{Snapshot, VisibleVersion};
 use auth::UserRecord;
 use bytes::Bytes;

@@ -2,7 +2,7 @@
 
 use std::collections::{HashMap, HashSet, VecDeque};
 
-use account::owner::replica::outbound::{OutgoingRecord, SentPositions};
+use account::api::replication::{OutgoingRecord, SentPositions};
 use model::{EntryId, ModSeq, Stamp};
 
 use super::scheduler::SendPermit;

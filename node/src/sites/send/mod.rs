@@ -22,8 +22,7 @@ use std::time::Duration;
 
 use account::Request;
 use account::api::Reply;
-use account::owner::replica::outbound::{BodyRef, OutgoingRecord, PeerBacklog};
-use account::owner::replica::{SyncReply, SyncRequest};
+use account::api::replication::{BodyRef, OutgoingRecord, PeerBacklog, SyncReply, SyncRequest};
 use account::snapshot::VisibleVersion;
 use bytes::Bytes;
 use model::{AccountId, EntryId, ModSeq, ReplicaId, VersionVector};
@@ -34,22 +33,21 @@ use rpc::replication::{
 };
 use store::body::Body;
 
-use super::compare;
 use super::peer::ack_mode::is_semi_sync;
 use super::receive::{FULL, NO_USER};
-use super::send::in_flight::{InFlightBatches, ResumeOffsets};
-use super::send::relay::RelayBackoff;
-use super::send::scheduler::{SendPermit, SendScheduler, TrafficClass};
-use super::send::semi_sync::AckedState;
-use super::send::stream::ReplicationStream;
-use super::send::stream_end::StreamEnd;
-use super::{PeerSite, Replicator, lock};
+use super::{PeerSite, Replicator, compare, lock};
 use crate::account_admin::deletion;
 use crate::accounts::Account;
 use crate::accounts::rollback_check::RETURN_WAIT;
 use crate::cluster::router::OwnerNode;
 use crate::telemetry::logging::AUDIT;
 use crate::time;
+use in_flight::{InFlightBatches, ResumeOffsets};
+use relay::RelayBackoff;
+use scheduler::{SendPermit, SendScheduler, TrafficClass};
+use semi_sync::AckedState;
+use stream::ReplicationStream;
+use stream_end::StreamEnd;
 
 /// An idle stream is closed after this long.
 const IDLE: Duration = Duration::from_secs(30);

@@ -9,7 +9,7 @@
 
 use std::time::Duration;
 
-use account::owner::replica::outbound::OutgoingRecord;
+use account::api::replication::OutgoingRecord;
 use model::{ReplicaId, VersionVector};
 
 const FIRST_WAIT: Duration = Duration::from_millis(25);
@@ -67,7 +67,7 @@ impl RelayBackoff {
 mod tests {
     use std::sync::Arc;
 
-    use account::owner::replica::outbound::BodyRef;
+    use account::api::replication::BodyRef;
     use model::{Dot, EntryId, MailboxId, ModSeq, Op, Record, SiteId, Stamp};
 
     use super::*;

@@ -1,51 +1,11 @@
 //! Explains to an operator why a message is visible or hidden.
 
-use model::state::{Entry, EntryExplanation};
-use model::{EntryId, MailboxId, MailboxName, MessageId, ModSeq, Uid};
+use model::state::Entry;
+use model::{EntryId, MailboxName, MessageId, Uid};
 
 use crate::api::Reply;
+use crate::api::admin::{ExplainTarget, Explanation, MessageVisibility};
 use crate::owner::Owner;
-
-/// Selects the messages to explain.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ExplainTarget {
-    Number {
-        mailbox: MailboxName,
-        uid: Uid,
-    },
-    /// An entry id, or a message id, which selects all copies.
-    Id([u8; 16]),
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Explanation {
-    pub entry: EntryId,
-    pub state: EntryExplanation,
-    /// The names of the existing mailboxes that the entry's tags refer to.
-    pub names: Vec<(MailboxId, MailboxName)>,
-    pub has_bytes: bool,
-    pub shown: MessageVisibility,
-}
-
-/// Where a message is visible, or the first reason why it is not.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum MessageVisibility {
-    Yes {
-        mailbox: MailboxId,
-        uid: Uid,
-        modseq: ModSeq,
-    },
-    Removed,
-    MailboxDeleted,
-    /// The given duplicate of the same delivery is visible instead (V7).
-    Twin(EntryId),
-    /// The body has not arrived.
-    Hollow,
-    /// The message waits for the bodies of messages with lower UIDs.
-    Early,
-    /// The message has no usable UID.
-    Unnumbered,
-}
 
 impl Owner {
     pub(crate) fn explain(&mut self, wanted: &ExplainTarget) -> Reply {

@@ -9,11 +9,11 @@ use std::sync::Arc;
 use model::Stamp;
 use store::format::dbox::Freed;
 
+use crate::api::now::Now;
 use crate::api::{Refused, Reply};
 use crate::owner::Owner;
 use crate::owner::persist::commit::CommitFailure;
 use crate::owner::persist::writeback::hold_cutoff;
-use crate::owner::setup::Now;
 
 impl Owner {
     pub(crate) fn purge(&mut self, now: Now) -> Result<Reply, Refused> {
@@ -23,7 +23,7 @@ impl Owner {
         };
         // Use the time of the last change before opening. Otherwise an account opened just for the purge
         // would always have to wait.
-        let changed_ms = Stamp::from_u64(self.inherited.modseq).unix_ms();
+        let changed_ms = Stamp::from_u64(self.recovery.initial_high_water.modseq).unix_ms();
         let quiet = Now { unix_us: changed_ms.saturating_mul(1000) };
         let (before, quiet, all) = (hold_cutoff(now), quiet.unix_s(), || self.needed_bases(now));
         let former =

@@ -20,10 +20,11 @@ use store::heal::{DamageKind, Healed};
 
 use crate::api::Request;
 use crate::api::fencing::Volume;
+use crate::api::now::Now;
 use crate::owner::Owner;
 use crate::owner::admin::verify_progress::VerifyProgress;
 use crate::owner::open::LoadedAccount;
-use crate::owner::setup::{Now, Setup};
+use crate::owner::setup::Setup;
 use crate::snapshot::{MailboxView, MessageView, Snapshot};
 
 /// The totals and problems of a verification.
@@ -210,7 +211,7 @@ impl Owner {
         let is_right = |healed: &&Healed| {
             !matches!(healed.kind, DamageKind::FileRemoved | DamageKind::BodyGone | DamageKind::BodyDamaged)
         };
-        let healed = self.healed.iter().filter(is_right);
+        let healed = self.recovery.healed.iter().filter(is_right);
         verified.problems.extend(healed.map(|healed| Problem::Healed { what: healed.to_string() }));
         verified
             .problems

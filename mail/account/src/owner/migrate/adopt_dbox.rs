@@ -11,7 +11,6 @@
 //! - If a mailbox's highest UID is unknown, new UIDs start far above all known ones.
 
 use std::collections::HashSet;
-use std::io::ErrorKind;
 use std::sync::Arc;
 
 use model::op::{Append, EntryHeader};
@@ -21,12 +20,14 @@ use store::format::adopted::AdoptedStore;
 use store::format::{Examined, FoundMailbox, LegacyStatus};
 
 use crate::api::Refused;
+use crate::api::import::SourceUids;
+use crate::api::now::Now;
 use crate::owner::Owner;
-use crate::owner::migrate::import::{SOURCE_UID_GAP, SourceUids};
+use crate::owner::migrate::import::SOURCE_UID_GAP;
 use crate::owner::ops::append::refused_by_disk;
 use crate::owner::persist::rescan::imported_message;
 use crate::owner::recovery::journal_loss::is_unrecorded;
-use crate::owner::setup::Now;
+use crate::reader::failures::is_damage;
 
 /// Account metadata key that is set until the legacy store is fully in the journal.
 const ADOPTING_STORE: &str = "/private/vendor/roost/inheriting";
@@ -47,7 +48,7 @@ impl Owner {
         if !is_new && begun.is_none() {
             return Ok(());
         }
-        self.lost_state |= begun == Some(true);
+        self.recovery.lost_state |= begun == Some(true);
         let store = self.setup.format.legacy_store().map_err(|error| refused_by_disk(&error))?;
         // This must be the first record. After a crash, an account with only other records would seem to have
         // no legacy store.
@@ -57,7 +58,7 @@ impl Owner {
         }
         self.record_legacy_quota(now)?;
         // After a journal loss the legacy scripts are outdated: the current ones were in the journal.
-        if !self.lost_state {
+        if !self.recovery.lost_state {
             self.adopt_scripts(now)?;
         }
         let Some(store) = store else { return Ok(()) };
@@ -93,7 +94,7 @@ impl Owner {
     /// Whether there is a legacy Maildir whose [mod-sequences](crate::owner::migrate::legacy_modseq) can be preserved.
     fn has_legacy_maildir(&self, now: Now) -> bool {
         let has_mailboxes = || self.setup.format.mailboxes(now.unix_us).is_ok_and(|found| !found.is_empty());
-        !self.lost_state && self.setup.sites.count() == 0 && has_mailboxes()
+        !self.recovery.lost_state && self.setup.sites.count() == 0 && has_mailboxes()
     }
 
     /// Restarts adoption after a journal loss. If `nothing_is_left`, the legacy store is adopted as for a new
@@ -109,7 +110,7 @@ impl Owner {
     /// Recovers mail that was added before the journal was lost, and skips the UIDs that it may have had.
     fn recover_later_mail(&mut self, now: Now) -> Result<(), Refused> {
         let (format, refused) = (Arc::clone(&self.setup.format), |error| refused_by_disk(&error));
-        if !self.lost_state {
+        if !self.recovery.lost_state {
             return Ok(());
         }
         if !format.is_search_pending().map_err(refused)? {
@@ -137,7 +138,7 @@ impl Owner {
         let stamp = self.stamp(now);
         let (key, value) = (
             ADOPTING_STORE.to_owned(),
-            on.then(|| if self.lost_state { AFTER_LOSS.to_vec() } else { Vec::new() }),
+            on.then(|| if self.recovery.lost_state { AFTER_LOSS.to_vec() } else { Vec::new() }),
         );
         self.issue(stamp, Op::Metadata { mailbox: None, key, value });
     }
@@ -155,7 +156,7 @@ impl Owner {
     ) -> Result<(), Refused> {
         let found = FoundMailbox { name: former.name.clone(), id: None };
         // Messages missing from the index get UIDs by their order in the files, which a purge changes.
-        let may_differ = self.lost_state && !former.is_whole && self.may_be_purged()?;
+        let may_differ = self.recovery.lost_state && !former.is_whole && self.may_be_purged()?;
         let uid_validity = former.uid_validity.and_then(UidValidity::new).filter(|_| !may_differ);
         let id = self.claim_found(now, &found, uid_validity)?;
         self.commit_now(now)?;
@@ -194,7 +195,7 @@ impl Owner {
         let numbers = SourceUids { uid_validity: self.uid_validity(id)?, uid_next: former.uid_next };
         self.reserve_source_uids(now, id, numbers);
         // The start of that range was already used before the journal was lost.
-        if self.lost_state {
+        if self.recovery.lost_state {
             self.raise_uid_next(now, id, former.uid_next.saturating_add(SOURCE_UID_GAP));
             self.skip_uids(now, id);
         }
@@ -210,7 +211,7 @@ impl Owner {
         former: &LegacyMailbox,
     ) -> Result<Vec<DamagedMessage>, Refused> {
         // An outdated index lists messages that were removed since. So does any index after Roost has purged.
-        let is_sure = former.is_whole && !(self.lost_state && self.may_be_purged()?);
+        let is_sure = former.is_whole && !(self.recovery.lost_state && self.may_be_purged()?);
         // Without its GUID, the message would get a different entry than it has at a peer site under the same
         // UID.
         let is_one = |message: &LegacyMessage| message.guid.is_some() || self.setup.sites.count() == 0;
@@ -311,9 +312,4 @@ enum LegacyBodyState {
 fn placeholder_body(entry: EntryId, message: &LegacyMessage) -> Examined {
     let content = ContentId::from_bytes(blake3::derive_key("roost 2026 unknown content", entry.as_bytes()));
     Examined { content, size: message.size, wire_size: message.size, internal_date: message.internal_date }
-}
-
-/// Whether the error means that the file is corrupt or missing, rather than temporarily unreachable.
-pub(crate) fn is_damage(error: &nfs_compat::Error) -> bool {
-    error.is_not_found() || matches!(error.source.kind(), ErrorKind::InvalidData | ErrorKind::UnexpectedEof)
 }

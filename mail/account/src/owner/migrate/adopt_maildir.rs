@@ -15,9 +15,9 @@ use nfs_compat::ErrorKind;
 use store::format::FoundMailbox;
 
 use crate::api::Refused;
+use crate::api::now::Now;
 use crate::owner::Owner;
 use crate::owner::ops::append::refused_by_disk;
-use crate::owner::setup::Now;
 
 /// Mailbox metadata key that is set until all existing messages are in the journal.
 const ADOPTING_MAILBOX: &str = "/private/vendor/roost/taking-over";
@@ -39,7 +39,7 @@ impl Owner {
     /// skips that file.
     pub(crate) fn must_defer_adoption(&self, id: MailboxId, error: &nfs_compat::Error) -> bool {
         let is_volume = error.source.raw_os_error().is_some() && error.kind != ErrorKind::NotPermitted;
-        is_volume && !error.is_not_found() && self.is_adopting(id) && !self.lost_state
+        is_volume && !error.is_not_found() && self.is_adopting(id) && !self.recovery.lost_state
     }
 
     fn set_adopting(&mut self, now: Now, id: MailboxId, on: bool) {
@@ -66,7 +66,7 @@ impl Owner {
         let format = Arc::clone(&self.setup.format);
         let mut former = format.legacy_lists(&found.name).map_err(|error| refused_by_disk(&error))?;
         // The index may still have a UIDVALIDITY that the UID list has lost.
-        if former.uid_validity.is_none() && !self.lost_state {
+        if former.uid_validity.is_none() && !self.recovery.lost_state {
             let known = format.legacy_metadata(&found.name).map_err(|error| refused_by_disk(&error))?;
             (former.uid_validity, former.uid_next) = (known.uid_validity, known.uid_next);
         }
@@ -76,7 +76,7 @@ impl Owner {
         format.adopt(&found.name, id).map_err(|error| refused_by_disk(&error))?;
         // After a journal loss the legacy ACL is ignored: rights may have been granted or revoked since it
         // was written.
-        if self.is_adopting(id) && !self.lost_state {
+        if self.is_adopting(id) && !self.recovery.lost_state {
             let access = format.legacy_acl(&found.name).map_err(|error| refused_by_disk(&error))?;
             self.adopt_access(now, id, &access);
             self.record_guid(now, id, former.guid)?;
@@ -86,7 +86,7 @@ impl Owner {
         if same {
             self.raise_uid_next(now, id, former.uid_next.unwrap_or(0));
         }
-        if self.lost_state {
+        if self.recovery.lost_state {
             self.skip_uids(now, id);
         }
         self.finish_adoption(now, id);
@@ -100,7 +100,7 @@ impl Owner {
     /// UIDs. Creation therefore waits for the next open. If INBOX is unadopted, the account is not served.
     pub(crate) fn ensure_inbox(&mut self, now: Now) -> Result<(), Refused> {
         let inbox = self.image.state.inbox();
-        if self.uid_validity(inbox).is_ok() && (self.lost_state || !self.is_adopting(inbox)) {
+        if self.uid_validity(inbox).is_ok() && (self.recovery.lost_state || !self.is_adopting(inbox)) {
             return Ok(());
         }
         let found = self.setup.format.mailboxes(now.unix_us).map_err(|error| refused_by_disk(&error))?;
@@ -116,10 +116,10 @@ impl Owner {
     pub(crate) fn try_adopt_subscriptions(&mut self, now: Now) {
         let is_former = self.image.state.subscriptions().next().is_none() && !self.image.dues.subscriptions;
         let trouble = is_former.then(|| self.adopt_subscriptions(now).err()).flatten();
-        if let Some(trouble) = trouble.as_ref().filter(|_| !self.lacks_subscriptions) {
+        if let Some(trouble) = trouble.as_ref().filter(|_| !self.adoption.subscriptions_unreadable) {
             self.log_failure("cannot adopt the subscription list; will retry", &trouble.to_string());
         }
-        self.lacks_subscriptions = trouble.is_some();
+        self.adoption.subscriptions_unreadable = trouble.is_some();
     }
 
     /// Reports directories that are skipped because their names are not valid mailbox names.
@@ -155,7 +155,7 @@ impl Owner {
         }
         let uid_validity = match former {
             Some(former) => former,
-            None if self.lost_state => self.recovered_uid_validity(now)?,
+            None if self.recovery.lost_state => self.recovered_uid_validity(now)?,
             None => {
                 // A peer site may have found the same directory.
                 self.setup.past.require_agreement();

@@ -14,17 +14,17 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use model::op::{self, EntryHeader};
-use model::{
-    EntryId, Flag, MailboxId, MailboxName, MessageId, ModSeq, Op, SpecialUse, Stamp, Uid, UidValidity,
-};
+use model::{EntryId, Flag, MailboxId, MailboxName, MessageId, Op, SpecialUse, Stamp, Uid, UidValidity};
 use store::format::Source;
-use store::spool::Spooled;
 
+use crate::api::import::{
+    FlagChange, Import, ImportChanges, ImportNote, ImportOutcome, ImportedMessage, MessageVersion, SourceUids,
+};
+use crate::api::now::Now;
 use crate::api::{Refused, Reply};
 use crate::owner::Owner;
 use crate::owner::ops::append::refused_by_disk;
 use crate::owner::replica::inbound::lost_incarnation;
-use crate::owner::setup::Now;
 
 /// The number of UIDs that the source can assign before it reaches those assigned here.
 pub const SOURCE_UID_GAP: u32 = 1 << 20;
@@ -33,92 +33,6 @@ const UID_VALIDITY_MAX: u32 = u32::MAX - (1 << 28);
 /// Metadata key of a mailbox whose UIDs a source server assigns. The value is the UIDVALIDITY and the lowest
 /// UID for messages from anywhere else.
 const LOCAL_UID_FLOOR_KEY: &str = "/private/vendor/roost/counted-elsewhere";
-
-/// A request to the destination account of a migration.
-#[derive(Clone, Debug)]
-pub enum Import {
-    /// Returns the notes whose keys start with `prefix`. Read-only.
-    Recall { prefix: String },
-    /// Creates a mailbox if necessary, and gives it the source's numbering if possible.
-    Mailbox { name: MailboxName, special_use: Option<SpecialUse>, numbers: Option<SourceUids> },
-    /// Adds messages atomically. They must be in UID order.
-    Messages { mailbox: MailboxId, messages: Vec<ImportedMessage>, notes: Vec<ImportNote> },
-    /// Applies changes atomically.
-    Changes(ImportChanges),
-}
-
-/// The UIDVALIDITY and UIDNEXT of a mailbox on the source server.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct SourceUids {
-    pub uid_validity: UidValidity,
-    pub uid_next: u32,
-}
-
-/// An account metadata key and its new value. `None` removes the key.
-pub type ImportNote = (String, Option<Vec<u8>>);
-
-#[derive(Clone, Debug)]
-pub struct ImportedMessage {
-    /// Identical for every import of the same message, at any site.
-    pub entry: EntryId,
-    pub body: Arc<Spooled>,
-    pub flags: Vec<Flag>,
-    /// UNIX seconds.
-    pub internal_date: i64,
-    /// When the message was saved to its mailbox. Defaults to the current time.
-    pub save_date: Option<i64>,
-    /// The UID on the source server. The message gets a new one if this one could be ambiguous.
-    pub number: Option<(UidValidity, Uid)>,
-    /// The POP3 UIDL on the source server.
-    pub uidl: Option<Arc<str>>,
-    /// Import the message even if it was removed here.
-    pub again: bool,
-}
-
-#[derive(Clone, Debug, Default)]
-pub struct ImportChanges {
-    pub flags: Vec<FlagChange>,
-    /// The messages to remove.
-    pub removals: Vec<MessageVersion>,
-    /// Raises the mailbox's UIDNEXT to at least this value, whichever messages were imported.
-    pub uid_next: Option<(MailboxId, SourceUids)>,
-    pub notes: Vec<ImportNote>,
-}
-
-/// The version of a message on which the caller based a decision.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct MessageVersion {
-    pub entry: EntryId,
-    pub modseq: ModSeq,
-}
-
-#[derive(Clone, Debug)]
-pub struct FlagChange {
-    pub message: MessageVersion,
-    pub set: Vec<Flag>,
-    pub clear: Vec<Flag>,
-}
-
-/// The result of an import request.
-#[derive(Debug, PartialEq, Eq)]
-pub enum ImportOutcome {
-    Recalled(BTreeMap<String, Vec<u8>>),
-    Mailbox {
-        mailbox: MailboxId,
-        /// True if the mailbox has the source's numbering.
-        counted: bool,
-    },
-    /// How many messages were new, and how many of those could not keep their UID.
-    Taken {
-        new: u32,
-        renumbered: u32,
-    },
-    Changed,
-    /// Nothing was done, because it is not yet known whether a peer site has the account. Retry shortly.
-    Unheard,
-    /// Nothing was done, because these messages changed or were removed after the caller saw them.
-    Outdated(Vec<EntryId>),
-}
 
 impl Owner {
     pub(crate) fn import(&mut self, now: Now, import: Import) -> Result<Reply, Refused> {
@@ -205,9 +119,14 @@ impl Owner {
     fn awaits_peer_state(&self) -> bool {
         let own = self.setup.site;
         let version = self.image.state.version();
-        let has_heard = !self.heard.is_empty() || version.iter().any(|(replica, _)| replica.site() != own);
+        let has_heard = !self.replication.peer_versions.is_empty()
+            || version.iter().any(|(replica, _)| replica.site() != own);
         // A peer that has more of this site's operations than this site does must return them first.
-        let lacks_own = self.heard.values().any(|seen| lost_incarnation(own, seen, version).is_some());
+        let lacks_own = self
+            .replication
+            .peer_versions
+            .values()
+            .any(|seen| lost_incarnation(own, seen, version).is_some());
         !self.has_no_peers() && (!has_heard || lacks_own)
     }
 

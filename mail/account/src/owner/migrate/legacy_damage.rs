@@ -17,9 +17,9 @@ use store::dovecot::DamagedMessage;
 use store::format::adopted::AdoptedStore;
 
 use crate::api::Refused;
+use crate::api::now::Now;
 use crate::owner::Owner;
 use crate::owner::admin::verify::Problem;
-use crate::owner::setup::Now;
 use crate::snapshot::{MailboxView, MessageView};
 
 /// Key prefix, followed by site, UIDVALIDITY and a sequence number. The value has one NUL-terminated item for
@@ -38,7 +38,7 @@ impl Owner {
         all: &[DamagedMessage],
     ) -> Result<(), Refused> {
         // In a repeated adoption, messages may be absent because they were removed after the first one.
-        if self.lost_state {
+        if self.recovery.lost_state {
             return Ok(());
         }
         let line = |DamagedMessage { uid, file, is_cut, .. }: &DamagedMessage| {
@@ -85,7 +85,7 @@ impl Owner {
             let under = self.legacy_damage_prefix();
             let state = &self.image.state;
             let keys = |id| {
-                crate::owner::ops::metadata::raw_entries(state, Some(id))
+                crate::snapshot::metadata::raw_entries(state, Some(id))
                     .map(move |(key, _)| (Some(id), key.to_owned()))
             };
             let notes: Vec<_> = state

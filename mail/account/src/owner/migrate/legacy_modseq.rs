@@ -17,8 +17,8 @@ use model::{MailboxId, MailboxName, ModSeq, Op, Stamp};
 use store::format::LegacyStatus;
 use store::heal::{DamageKind, Healed};
 
+use crate::api::now::Now;
 use crate::owner::Owner;
-use crate::owner::setup::Now;
 
 /// The legacy HIGHESTMODSEQ and message count of the mailbox being adopted, while its mod-sequences are
 /// preserved.
@@ -55,20 +55,20 @@ impl Owner {
         take_over: impl FnOnce(&mut Self) -> T,
     ) -> T {
         let status = status.filter(|status| self.advance_clock_past(now, name, status.highest_modseq));
-        let may_keep = self.is_adopting_store() && !self.lost_state && self.setup.sites.count() == 0;
-        self.carried_over =
+        let may_keep = self.is_adopting_store() && !self.recovery.lost_state && self.setup.sites.count() == 0;
+        self.adoption.legacy_modseqs =
             status.filter(|status| may_keep && status.highest_modseq > 0).and_then(|status| {
                 Some(LegacyModSeqs { highest: ModSeq(status.highest_modseq), messages: status.messages? })
             });
         let done = take_over(self);
-        self.carried_over = None;
+        self.adoption.legacy_modseqs = None;
         done
     }
 
     /// The mod-sequence for an adopted message: its legacy value if that can be preserved, otherwise `ours`.
     pub(crate) fn adopted_modseq(&self, former: Option<u64>, ours: ModSeq) -> ModSeq {
         let is_kept = |former: &ModSeq| {
-            self.carried_over.is_some_and(|mailbox| (ModSeq(1)..=mailbox.highest).contains(former))
+            self.adoption.legacy_modseqs.is_some_and(|mailbox| (ModSeq(1)..=mailbox.highest).contains(former))
         };
         former.map(ModSeq).filter(is_kept).unwrap_or(ours)
     }
@@ -77,7 +77,7 @@ impl Owner {
     /// messages are adopted.
     pub(crate) fn check_adopted_count(&mut self, id: MailboxId) {
         let shown = self.image.building.view(&self.image.state, id).map(|view| view.len() as usize);
-        self.carried_over.take_if(|mailbox| Some(mailbox.messages) != shown);
+        self.adoption.legacy_modseqs.take_if(|mailbox| Some(mailbox.messages) != shown);
     }
 
     /// Advances the clock past `highest`. Returns false if the value is implausibly far ahead.

@@ -9,73 +9,16 @@
 
 use std::collections::BTreeMap;
 
-pub use model::rights::RightsUpdate;
-use model::rights::{AccessList, AclPrincipal, Right, Rights};
-use model::{AccountState, MailboxId, MailboxName, Op, Stamp};
-use rpds::RedBlackTreeMapSync;
+use model::rights::{AccessList, Rights};
+use model::{MailboxId, MailboxName, Op, Stamp};
 use store::dovecot::LegacyAcl;
 
+use crate::api::acl::{Grant, GrantRefused, IDENTIFIER_BYTES_MAX, IDENTIFIERS_MAX};
+use crate::api::now::Now;
 use crate::api::{Refused, Reply};
 use crate::owner::Owner;
-use crate::owner::setup::Now;
 
-/// Maximum identifiers in one mailbox's ACL. Larger sets of users need groups.
-pub const IDENTIFIERS_MAX: usize = 1000;
-/// Maximum length of one identifier.
-pub const IDENTIFIER_BYTES_MAX: usize = 256;
-
-/// A change to one identifier's rights.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Grant {
-    /// A user name, `anyone` or `$group`. A leading `-` denotes negative rights.
-    pub identifier: String,
-    pub change: RightsUpdate,
-    pub rights: Rights,
-}
-
-/// Why an ACL change was refused.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum GrantRefused {
-    #[error(
-        "{0:?} cannot stand in an access list: a name has 1 to {IDENTIFIER_BYTES_MAX} octets and no control characters"
-    )]
-    BadIdentifier(String),
-    #[error("a mailbox has at most {IDENTIFIERS_MAX} names in its access list")]
-    TooMany,
-}
-
-/// A snapshot of the ACLs of all mailboxes that have one.
-#[derive(Clone, Debug, Default)]
-pub struct AccessLists(RedBlackTreeMapSync<MailboxId, AccessList>);
-
-impl AccessLists {
-    /// Reloads one mailbox's ACL from the state.
-    pub(crate) fn update(&mut self, state: &AccountState, mailbox: MailboxId) {
-        let list: AccessList = state.mailbox(mailbox).into_iter().flat_map(|known| known.acl()).collect();
-        if list.is_empty() {
-            self.0.remove_mut(&mailbox);
-        } else {
-            self.0.insert_mut(mailbox, list);
-        }
-    }
-
-    /// Returns `None` if the mailbox has no ACL, so that only the account's user has access.
-    pub fn get(&self, mailbox: MailboxId) -> Option<&AccessList> {
-        self.0.get(&mailbox)
-    }
-
-    /// Whether the user has the lookup right on the mailbox, ignoring groups.
-    pub fn is_visible_to(&self, mailbox: MailboxId, user: &str) -> bool {
-        let who = AclPrincipal { user: user.to_owned(), groups: Vec::new() };
-        self.get(mailbox).is_some_and(|list| list.rights_of(&who).contains(Right::Lookup))
-    }
-}
-
-impl FromIterator<(MailboxId, AccessList)> for AccessLists {
-    fn from_iter<I: IntoIterator<Item = (MailboxId, AccessList)>>(lists: I) -> Self {
-        Self(lists.into_iter().filter(|(_, list)| !list.is_empty()).collect())
-    }
-}
+pub use model::rights::RightsUpdate;
 
 impl Owner {
     /// Applies all the grants, or none.

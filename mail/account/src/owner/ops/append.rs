@@ -6,9 +6,9 @@ use model::op::{self, EntryHeader, QualifiedUid};
 use model::{DeliveryKey, EntryId, Flag, MailboxId, MailboxName, MessageId, Op, Uid, UidValidity};
 use store::format::{NewBody, Source};
 
+use crate::api::now::Now;
 use crate::api::{Append, Expunge, MailboxRef, NewMessage, Refused, Reply};
 use crate::owner::Owner;
-use crate::owner::setup::Now;
 use crate::snapshot::MessageView;
 use crate::snapshot::quota::QuotaAmount;
 

@@ -12,8 +12,8 @@ use model::op::MailboxPath;
 use model::{MailboxId, MailboxName, Op, SpecialUse, Stamp};
 
 use crate::api::Refused;
+use crate::api::now::Now;
 use crate::owner::Owner;
-use crate::owner::setup::Now;
 
 /// The configuration of one mailbox name.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -67,7 +67,7 @@ impl Owner {
         // A legacy subscription list is only adopted before the first subscription, and is overwritten after
         // it.
         self.try_adopt_subscriptions(now);
-        if !self.lacks_subscriptions {
+        if !self.adoption.subscriptions_unreadable {
             let modseq = self.stamp(now).into();
             self.issue_at(Stamp::ZERO, modseq, Op::Subscribe { name: name.as_str().to_owned(), on: true });
         }

@@ -13,11 +13,11 @@ use model::op::{Append, EntryHeader, QualifiedUid};
 use model::{EntryId, Flag, MailboxId, MailboxName, Op, Stamp, Uid};
 use store::format::Source;
 
+use crate::api::now::Now;
 use crate::api::{MailboxRef, Refused, Reply};
 use crate::owner::Owner;
 use crate::owner::ops::append::refused_by_disk;
 use crate::owner::ops::uid::AssignedUids;
-use crate::owner::setup::Now;
 use crate::snapshot::MessageView;
 use crate::snapshot::quota::QuotaAmount;
 

@@ -18,25 +18,13 @@ use model::{EntryId, Flag, MailboxId, MailboxName, Op, Stamp};
 use store::format::Source;
 
 use crate::api::Refused;
+use crate::api::admin::RetainedMailbox;
+use crate::api::now::Now;
 use crate::owner::Owner;
 use crate::owner::ops::append::refused_by_disk;
-use crate::owner::setup::Now;
 
 /// Bounds the walk up the hierarchy, because concurrent renames can make parents form a cycle.
 const LEVELS_MAX: usize = 100;
-
-/// A deleted mailbox that can be restored.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RetainedMailbox {
-    pub mailbox: MailboxId,
-    pub name: MailboxName,
-    /// UNIX seconds.
-    pub deleted: i64,
-    pub kept_until: i64,
-    pub messages: u64,
-    /// The stored size of the messages.
-    pub bytes: u64,
-}
 
 /// A message that can be restored.
 pub(crate) struct RetainedMessage {

@@ -2,8 +2,8 @@
 
 use model::{EntryId, Flag, Op, Stamp, SystemFlag, Uid};
 
+use crate::api::now::Now;
 use crate::api::{Expunge, MailboxRef, Refused, Reply};
-use crate::owner::setup::Now;
 use crate::owner::{OP_ENTRIES_MAX, Owner};
 use crate::snapshot::MessageView;
 

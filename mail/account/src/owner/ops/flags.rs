@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 use model::rights::Right;
 use model::{EntryId, Flag, Op};
 
+use crate::api::now::Now;
 use crate::api::{EditFlags, FlagEdit, Refused, Reply};
 use crate::owner::ops::copy_move::all_flags;
-use crate::owner::setup::Now;
 use crate::owner::{OP_ENTRIES_MAX, Owner};
 use crate::snapshot::MessageView;
 

@@ -2,12 +2,12 @@
 
 use std::collections::HashSet;
 
-use model::{Flag, MailboxId};
+use model::{Flag, MailboxId, MailboxName};
 
 use crate::api::Refused;
 use crate::owner::Owner;
 use crate::owner::ops::append::keywords;
-use crate::snapshot::quota::QuotaAmount;
+use crate::snapshot::quota::{MailboxAllowance, Quota, QuotaAmount};
 
 /// The state numbers every keyword that it has seen, and keeps the number when no message has the keyword any more.
 const KEYWORDS_EVER_MAX: u64 = 100_000;
@@ -89,5 +89,33 @@ impl Owner {
             return Err(Refused::Limit { what: "keywords of an account", limit });
         }
         Ok(())
+    }
+}
+
+impl Quota {
+    /// Checks that `more` may be added to the mailbox `to`.
+    pub(crate) fn check(
+        &self,
+        to: Option<&MailboxName>,
+        used: QuotaAmount,
+        more: QuotaAmount,
+        is_delivered: bool,
+    ) -> Result<(), Refused> {
+        let extra = match to.and_then(|to| self.mailboxes.get(to)) {
+            Some(MailboxAllowance::Uncounted) => return Ok(()),
+            Some(MailboxAllowance::More(extra)) => *extra,
+            None => QuotaAmount::default(),
+        };
+        let check = |what, used: u64, more: u64, limit: Option<u64>, extra: u64, grace: u64| {
+            let Some(limit) = limit.map(|limit| limit.saturating_add(extra)) else { return Ok(()) };
+            let grace = if is_delivered && used < limit { grace } else { 0 };
+            // An account that is over quota may still make changes that add nothing.
+            if more > 0 && used.saturating_add(more) > limit.saturating_add(grace) {
+                return Err(Refused::OverQuota { what, used, limit, more });
+            }
+            Ok(())
+        };
+        check("bytes", used.bytes, more.bytes, self.bytes, extra.bytes, self.grace_bytes)?;
+        check("messages", used.messages, more.messages, self.messages, extra.messages, 0)
     }
 }

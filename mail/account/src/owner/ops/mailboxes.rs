@@ -7,9 +7,9 @@
 use model::op::{MailboxClaim, MailboxPath};
 use model::{Dot, MailboxId, MailboxName, ModSeq, Op, SpecialUse, Stamp};
 
+use crate::api::now::Now;
 use crate::api::{Refused, Reply};
 use crate::owner::Owner;
-use crate::owner::setup::Now;
 use crate::owner::state::view_builder::NamedMailbox;
 use crate::reader::Reader;
 

@@ -18,9 +18,10 @@ use model::{EntryId, Flag, MailboxId, MailboxName, MessageId, SpecialUse, Stamp,
 use serde::{Deserialize, Serialize};
 
 use crate::api::Refused;
+use crate::api::admin::ExpungedMail;
+use crate::api::now::Now;
 use crate::owner::Owner;
 use crate::owner::ops::deleted_mailboxes::RetainedMessage;
-use crate::owner::setup::Now;
 use crate::snapshot::{MailboxView, MessageView};
 
 /// The window over which removals are counted as one burst.
@@ -37,22 +38,6 @@ pub(crate) struct ExpungedEntry {
     /// True once a copy of the message is in a mailbox again.
     pub(crate) is_back: bool,
 }
-
-/// Restorable messages under their last mailbox and UID. Each mod-sequence is the time of the expunge.
-#[derive(Clone, Debug, Default)]
-pub struct ExpungedMail(pub BTreeMap<MailboxName, Arc<MailboxView>>);
-
-impl PartialEq for ExpungedMail {
-    fn eq(&self, other: &Self) -> bool {
-        let entries = |mail: &Self| -> Vec<_> {
-            let all = mail.0.iter().flat_map(|(name, view)| view.iter().map(move |message| (name, message)));
-            all.map(|(name, message)| (name.clone(), message.entry)).collect()
-        };
-        entries(self) == entries(other)
-    }
-}
-
-impl Eq for ExpungedMail {}
 
 /// Counts the removals in the current window.
 #[derive(Debug, Default)]

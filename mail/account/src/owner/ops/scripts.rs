@@ -10,156 +10,18 @@
 
 use std::sync::Arc;
 
-pub use model::state::ShownScript;
-use model::{AccountState, Op, Stamp};
+use model::{Op, Stamp};
 use nfs_compat::ErrorKind;
 use store::dovecot::legacy_scripts;
 
+use crate::api::now::Now;
+use crate::api::scripts::{EditScript, SCRIPT_BYTES_MAX, ScriptRefused};
 use crate::api::{Refused, Reply};
 use crate::owner::Owner;
 use crate::owner::ops::append::refused_by_disk;
-use crate::owner::ops::sieve_history::SieveHistory;
-use crate::owner::setup::Now;
+use crate::snapshot::scripts::{SCRIPT_NAME_BYTES_MAX, ScriptName, ScriptNameError, Scripts};
 
-/// Maximum size of one script, matching the limits of `sieve` and of Pigeonhole.
-pub const SCRIPT_BYTES_MAX: usize = 1 << 20;
-/// Maximum total size of an account's scripts. They are held in memory and written to every checkpoint.
-pub const SCRIPTS_BYTES_MAX: usize = 4 << 20;
-/// Maximum scripts of one account, including conflict copies.
-pub const SCRIPTS_MAX: usize = 64;
-/// Maximum name length of a new script: 128 characters of four bytes each (RFC 5804 §1.6).
-pub const SCRIPT_NAME_BYTES_MAX: usize = 512;
-/// Maximum name length of an existing script. Conflict copies have longer names.
-const EXISTING_NAME_BYTES_MAX: usize = 2 * SCRIPT_NAME_BYTES_MAX;
-
-/// A script name that is not empty and has no control characters.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct ScriptName(String);
-
-/// Why a string is not a valid script name.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum ScriptNameError {
-    #[error("script name is empty")]
-    Empty,
-    #[error("script name has a control character")]
-    Control,
-    #[error("script name is longer than {SCRIPT_NAME_BYTES_MAX} octets")]
-    TooLong,
-}
-
-impl ScriptName {
-    pub fn new(text: &str) -> Result<Self, ScriptNameError> {
-        // RFC 5804 §1.6 also forbids the line and paragraph separators.
-        let is_control = |letter: char| letter.is_control() || matches!(letter, '\u{2028}' | '\u{2029}');
-        match text {
-            "" => Err(ScriptNameError::Empty),
-            _ if text.len() > EXISTING_NAME_BYTES_MAX => Err(ScriptNameError::TooLong),
-            _ if text.chars().any(is_control) => Err(ScriptNameError::Control),
-            _ => Ok(Self(text.to_owned())),
-        }
-    }
-
-    pub fn as_str(&self) -> &str {
-        &self.0
-    }
-}
-
-/// A change to an account's scripts.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum EditScript {
-    /// Creates or replaces a script. The caller must validate the text.
-    Put {
-        name: ScriptName,
-        text: Arc<[u8]>,
-    },
-    Delete {
-        name: ScriptName,
-    },
-    /// An active script stays active (RFC 5804 §2.11.1).
-    Rename {
-        from: ScriptName,
-        to: ScriptName,
-    },
-    /// Makes this the only active script. `None` deactivates all scripts.
-    Activate {
-        name: Option<ScriptName>,
-    },
-}
-
-/// Why a script change was refused.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum ScriptRefused {
-    #[error("there is no such script")]
-    Missing,
-    #[error("a script of that name exists already")]
-    Exists,
-    #[error("the active script cannot be deleted")]
-    Active,
-    #[error("script is longer than {SCRIPT_BYTES_MAX} octets")]
-    TooLarge,
-    #[error("account has {SCRIPTS_MAX} scripts already")]
-    TooMany,
-    #[error("the account's scripts would have more than {SCRIPTS_BYTES_MAX} octets together")]
-    TooMuch,
-    #[error(transparent)]
-    Name(ScriptNameError),
-}
-
-/// A snapshot of an account's scripts.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Scripts {
-    /// Sorted by name, without duplicates.
-    pub all: Vec<ShownScript>,
-    /// The name activated last. After concurrent changes at two sites, no script may have it. Mail is then
-    /// kept, and the user should be notified (conflict table row 38).
-    pub activated: Option<String>,
-    /// The actions of earlier script runs.
-    pub remembered: Arc<SieveHistory>,
-}
-
-impl Scripts {
-    pub(crate) fn of(state: &AccountState) -> Self {
-        let mut all = state.scripts();
-        all.sort_by(|one, other| one.name.cmp(&other.name));
-        // A script with the same name as a conflict copy hides that copy until it is renamed.
-        all.dedup_by(|one, before| one.name == before.name);
-        let activated = state.active_script().map(str::to_owned);
-        Self { all, activated, remembered: Arc::new(SieveHistory::of(state)) }
-    }
-
-    pub fn get(&self, name: &str) -> Option<&ShownScript> {
-        let at = self.all.binary_search_by(|script| script.name.as_str().cmp(name)).ok()?;
-        self.all.get(at)
-    }
-
-    /// The script that runs at delivery.
-    pub fn active(&self) -> Option<&ShownScript> {
-        self.all.iter().find(|script| script.active)
-    }
-
-    /// Checks that a script of this size may be stored under `name`.
-    pub fn check_limits(&self, name: &ScriptName, bytes: u64) -> Result<(), ScriptRefused> {
-        if bytes > SCRIPT_BYTES_MAX as u64 {
-            return Err(ScriptRefused::TooLarge);
-        }
-        let others = self.all.iter().filter(|script| script.name != name.as_str());
-        let others: usize = others.map(|script| script.text.len()).sum();
-        if others as u64 + bytes > SCRIPTS_BYTES_MAX as u64 {
-            return Err(ScriptRefused::TooMuch);
-        }
-        if self.get(name.as_str()).is_some() {
-            return Ok(());
-        }
-        if name.as_str().len() > SCRIPT_NAME_BYTES_MAX {
-            return Err(ScriptRefused::Name(ScriptNameError::TooLong));
-        }
-        if self.all.len() >= SCRIPTS_MAX { Err(ScriptRefused::TooMany) } else { Ok(()) }
-    }
-
-    fn existing(&self, name: &ScriptName) -> Result<&ShownScript, Refused> {
-        self.get(name.as_str()).ok_or(Refused::Script(ScriptRefused::Missing))
-    }
-}
+pub use model::state::ShownScript;
 
 impl Owner {
     pub(crate) fn edit_script(&mut self, now: Now, edit: EditScript) -> Result<Reply, Refused> {

@@ -14,13 +14,13 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use model::ids::SITES_MAX;
 use model::op::QualifiedUid;
 use model::state::EntryPlacement;
-use model::uid_allocation::UidAuthority;
-use model::{Dot, EntryId, MailboxId, Op, SiteId, Stamp, Uid, UidValidity, uid_allocation};
+use model::uid_allocation::{self, UidAuthority};
+use model::{Dot, EntryId, MailboxId, Op, SiteId, Stamp, Uid, UidValidity};
 
+use crate::api::now::Now;
 use crate::api::{Refused, Reply};
 use crate::owner::migrate::import::SOURCE_UID_GAP;
 use crate::owner::replica::first_use::CreationTiming;
-use crate::owner::setup::Now;
 use crate::owner::state::pending::LateUid;
 use crate::owner::{OP_ENTRIES_MAX, Owner};
 
@@ -115,8 +115,9 @@ impl Owner {
         // Two sites may have imported the mailbox concurrently, and each may consider itself the home.
         let is_doubtful = least.is_some() && matches!(numbering, UidAuthority::Ours(_));
         let numbering = if is_doubtful { UidAuthority::Ours(0) } else { numbering };
-        let given =
-            self.greatest_uid(mailbox, uid_validity).max(self.uncounted.greatest_uid(mailbox, uid_validity));
+        let given = self
+            .greatest_uid(mailbox, uid_validity)
+            .max(self.recovery.uncommitted.greatest_uid(mailbox, uid_validity));
         let last = given.max(below);
         let mut last = self.rollback_uid_floor((mailbox, uid_validity), numbering, last);
         let mut uids = Vec::with_capacity(count);
@@ -136,13 +137,13 @@ impl Owner {
         let is_here = |entry: &EntryId| {
             state.place_of(*entry).is_some_and(|place| place.mailbox == mailbox && place.uid.is_some())
         };
-        state.clock().last().unix_ms() < self.filling_until_ms
+        state.clock().last().unix_ms() < self.replication.bodies_deadline_ms
             && self.image.building.awaited.hollow.iter().any(is_here)
     }
 
     /// Extends the wait for pending bodies, because some have arrived or are about to.
     pub(crate) fn extend_body_wait(&mut self, now: Now) {
-        self.filling_until_ms = self.capped_now_ms(now) + BODY_WAIT_MS;
+        self.replication.bodies_deadline_ms = self.capped_now_ms(now) + BODY_WAIT_MS;
     }
 
     /// Makes messages visible that wait for lower UIDs, once bodies have stopped arriving. A body that
@@ -161,13 +162,14 @@ impl Owner {
     /// sender is assumed to be.
     fn are_bodies_arriving(&self, now: Now) -> bool {
         let answers = |site: &SiteId| self.setup.sites.is_responsive(*site, self.setup.account);
-        self.capped_now_ms(now) < self.filling_until_ms
-            && (self.heard.is_empty() || self.heard.keys().any(answers))
+        self.capped_now_ms(now) < self.replication.bodies_deadline_ms
+            && (self.replication.peer_versions.is_empty()
+                || self.replication.peer_versions.keys().any(answers))
     }
 
     /// Returns the counts since the last call.
     pub fn take_renumbered(&mut self) -> Renumbered {
-        std::mem::take(&mut self.renumbered)
+        std::mem::take(&mut self.replication.renumbered)
     }
 
     /// The number of messages whose bodies are pending or missing.
@@ -221,7 +223,7 @@ impl Owner {
             let numbered: Vec<_> =
                 numbered.map(|((_, entry, tag), uid)| (entry, tag, (uid_validity, uid))).collect();
             if matches!(numbering, UidAuthority::Instead(_)) {
-                self.renumbered.fallback += numbered.len() as u64;
+                self.replication.renumbered.fallback += numbered.len() as u64;
             }
             let stamp = self.stamp(now);
             for uids in numbered.chunks(OP_ENTRIES_MAX) {
@@ -246,7 +248,7 @@ impl Owner {
             }
         }
         for (mailbox, tags) in by_mailbox {
-            self.renumbered.late += tags.len() as u64;
+            self.replication.renumbered.late += tags.len() as u64;
             let exposed_next = self.image.building.exposed_next(mailbox);
             let stamp = self.stamp(now);
             for tags in tags.chunks(OP_ENTRIES_MAX) {
@@ -323,7 +325,7 @@ impl Owner {
     /// of the lower slot.
     pub(crate) fn first_uid_validity(&self, now: Now) -> Result<UidValidity, Refused> {
         let first = self.yielding_uid_validity(now);
-        if self.inherited.uid_validity > 0 && !self.has_peer_operations() {
+        if self.recovery.initial_high_water.uid_validity > 0 && !self.has_peer_operations() {
             return self.new_uid_validity(i64::try_from(first).unwrap_or(i64::MAX));
         }
         // Not above the other mailboxes: those may be the first part of an account that a peer is still sending.
@@ -356,7 +358,7 @@ impl Owner {
         const RANK_STEP_S: u64 = 60;
         let since_2025_s = now.unix_ms().saturating_sub(model::clock::STAMP_EPOCH_UNIX_MS) / 1000;
         let of_all = if self.setup.sites.is_standby() { SITES_MAX } else { 0 };
-        let has_heard_peers = self.creation == CreationTiming::Now { has_heard_peers: true };
+        let has_heard_peers = self.replication.creation == CreationTiming::Now { has_heard_peers: true };
         let rank = if has_heard_peers { 0 } else { 1 + self.setup.site.slot() };
         let later_s = RANK_STEP_S * u64::from(rank + of_all);
         YIELDING_END.saturating_sub((since_2025_s + later_s).saturating_sub(RANK_STEP_S))
@@ -366,7 +368,7 @@ impl Owner {
     pub(crate) fn new_uid_validity(&self, unix_s: i64) -> Result<UidValidity, Refused> {
         let state = &self.image.state;
         let last = state.mailboxes().filter_map(|(_, mailbox)| mailbox.uid_validity()).max();
-        let last = last.max(UidValidity::new(self.inherited.uid_validity));
+        let last = last.max(UidValidity::new(self.recovery.initial_high_water.uid_validity));
         UidValidity::allocate(u64::try_from(unix_s).unwrap_or(0), last, self.setup.site)
             .ok_or(Refused::Limit { what: "UIDVALIDITY values", limit: u64::from(u32::MAX) })
     }

@@ -18,8 +18,9 @@ use model::{Epoch, MailboxId};
 use nfs_compat::publish;
 use serde::{Deserialize, Serialize};
 
+use crate::api::now::Now;
 use crate::owner::Owner;
-use crate::owner::setup::{Now, Setup};
+use crate::owner::setup::Setup;
 use crate::owner::state::AccountImage;
 use crate::owner::state::writeback_queue::SavedWriteback;
 

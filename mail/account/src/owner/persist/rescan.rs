@@ -23,12 +23,12 @@ use model::{ContentId, Dot, EntryId, Flag, MailboxId, MessageId, Op, Stamp, Uid,
 use store::format::maildir::arrival_order;
 use store::format::{Examined, LegacyMessageState, ObservedFile};
 
+use crate::api::now::Now;
 use crate::api::{Refused, Reply};
 use crate::owner::Owner;
 use crate::owner::ops::append::{new_message_id, refused_by_disk};
 use crate::owner::persist::commit::CommitFailure;
 use crate::owner::persist::stale_renames::STALE_WRITE_US;
-use crate::owner::setup::Now;
 use crate::owner::state::writeback_queue::{FileInMailbox, FlagState, PendingPlacement};
 use crate::reader::parallel;
 use crate::snapshot::{MailboxView, MessageView};
@@ -85,7 +85,7 @@ impl Owner {
             }
             Some(id) => {
                 self.rescan_mailbox(now, id, false)?;
-                if std::mem::take(&mut self.others_removed) {
+                if std::mem::take(&mut self.scan.others_removed) {
                     // Find where another program moved the files now, before a power failure can make their
                     // removal look like Roost's own.
                     self.rescan_all(now, false)?;
@@ -96,7 +96,7 @@ impl Owner {
                 self.rescan_all(now, false)?;
             }
         }
-        self.others_removed = false;
+        self.scan.others_removed = false;
         Ok(Reply::Done)
     }
 
@@ -122,7 +122,7 @@ impl Owner {
 
     pub(crate) fn rescan_all(&mut self, now: Now, thorough: bool) -> Result<(), Refused> {
         self.discover(now)?;
-        if self.lacks_subscriptions {
+        if self.adoption.subscriptions_unreadable {
             self.try_adopt_subscriptions(now);
         }
         for (id, _) in self.existing_mailboxes() {
@@ -146,14 +146,14 @@ impl Owner {
         let Some(observed) = observed else {
             // The directory is unchanged, possibly since the previous owner closed it.
             if format.maildir().is_some()
-                && !self.unmatched.contains(&id)
+                && !self.scan.unmatched.contains(&id)
                 && self.image.dues.looked.insert(id)
             {
                 self.forget_retired(now);
             }
             return self.recheck_missing(now, id);
         };
-        self.unmatched.insert(id);
+        self.scan.unmatched.insert(id);
         observed.healed.into_iter().for_each(|healed| self.report_damage(healed));
         let Some(view) = self.image.building.view(&self.image.state, id) else { return Ok(()) };
         let FileMatch { files, unknown, mut missing } = FileMatch::of(&view, &observed.files);
@@ -167,10 +167,10 @@ impl Owner {
         self.image.dues.looked.insert(id);
         self.forget_retired(now);
         if missing.is_empty() {
-            self.missed.retain(|_, (mailbox, _)| *mailbox != id);
+            self.scan.missed.retain(|_, (mailbox, _)| *mailbox != id);
             self.finish_recreated(id);
-            if !self.has_unread {
-                self.unmatched.remove(&id);
+            if !self.scan.has_unreadable {
+                self.scan.unmatched.remove(&id);
             }
             return Ok(());
         }
@@ -360,7 +360,7 @@ impl Owner {
                 Err(error) if error.is_not_found() => continue,
                 Err(error) if self.must_defer_adoption(id, &error) => return Err(refused_by_disk(&error)),
                 Err(error) => {
-                    self.has_unread = true;
+                    self.scan.has_unreadable = true;
                     let wrong = format!("a message file cannot be read: {}", error.source);
                     self.report_skipped(&error.path, wrong, "this message, until the file can be read");
                     continue;
@@ -394,7 +394,7 @@ impl Owner {
         self.ingest_in_batches(now, id, &listed)?;
         // Unlisted files get UIDs above any that the other program may have shown to clients.
         self.raise_uid_next(now, id, neighbour.map_or(0, |neighbour| neighbour.uid_next));
-        if self.lost_state && !unlisted.is_empty() {
+        if self.recovery.lost_state && !unlisted.is_empty() {
             self.skip_uids(now, id);
         }
         self.ingest_in_batches(now, id, &unlisted)
@@ -463,7 +463,7 @@ impl Owner {
         };
         let format = &self.setup.format;
         // After a journal loss, the lists are Roost's own and may omit newer files.
-        let is_old = self.is_adopting(id) && !self.lost_state;
+        let is_old = self.is_adopting(id) && !self.recovery.lost_state;
         let lists = if is_old { format.legacy_metadata(&name) } else { format.legacy_lists(&name) };
         let lists = match lists {
             Ok(lists) => lists,
@@ -498,7 +498,7 @@ impl Owner {
     fn legacy_uidl(&self, arrival: &DiscoveredFile, number: Option<(UidValidity, Uid)>) -> Option<Arc<str>> {
         let stored = arrival.listed.as_ref().and_then(|listed| listed.uidl.clone());
         // After a journal loss, Roost has already served the message, and any stored UIDL is in its own list.
-        if stored.is_some() || arrival.entry.is_some() || self.lost_state {
+        if stored.is_some() || arrival.entry.is_some() || self.recovery.lost_state {
             return stored;
         }
         self.setup.limits.uidl_format.expand_legacy(number?, Some(&arrival.file.base), Some(arrival.guid()))
@@ -520,7 +520,7 @@ impl Owner {
             let (entry, message, is_new) = self.identity(id, arrival, uid_validity.get(), uid)?;
             let marks = arrival.legacy_data();
             // The sender may have had no reply, and delivered the message again at another site (V7).
-            let has_outlived = self.lost_state && arrival.entry == Some(entry);
+            let has_outlived = self.recovery.lost_state && arrival.entry == Some(entry);
             let header = EntryHeader {
                 message,
                 content: arrival.examined.content,
@@ -540,7 +540,7 @@ impl Owner {
                 Append { entry, mailbox: id, header, flags, uid: uid.map(|uid| (uid_validity, uid)) };
             // Use stamp zero for a recovered message, because a peer may know that it was since removed,
             // moved or read.
-            let stamp = if self.lost_state && !is_new { Stamp::ZERO } else { stamp };
+            let stamp = if self.recovery.lost_state && !is_new { Stamp::ZERO } else { stamp };
             let modseq = self.adopted_modseq(marks.and_then(|marks| marks.modseq), modseq);
             self.issue_at(stamp, modseq, Op::Append(append));
             // The file is already in place. If the index has newer flags than its name, placing renames it.
@@ -630,7 +630,7 @@ impl Owner {
         let stamp: Stamp = self.stamp(now);
         let entries: Vec<_> = missing.iter().map(|message| message.entry).collect();
         self.issue_expunge(stamp, &entries);
-        self.others_removed = true;
+        self.scan.others_removed = true;
         // The files are gone, so there is nothing to retire.
         self.image.dues.retire.retain(|departed| departed.mailbox != id || seen.contains(&*departed.base));
         Ok(())

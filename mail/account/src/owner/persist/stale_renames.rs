@@ -28,10 +28,10 @@ use store::format::{FoundMailbox, ObservedFile};
 
 use crate::api::Refused;
 use crate::api::fencing::Volume;
+use crate::api::now::Now;
 use crate::owner::Owner;
 use crate::owner::ops::append::refused_by_disk;
 use crate::owner::persist::rescan::entry_in;
-use crate::owner::setup::Now;
 use crate::owner::state::writeback_queue::{FileInMailbox, PendingPlacement};
 use crate::snapshot::MessageView;
 
@@ -54,9 +54,9 @@ impl Owner {
             return;
         }
         let entries: HashSet<_> = missing.iter().map(|message| message.entry).collect();
-        self.missed.retain(|entry, (mailbox, _)| *mailbox != id || entries.contains(entry));
+        self.scan.missed.retain(|entry, (mailbox, _)| *mailbox != id || entries.contains(entry));
         missing.retain(|message| {
-            let (_, first_us) = *self.missed.entry(message.entry).or_insert((id, now.unix_us));
+            let (_, first_us) = *self.scan.missed.entry(message.entry).or_insert((id, now.unix_us));
             now.unix_us.saturating_sub(first_us) >= STALE_VIEW_US
         });
     }
@@ -64,7 +64,7 @@ impl Owner {
     /// Rechecks the files that the last scan missed, when the directory has not changed since.
     pub(crate) fn recheck_missing(&mut self, now: Now, id: MailboxId) -> Result<(), Refused> {
         let is_here = |(_, (mailbox, _)): &(&EntryId, &(MailboxId, u64))| *mailbox == id;
-        let here: HashSet<_> = self.missed.iter().filter(is_here).map(|(entry, _)| *entry).collect();
+        let here: HashSet<_> = self.scan.missed.iter().filter(is_here).map(|(entry, _)| *entry).collect();
         let view = self.image.building.view(&self.image.state, id).filter(|_| !here.is_empty());
         let Some(view) = view else { return Ok(()) };
         let missing = view.iter().filter(|message| here.contains(&message.entry)).collect();
@@ -88,8 +88,8 @@ impl Owner {
     /// Passes the account's keywords to the store, so that all owners assign them the same Maildir letters.
     pub(crate) fn sync_keywords(&mut self) {
         let known = self.image.state.known_keywords().count();
-        if self.is_shared() && known != self.keywords_told {
-            self.keywords_told = known;
+        if self.is_shared() && known != self.keywords_stored {
+            self.keywords_stored = known;
             self.setup.format.set_keyword_order(self.image.state.known_keywords().cloned().collect());
         }
     }
@@ -176,7 +176,7 @@ impl Owner {
         let foreign: HashSet<&str> =
             files.iter().map(|file| &*file.base).filter(|base| entry_in(base).is_none()).collect();
         // No owner moves a message into a mailbox that is still being adopted.
-        let is_new = self.is_adopting(not) && !self.lost_state;
+        let is_new = self.is_adopting(not) && !self.recovery.lost_state;
         if !self.is_shared() || foreign.is_empty() || is_new {
             return EntriesByBase::new();
         }

@@ -15,12 +15,12 @@ use std::time::{Duration, SystemTime};
 use model::{EntryId, MailboxId, MailboxName, Op, Uid};
 use store::format::Flags;
 
+use crate::api::now::Now;
 use crate::api::{Refused, Reply};
 use crate::owner::Owner;
 use crate::owner::persist::commit::{CheckpointFailure, CommitFailure};
 use crate::owner::persist::rescan::entry_in;
 use crate::owner::persist::stale_renames::STALE_WRITE_US;
-use crate::owner::setup::Now;
 use crate::owner::state::paging::CheckpointAuthor;
 use crate::owner::state::writeback_queue::{FlagState, PendingPlacement};
 
@@ -83,7 +83,7 @@ impl Owner {
             return;
         }
         self.apply_writeback(now);
-        if self.vanished.has_recreated() {
+        if self.scan.vanished.has_recreated() {
             self.timers.retry_unix_us = Some(now.unix_us.saturating_add(RETRY_US));
             self.scan_recreated(now);
             if !self.is_healthy() {
@@ -119,7 +119,7 @@ impl Owner {
         }
         let dues = &self.image.dues;
         let name = dues.oldest_rename().map(|changed| changed.saturating_add(RENAME_DELAY_US));
-        let is_done = dues.is_placed() && !self.vanished.has_recreated();
+        let is_done = dues.is_placed() && !self.scan.vanished.has_recreated();
         let retry = if is_done { None } else { Some(self.timers.retry_unix_us.unwrap_or(0)) };
         let sweep = self.timers.swept_unix_us.map_or(0, |swept| swept.saturating_add(SWEEP_EVERY_US));
         // Keep ticking until the bodies that these messages wait for arrive or time out.
@@ -132,7 +132,7 @@ impl Owner {
             Some(sweep),
             self.timers.number_unix_us,
             early,
-            self.suspects.next_unix_us(),
+            self.recovery.suspects.next_unix_us(),
             self.next_eviction(),
             self.next_page_fetch(),
         ]
@@ -564,7 +564,7 @@ impl Owner {
     /// Whether an automatic checkpoint is due. It is skipped if it would need a record: on a full volume that
     /// would stop the owner, and mail must stay readable.
     pub(crate) fn wants_checkpoint(&self) -> bool {
-        self.log.is_checkpoint_due() && !self.uncounted.is_pending()
+        self.log.is_checkpoint_due() && !self.recovery.uncommitted.is_pending()
     }
 
     pub(crate) fn checkpoint(&mut self, now: Now) -> Result<(), String> {
@@ -574,7 +574,7 @@ impl Owner {
         // A checkpoint is named after its epoch and last record, so replacing a damaged or uncommitted one
         // needs a new record. A checkpoint also hides earlier uncommitted records, so their numbers must be
         // skipped first.
-        if self.log.is_checkpoint_name_taken() || self.uncounted.is_pending() {
+        if self.log.is_checkpoint_name_taken() || self.recovery.uncommitted.is_pending() {
             let stamp = self.stamp(now);
             self.issue(stamp, Op::Filled { entries: Vec::new() });
             self.finish_batch(now, Vec::new());

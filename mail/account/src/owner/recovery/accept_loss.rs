@@ -19,10 +19,11 @@ use model::ModSeq;
 use store::format::Format;
 
 use crate::api::fencing::{Volume, Witnessed};
+use crate::api::now::Now;
 use crate::owner::Owner;
 use crate::owner::open::{LoadedAccount, OpenError};
 use crate::owner::recovery::journal_loss::{JournalLoss, is_unrecorded};
-use crate::owner::setup::{Now, Setup};
+use crate::owner::setup::Setup;
 use crate::snapshot::{MailboxView, Snapshot};
 
 /// What an account has lost, and what remains.

@@ -26,7 +26,7 @@ impl Owner {
     pub(crate) fn report_damage(&mut self, healed: Healed) {
         let (account, user, kind) = (self.setup.account, &self.setup.user, healed.kind.name());
         tracing::warn!(%account, user, kind, "{healed}");
-        self.healed.push(healed);
+        self.recovery.healed.push(healed);
     }
 
     /// Reports corruption that readers found in the field cache.

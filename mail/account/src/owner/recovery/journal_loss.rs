@@ -15,13 +15,14 @@ use model::{AccountState, Dot, Epoch, MailboxId, Op, Record, ReplicaId};
 use store::heal::{DamageKind, Healed};
 
 use crate::api::Refused;
+use crate::api::now::Now;
 use crate::owner::Owner;
 use crate::owner::open::OpenError;
 use crate::owner::persist::commit::CheckpointFailure;
 use crate::owner::persist::rescan::entry_in;
 use crate::owner::replica::modseq_map::ModSeqMap;
 use crate::owner::replica::outbound::OutboundBuffer;
-use crate::owner::setup::{Now, Setup};
+use crate::owner::setup::Setup;
 
 /// The number of UIDs that each mailbox skips after a loss.
 pub(crate) const UIDS_SKIPPED: u32 = 65_536;
@@ -69,7 +70,7 @@ impl Owner {
     /// that record.
     pub(crate) fn recover(&mut self, now: Now, loss: JournalLoss) -> Result<(), OpenError> {
         self.report_journal_loss(&loss);
-        self.lost_state = true;
+        self.recovery.lost_state = true;
         self.setup.format.begin_search()?;
         self.begin_incarnation(now);
         self.readopt_store(now, loss.proven_lsn == 0 && loss.after.is_empty())?;
@@ -116,7 +117,7 @@ impl Owner {
             }
         }
         // The operations above bypassed the outbound buffer.
-        self.feed = OutboundBuffer::after(self.image.state.version());
+        self.replication.outbound = OutboundBuffer::after(self.image.state.version());
         self.publish();
         if let Some(segment) = loss.segment {
             self.put_aside(segment);
@@ -164,7 +165,7 @@ impl Owner {
         let known = self.image.state.mailbox(mailbox).map_or(0, |known| known.greatest_uid(uid_validity));
         // An external UID list can bring one mailbox close to the last UID. That must not exhaust all the
         // others.
-        let given = Some(self.inherited.uid).filter(|uid| *uid < UID_HIGH).unwrap_or(0);
+        let given = Some(self.recovery.initial_high_water.uid).filter(|uid| *uid < UID_HIGH).unwrap_or(0);
         let given = known.max(given);
         self.raise_uid_next(now, mailbox, given.saturating_add(1).saturating_add(UIDS_SKIPPED));
     }
@@ -175,7 +176,7 @@ impl Owner {
         const HOUR_MS: u64 = 3_600_000;
         let hours = now.unix_ms().saturating_sub(model::clock::STAMP_EPOCH_UNIX_MS) / HOUR_MS;
         let hours = u32::try_from(hours).unwrap_or(u32::MAX);
-        let used = self.replica.incarnation().max(self.inherited.incarnation);
+        let used = self.replica.incarnation().max(self.recovery.initial_high_water.incarnation);
         ReplicaId::new(self.replica.site(), used.saturating_add(1).max(hours))
     }
 
@@ -191,7 +192,7 @@ impl Owner {
                 Healed::new(DamageKind::JournalGone, file.display(), wrong, done).with_loss(lost),
             );
             self.setup.format.begin_search()?;
-            self.lost_state = true;
+            self.recovery.lost_state = true;
             self.begin_incarnation(now);
         }
         Ok(())
@@ -199,14 +200,14 @@ impl Owner {
 
     /// Resumes a recovery that was interrupted before all surviving messages were journaled.
     pub(crate) fn resume_recovery_scan(&mut self, now: Now) -> Result<(), OpenError> {
-        if self.lost_state || !self.setup.format.is_search_pending()? {
+        if self.recovery.lost_state || !self.setup.format.is_search_pending()? {
             return Ok(());
         }
         self.log_failure(
             "resuming the scan for messages that survived a journal loss",
             "the previous scan did not finish",
         );
-        self.lost_state = true;
+        self.recovery.lost_state = true;
         // The store must know the mailboxes first.
         self.image.dues.arrange = true;
         self.apply_writeback(now);
@@ -215,7 +216,7 @@ impl Owner {
 
     /// Journals the recovered messages before any client is served, because only the scan knows about them.
     pub(crate) fn finish_recovery_scan(&mut self, now: Now) -> Result<(), OpenError> {
-        if !self.lost_state || !self.setup.format.is_search_pending()? {
+        if !self.recovery.lost_state || !self.setup.format.is_search_pending()? {
             return Ok(());
         }
         let refused = |refused: Refused| OpenError::NotStored(refused.to_string());
@@ -224,13 +225,13 @@ impl Owner {
         }
         self.finish_batch(now, Vec::new());
         self.check_healthy().map_err(refused)?;
-        if self.has_unread {
+        if self.scan.has_unreadable {
             self.log_failure(
                 "the scan for messages that survived a journal loss will be repeated",
                 "some files cannot be read now",
             );
         }
-        Ok(self.setup.format.end_search(!self.has_unread, now.unix_s())?)
+        Ok(self.setup.format.end_search(!self.scan.has_unreadable, now.unix_s())?)
     }
 
     /// Moves a damaged segment aside for inspection. It is no longer needed, so a failure is harmless.

@@ -9,9 +9,9 @@
 
 use store::heal::{DamageKind, Healed};
 
+use crate::api::now::Now;
 use crate::owner::Owner;
 use crate::owner::recovery::heal_log::unusable_checkpoint;
-use crate::owner::setup::Now;
 
 const REPAIR_ACTION: &str = "a new checkpoint is written from the state in memory";
 

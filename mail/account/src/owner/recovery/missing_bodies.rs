@@ -22,9 +22,9 @@ use store::heal::{DamageKind, Healed};
 use store::spool::Spooled;
 
 use crate::api::Refused;
+use crate::api::now::Now;
 use crate::owner::ops::append::refused_by_disk;
 use crate::owner::recovery::read_failures::SALVAGED;
-use crate::owner::setup::Now;
 use crate::owner::{OP_ENTRIES_MAX, Owner};
 use crate::snapshot::MessageView;
 
@@ -72,11 +72,12 @@ impl Owner {
         if !self.has_journal() {
             return Err(Refused::NotStored("the account is missing from the mail volume".to_owned()));
         }
-        let (lately, messages) = (self.vanished.recent_removals(now), self.image.building.used().messages);
+        let (lately, messages) =
+            (self.scan.vanished.recent_removals(now), self.image.building.used().messages);
         let is_mass = |missing: usize| is_mass_removal(lately + missing as u64, lately + messages);
-        let is_emptied = self.vanished.emptied.contains(&id);
+        let is_emptied = self.scan.vanished.emptied.contains(&id);
         if !is_emptied && !is_mass(missing.len()) {
-            self.vanished.removed += missing.len() as u64;
+            self.scan.vanished.removed += missing.len() as u64;
             return Ok(missing);
         }
         let elsewhere = self.found_elsewhere(id, &missing)?;
@@ -84,7 +85,7 @@ impl Owner {
             missing.into_iter().partition(|message| elsewhere.contains(&*message.base));
         self.finish_recreated(id);
         if !is_emptied && !is_mass(lost.len()) {
-            self.vanished.removed += lost.len() as u64;
+            self.scan.vanished.removed += lost.len() as u64;
             return Ok([moved, lost].concat());
         }
         self.record_missing_bodies(
@@ -113,7 +114,7 @@ impl Owner {
         if more {
             // Recheck these files even if the directory does not change again.
             for message in missing {
-                self.missed.entry(message.entry).or_insert((id, now.unix_us));
+                self.scan.missed.entry(message.entry).or_insert((id, now.unix_us));
             }
         }
         more
@@ -250,7 +251,7 @@ impl Owner {
         for id in made {
             let view = self.image.building.view(&self.image.state, *id);
             if view.is_some_and(|view| view.iter().any(|message| self.has_file(&message))) {
-                self.vanished.emptied.insert(*id);
+                self.scan.vanished.emptied.insert(*id);
             }
         }
     }
@@ -258,7 +259,7 @@ impl Owner {
     /// Marks a recreated directory as checked, unless files are still to be placed in it.
     pub(crate) fn finish_recreated(&mut self, id: MailboxId) {
         if !self.image.dues.place.values().any(|placing| placing.mailbox == id) {
-            self.vanished.mark_checked(id);
+            self.scan.vanished.mark_checked(id);
         }
     }
 
@@ -283,9 +284,9 @@ impl Owner {
 
     /// Scans recreated directories for missing bodies, before those can be mistaken for removals.
     pub(crate) fn scan_recreated(&mut self, now: Now) {
-        for id in self.vanished.emptied.clone() {
+        for id in self.scan.vanished.emptied.clone() {
             if self.image.building.name_of(&self.image.state, id).is_none() {
-                self.vanished.mark_checked(id);
+                self.scan.vanished.mark_checked(id);
             } else if let Err(refused) = self.rescan_mailbox(now, id, true) {
                 tracing::warn!(account = %self.setup.account, mailbox = %id, %refused, "cannot scan a recreated mailbox directory for missing files; will retry");
             }

@@ -9,29 +9,22 @@
 //! - A file missing from a Maildir is left to [`crate::owner::persist::rescan`], because another program may have removed
 //!   the message.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use model::{EntryId, MailboxId};
 use nfs_compat::Error;
-use store::body::Body;
-use store::format::Format;
 use store::heal::{DamageKind, Healed};
 
+use crate::api::now::Now;
 use crate::owner::Owner;
-use crate::owner::migrate::adopt_dbox::is_damage;
 use crate::owner::persist::stale_renames::STALE_VIEW_US;
-use crate::owner::setup::Now;
-use crate::reader::ReadError;
+use crate::reader::failures::{ReadFailures, is_damage, open_checked};
 use crate::snapshot::MessageView;
 
 const CHECKS_PER_TICK: usize = 100;
-
-/// The entries that readers failed to open. Readers add to the set without waiting for the owner.
-#[derive(Default)]
-pub(crate) struct ReadFailures(Mutex<BTreeSet<EntryId>>);
 
 /// The read failures that the owner has yet to check.
 #[derive(Default)]
@@ -39,26 +32,6 @@ pub(crate) struct SuspectBodies {
     pub(crate) unread: Arc<ReadFailures>,
     /// When each entry is due for its check, in UNIX microseconds.
     due: BTreeMap<EntryId, u64>,
-}
-
-impl ReadFailures {
-    /// Records a failure to open a body, and converts it to the reader's error.
-    pub(crate) fn record(&self, entry: EntryId, error: Error) -> ReadError {
-        // Do not make the owner retry an unresponsive volume, because deliveries would wait behind it.
-        if !is_damage(&error) {
-            return error.into();
-        }
-        self.entries().insert(entry);
-        ReadError::Gone
-    }
-
-    pub(crate) fn is_empty(&self) -> bool {
-        self.entries().is_empty()
-    }
-
-    fn entries(&self) -> MutexGuard<'_, BTreeSet<EntryId>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl SuspectBodies {
@@ -81,25 +54,12 @@ impl SuspectBodies {
     }
 }
 
-/// Opens a body, and fails if it is truncated.
-pub(crate) fn open_checked(format: &dyn Format, id: MailboxId, message: &MessageView) -> Result<Body, Error> {
-    let mut body = format.open_sized(id, &message.base, (message.size, message.wire_size))?;
-    let size = body.size()?;
-    // A file with converted line endings is shorter, but has the same wire form.
-    if size < message.size && body.read_wire(message.wire_size.saturating_sub(1), 1)?.is_empty() {
-        let what = format!("the file is cut off after {size} of {} octets", message.size);
-        let source = std::io::Error::new(ErrorKind::UnexpectedEof, what);
-        return Err(Error::new("read message in", body.file().path(), source));
-    }
-    Ok(body)
-}
-
 impl Owner {
     /// Checks the read failures that are due. Any resulting records join the current batch.
     pub(crate) fn check_read_failures(&mut self, now: Now) {
         self.report_cache_damage();
         let wait_us = if self.is_shared() { STALE_VIEW_US } else { 0 };
-        let due = self.suspects.take_due(now, wait_us);
+        let due = self.recovery.suspects.take_due(now, wait_us);
         // Group the messages, so that each fault is reported once.
         let mut found: BTreeMap<(DamageKind, PathBuf, MailboxId, String), Vec<MessageView>> = BTreeMap::new();
         for entry in due {

@@ -20,9 +20,10 @@ use store::format::CommittedOps;
 
 use crate::api::fencing::Volume;
 use crate::api::high_water::HighWaterMarks;
+use crate::api::now::Now;
 use crate::owner::Owner;
 use crate::owner::open::LoadedAccount;
-use crate::owner::setup::{Now, Setup};
+use crate::owner::setup::Setup;
 
 /// The dots and UIDs that this site's records beyond the witness have used.
 #[derive(Default)]
@@ -110,12 +111,12 @@ fn assigned_uids(
 impl Owner {
     /// Adds operations to the batch that keep later owners from reusing the uncommitted dots and UIDs.
     pub(crate) fn skip_uncommitted(&mut self, now: Now) {
-        if !self.uncounted.is_pending() {
+        if !self.recovery.uncommitted.is_pending() {
             return;
         }
         let stamp = self.stamp(now);
         self.issue(stamp, Op::Filled { entries: Vec::new() });
-        for ((mailbox, uid_validity), greatest) in std::mem::take(&mut self.uncounted).uids {
+        for ((mailbox, uid_validity), greatest) in std::mem::take(&mut self.recovery.uncommitted).uids {
             if self.uid_validity(mailbox).is_ok_and(|is| is == uid_validity) {
                 self.raise_uid_next(now, mailbox, greatest.saturating_add(1));
             }

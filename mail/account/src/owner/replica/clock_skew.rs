@@ -12,8 +12,8 @@ use model::clock::{AHEAD_MS_MAX, STAMP_EPOCH_UNIX_MS};
 use model::{SiteId, Stamp};
 
 use crate::api::Refused;
+use crate::api::now::Now;
 use crate::owner::Owner;
-use crate::owner::setup::Now;
 
 /// How far a stamp may lead a peer's clock. This is half of what the peer accepts, because clocks keep
 /// drifting while a link is down.

@@ -10,9 +10,9 @@ use model::state::{Conflict, ConflictFinder, Mailbox, SettingConflict};
 use model::{EntryId, MailboxId, Op, Record, SiteId};
 use serde::{Deserialize, Serialize};
 
+use crate::api::now::Now;
 use crate::owner::Owner;
-use crate::owner::ops::metadata::MetadataKey;
-use crate::owner::setup::Now;
+use crate::snapshot::metadata::MetadataKey;
 
 /// Maximum conflicts in one site's list.
 pub const CONFLICTS_MAX: usize = 50;
@@ -100,7 +100,7 @@ fn is_user_conflict(conflict: &Conflict) -> bool {
 impl Owner {
     /// Returns the conflicts detected since the last call.
     pub fn take_conflicts(&mut self) -> Vec<ConflictRecord> {
-        let news = std::mem::take(&mut self.conflicts.news);
+        let news = std::mem::take(&mut self.replication.conflicts.news);
         // After a failure, the next owner applies the same operations and detects the conflicts again.
         if self.is_healthy() { news } else { Vec::new() }
     }
@@ -109,20 +109,20 @@ impl Owner {
     pub(crate) fn detect_conflicts(&mut self, record: &Record) {
         let site = record.dot.rid().site();
         if site != self.setup.site {
-            let found = self.conflicts.finder.find(&self.image.state, record);
+            let found = self.replication.conflicts.finder.find(&self.image.state, record);
             self.add_conflicts(site, found);
         }
     }
 
     pub(crate) fn add_conflicts(&mut self, with: SiteId, found: Vec<Conflict>) {
         let found = found.into_iter().filter(is_user_conflict);
-        self.conflicts.found.extend(found.map(|conflict| (with, conflict)));
+        self.replication.conflicts.found.extend(found.map(|conflict| (with, conflict)));
     }
 
     /// Journals the detected conflicts. Call it after all received operations are applied.
     pub(crate) fn record_conflicts(&mut self, now: Now) {
         let mut news: Vec<ConflictRecord> = Vec::new();
-        for (site, conflict) in std::mem::take(&mut self.conflicts.found) {
+        for (site, conflict) in std::mem::take(&mut self.replication.conflicts.found) {
             if self.is_moot(&conflict) {
                 continue;
             }
@@ -153,7 +153,7 @@ impl Owner {
                 &error.to_string(),
             ),
         }
-        self.conflicts.news.extend(news);
+        self.replication.conflicts.news.extend(news);
     }
 
     /// Whether the conflict is about the ACL or metadata of a deleted mailbox, and so no longer matters.

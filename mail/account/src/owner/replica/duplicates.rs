@@ -11,8 +11,8 @@
 
 use model::{EntryId, Flag, Op, Stamp, SystemFlag};
 
+use crate::api::now::Now;
 use crate::owner::Owner;
-use crate::owner::setup::Now;
 
 /// An entry that a peer delivered or moved, and that may have a duplicate here.
 pub(crate) struct DuplicateCandidate {

@@ -2,7 +2,7 @@
 //!
 //! Two sites that each create a mailbox give it two UIDVALIDITY values, and the greater one wins when they meet. A site therefore
 //! creates nothing when it opens an account only to replicate it. Before the first use, the node fetches what the peer sites have,
-//! asks for the missing mailboxes ([`SyncRequest::FirstUse`](crate::owner::replica::SyncRequest::FirstUse)), and waits until the peers have those.
+//! asks for the missing mailboxes ([`SyncRequest::FirstUse`](crate::api::replication::SyncRequest::FirstUse)), and waits until the peers have those.
 //!
 //! Invariants
 //! - Only replication and maintenance requests run on an account whose mailboxes are still deferred.
@@ -15,9 +15,10 @@ use model::ids::SITES_MAX;
 use store::format::FoundMailbox;
 use store::format::maildir::directory_of;
 
+use crate::api::now::Now;
 use crate::api::{Refused, Request};
 use crate::owner::Owner;
-use crate::owner::setup::{Now, Setup};
+use crate::owner::setup::Setup;
 
 /// When, and with which precedence, an owner creates INBOX and the configured mailboxes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,15 +43,15 @@ impl CreationTiming {
 impl Owner {
     /// Creates the mailboxes that were deferred and that no peer site has sent since.
     pub(crate) fn first_use(&mut self, now: Now, has_heard_peers: bool) -> Result<(), Refused> {
-        if self.creation != (CreationTiming::Deferred { is_pending: true }) {
+        if self.replication.creation != (CreationTiming::Deferred { is_pending: true }) {
             return Ok(());
         }
-        self.creation = CreationTiming::Now { has_heard_peers };
+        self.replication.creation = CreationTiming::Now { has_heard_peers };
         let created = match self.discover(now) {
             Ok(true) => self.create_configured(now),
             Ok(false) | Err(_) => self.ensure_inbox(now),
         };
-        created.inspect_err(|_| self.creation = CreationTiming::Deferred { is_pending: true })
+        created.inspect_err(|_| self.replication.creation = CreationTiming::Deferred { is_pending: true })
     }
 
     /// Creates the deferred mailboxes if a request needs them. This happens when the account was reopened
@@ -58,7 +59,7 @@ impl Owner {
     pub(crate) fn prepare_for(&mut self, now: Now, batch: &[Request]) {
         let is_use =
             |request| !matches!(request, &Request::Exchange(_) | Request::Settle | Request::Explain(_));
-        if self.creation == (CreationTiming::Deferred { is_pending: true })
+        if self.replication.creation == (CreationTiming::Deferred { is_pending: true })
             && self.is_healthy()
             && batch.iter().any(is_use)
         {
@@ -71,7 +72,7 @@ impl Owner {
 
     /// Leaves a missing mailbox to the first use. Returns false if it has to be created now.
     pub(crate) fn defer_creation(&mut self) -> bool {
-        let CreationTiming::Deferred { is_pending } = &mut self.creation else { return false };
+        let CreationTiming::Deferred { is_pending } = &mut self.replication.creation else { return false };
         *is_pending = true;
         self.setup.past.require_agreement();
         true
@@ -81,8 +82,8 @@ impl Owner {
     /// Returns false if the home has to be adopted now.
     pub(crate) fn defer_empty_home(&mut self, now: Now) -> bool {
         let is_empty = |found: Arc<[FoundMailbox]>| found.iter().all(|found| self.is_empty_directory(found));
-        matches!(self.creation, CreationTiming::Deferred { .. })
-            && !self.lost_state
+        matches!(self.replication.creation, CreationTiming::Deferred { .. })
+            && !self.recovery.lost_state
             && !self.has_inbox()
             && self.setup.format.mailboxes(now.unix_us).is_ok_and(is_empty)
             && self.defer_creation()

@@ -20,14 +20,14 @@ use store::spool::Spooled;
 
 use crate::api::Refused;
 use crate::api::high_water::HighWaterMarks;
+use crate::api::now::Now;
+use crate::api::replication::{ReceivedRecord, SyncReply};
 use crate::owner::Owner;
 use crate::owner::ops::append::refused_by_disk;
 use crate::owner::persist::commit::{CheckpointFailure, CommitFailure};
-use crate::owner::replica::SyncReply;
 use crate::owner::replica::duplicates::DuplicateCandidate;
 use crate::owner::replica::outbound::OutboundBuffer;
 use crate::owner::replica::removal_guard::RemovalGuard;
-use crate::owner::setup::Now;
 
 /// Maximum bodies requested at once. Peers rely on a shorter list being complete.
 pub const PENDING_BODIES_MAX: usize = 2000;
@@ -41,13 +41,6 @@ pub struct BlockedMerge {
     /// The site that sent the state.
     pub site: SiteId,
     pub removals: usize,
-}
-
-/// A peer's operation, with its body if one was sent.
-#[derive(Clone, Debug)]
-pub struct ReceivedRecord {
-    pub record: Record,
-    pub body: Option<Arc<Spooled>>,
 }
 
 impl Owner {
@@ -87,7 +80,7 @@ impl Owner {
                     taken = true;
                     // The sender has this operation and all earlier ones of its replica.
                     let head = self.image.state.version().head(dot.rid());
-                    self.heard.entry(from).or_default().raise(dot.rid(), head);
+                    self.replication.peer_versions.entry(from).or_default().raise(dot.rid(), head);
                 }
                 Err(error) => {
                     refused = Some(error);
@@ -114,9 +107,9 @@ impl Owner {
             self.create_inbox(now)?;
         }
         // What the peer shows its clients applies to the end of its batch.
-        let shown = self.shown_elsewhere.take();
+        let shown = self.replication.peer_visible.take();
         self.finish_batch(now, Vec::new());
-        self.shown_elsewhere = shown;
+        self.replication.peer_visible = shown;
         self.check_healthy()
     }
 
@@ -232,7 +225,7 @@ impl Owner {
     /// Starts a new incarnation because a peer has operations of this site, up to the given incarnation, that
     /// a volume rollback lost. Their dots must not be reused (R-JR6).
     pub(crate) fn handle_rollback(&mut self, now: Now, lost: ReplicaId) {
-        if self.learns_own_past && lost < self.replica {
+        if self.replication.recovers_own_operations && lost < self.replica {
             return;
         }
         self.replica = self.replica.max(lost);
@@ -240,7 +233,7 @@ impl Owner {
         // Journal the new incarnation, in case another owner starts before all operations are back.
         let stamp = self.stamp(now);
         self.issue(stamp, Op::Filled { entries: Vec::new() });
-        if !std::mem::replace(&mut self.learns_own_past, true) {
+        if !std::mem::replace(&mut self.replication.recovers_own_operations, true) {
             let (file, wrong) = (self.setup.home.journal(), "this site had lost changes of its own");
             self.report_damage(Healed::new(
                 DamageKind::Backup,
@@ -401,7 +394,7 @@ impl Owner {
         let merged = self.image.merge(theirs, &before, modseq, &base);
         merged.map_err(|unmerged| Refused::Unavailable(unmerged.to_string()))?;
         self.add_conflicts(theirs.site(), conflicts);
-        self.doubts = RemovalGuard::default();
+        self.replication.removal_guard = RemovalGuard::default();
         self.extend_body_wait(now);
         let counts = self.commit_merge(now);
         if let Err(refused) = counts {
@@ -409,7 +402,7 @@ impl Owner {
             self.stop(&CommitFailure::NotStored { full: false, what: refused.to_string() });
             return Err(refused);
         }
-        self.feed = OutboundBuffer::after(self.image.state.version());
+        self.replication.outbound = OutboundBuffer::after(self.image.state.version());
         Ok(self.sync_status())
     }
 
@@ -438,7 +431,7 @@ impl Owner {
 
     /// Returns the merge that was blocked since the last call, if any.
     pub fn take_blocked_merge(&mut self) -> Option<BlockedMerge> {
-        self.guarded.take()
+        self.replication.blocked_merge.take()
     }
 }
 

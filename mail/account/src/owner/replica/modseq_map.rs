@@ -53,9 +53,9 @@ use model::op::{Append, QualifiedUid};
 use model::{AccountState, Dot, EntryId, MailboxId, ModSeq, Op, SiteId, Stamp, VersionVector};
 use serde::{Deserialize, Serialize};
 
+use crate::api::now::Now;
 use crate::api::{Refused, Reply};
 use crate::owner::Owner;
-use crate::owner::setup::Now;
 use crate::owner::state::AccountImage;
 use crate::snapshot::VisibleVersion;
 
@@ -183,7 +183,7 @@ fn site_of(told: ModSeq) -> Option<SiteId> {
 impl Owner {
     /// Returns the counts since the last call.
     pub fn take_translation_counts(&mut self) -> TranslationCounts {
-        std::mem::take(&mut self.roamed)
+        std::mem::take(&mut self.replication.translations)
     }
 
     /// Accepts a peer's report of what its clients can see. The mapping is updated when the batch commits.
@@ -191,12 +191,12 @@ impl Owner {
         // Later local changes must be above every mod-sequence that the peer has issued. If its clock is too
         // far ahead, drop the report, so that no client can bring that time here.
         let received = self.receive_stamp(now, site, Stamp::from_u64(shown.modseq.0));
-        self.shown_elsewhere = received.is_ok().then_some((site, shown));
+        self.replication.peer_visible = received.is_ok().then_some((site, shown));
     }
 
     pub(crate) fn update_modseq_map(&mut self) {
-        let Some((site, shown)) = self.shown_elsewhere.take() else { return };
-        let known_to = self.feed.known_to(&shown.seen, self.log.modseq());
+        let Some((site, shown)) = self.replication.peer_visible.take() else { return };
+        let known_to = self.replication.outbound.known_to(&shown.seen, self.log.modseq());
         let AccountImage { state, building, roaming, .. } = &mut self.image;
         if roaming.record_report(site, shown, state.version())
             && let Some(known_to) = known_to.filter(|_| building.awaited.is_complete(state))
@@ -215,7 +215,11 @@ impl Owner {
         opens: bool,
     ) -> Result<Reply, Refused> {
         let known_to = self.image.roaming.known_to(told, self.image.state.version());
-        let count = if known_to.is_some() { &mut self.roamed.translated } else { &mut self.roamed.full };
+        let count = if known_to.is_some() {
+            &mut self.replication.translations.translated
+        } else {
+            &mut self.replication.translations.full
+        };
         *count += 1;
         let view = self.image.building.view(&self.image.state, mailbox).ok_or(Refused::MailboxGone)?;
         // A full resynchronization also gets a new mod-sequence, so that the next site can translate it.

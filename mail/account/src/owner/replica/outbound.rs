@@ -10,13 +10,14 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bincode::Options;
-use model::{AccountState, Dot, EntryId, MailboxId, ModSeq, Op, Record, ReplicaId, SiteId, VersionVector};
+use model::{EntryId, ModSeq, Op, Record, ReplicaId, SiteId, VersionVector};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::api::Refused;
+use crate::api::now::Now;
+use crate::api::replication::{BodyRef, OutgoingRecord, PeerBacklog, SentPositions};
 use crate::owner::Owner;
-use crate::owner::setup::Now;
 
 /// Records kept in memory for peers that keep up.
 const RECENT_RECORDS_MAX: usize = 1000;
@@ -25,58 +26,6 @@ const RECORDS_MAX: usize = 500;
 /// The first batch is small, so that progress is visible quickly.
 const FIRST_RECORDS: usize = 50;
 const OCTETS_MAX: u64 = 8 << 20;
-
-/// What a peer site lacks.
-#[derive(Debug, PartialEq, Eq)]
-pub enum PeerBacklog {
-    /// The next operations. Empty if there is nothing to send.
-    Records(Vec<OutgoingRecord>),
-    /// The full state, for a peer that is too far behind. The peer merges all of it, or the parts that
-    /// differ.
-    State(Box<AccountState>),
-    /// The peer seems to lack its own operations. It may have lost them, or a third site relayed them after
-    /// its report. Ask it for a fresh report.
-    Unsure,
-}
-
-/// An operation to send, and the location of its body.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct OutgoingRecord {
-    pub record: Record,
-    pub bytes: Option<BodyRef>,
-}
-
-/// The location of a body in the store.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct BodyRef {
-    pub entry: EntryId,
-    pub mailbox: MailboxId,
-    pub base: Arc<str>,
-    pub size: u64,
-}
-
-/// The last operation of each replica that was sent to a peer. The peer may not have applied it yet.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct SentPositions(BTreeMap<ReplicaId, u64>);
-
-impl SentPositions {
-    /// Returns a copy that also covers `records`.
-    pub fn including(&self, records: &[OutgoingRecord]) -> Self {
-        let mut sent = self.clone();
-        sent.0
-            .extend(records.iter().map(|OutgoingRecord { record, .. }| (record.dot.rid(), record.dot.seq())));
-        sent
-    }
-
-    /// Whether `seen` covers everything that was sent.
-    pub fn is_covered_by(&self, seen: &VersionVector) -> bool {
-        self.0.iter().all(|(replica, seq)| seen.seq(*replica) >= *seq)
-    }
-
-    fn covers(&self, dot: Dot) -> bool {
-        self.0.get(&dot.rid()).is_some_and(|seq| *seq >= dot.seq())
-    }
-}
 
 /// In-memory buffer of the most recent records.
 #[derive(Default)]
@@ -151,7 +100,7 @@ impl Owner {
         under_way: &SentPositions,
     ) -> Result<PeerBacklog, Refused> {
         let version = self.image.state.version().clone();
-        if let Some(known) = self.heard.get(&site).filter(|_| had.is_none()) {
+        if let Some(known) = self.replication.peer_versions.get(&site).filter(|_| had.is_none()) {
             seen.join(known);
         }
         // A peer that lost its own operations gets the full state at once. With only a part, it would reuse
@@ -161,7 +110,7 @@ impl Owner {
             // Operations that the peer issued after it was asked have overtaken its report.
             version.of(site).for_each(|(replica, head)| seen.raise(replica, head));
         }
-        self.heard.insert(site, seen.clone());
+        self.replication.peer_versions.insert(site, seen.clone());
         let seen = &seen;
         if !seen.forked_from(&version).is_empty() {
             // The histories have forked: the same dots name different operations at the peer.
@@ -169,27 +118,27 @@ impl Owner {
             return Ok(PeerBacklog::State(Box::new(self.image.state.clone())));
         }
         if seen.covers_all(&version) {
-            self.feed.most = RECENT_RECORDS_MAX;
-            self.feed.trim();
+            self.replication.outbound.most = RECENT_RECORDS_MAX;
+            self.replication.outbound.trim();
             return Ok(PeerBacklog::Records(Vec::new()));
         }
         if !has_lost && seen.lacks_some_of(site, &version) {
             return Ok(PeerBacklog::Unsure);
         }
         if !has_lost
-            && !self.feed.reaches(seen)
+            && !self.replication.outbound.reaches(seen)
             && let Some(feed) = self.buffer_from_journal()
         {
-            self.feed = feed;
+            self.replication.outbound = feed;
         }
-        if has_lost || !self.feed.reaches(seen) {
+        if has_lost || !self.replication.outbound.reaches(seen) {
             return Ok(PeerBacklog::State(Box::new(self.image.state.clone())));
         }
         let most = if had.is_some() { FIRST_RECORDS } else { RECORDS_MAX };
         let mut outgoing = Vec::<OutgoingRecord>::new();
         let mut octets = 0;
         let lacks = |record: &&Record| !seen.covers(record.dot) && !under_way.covers(record.dot);
-        for record in self.feed.records.iter().filter(lacks) {
+        for record in self.replication.outbound.records.iter().filter(lacks) {
             let is_full = outgoing.len() >= most || octets >= OCTETS_MAX;
             if is_full && outgoing.last().is_some_and(|last| may_split_between(&last.record, record)) {
                 break;
@@ -242,9 +191,9 @@ impl Owner {
     /// Makes newly committed records available to peer sites.
     pub(crate) fn offer_committed(&mut self, records: &[Record]) {
         if self.has_no_peers() {
-            self.feed = OutboundBuffer::after(self.image.state.version());
+            self.replication.outbound = OutboundBuffer::after(self.image.state.version());
         } else {
-            records.iter().for_each(|record| self.feed.push(record));
+            records.iter().for_each(|record| self.replication.outbound.push(record));
         }
     }
 
@@ -273,7 +222,7 @@ impl Owner {
 
     /// The version vectors of the peers that this site sends to.
     fn peer_versions(&self) -> impl Iterator<Item = (&SiteId, &VersionVector)> {
-        self.heard.iter().filter(|(site, _)| self.setup.sites.sends_to(**site))
+        self.replication.peer_versions.iter().filter(|(site, _)| self.setup.sites.sends_to(**site))
     }
 }
 

@@ -14,9 +14,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use model::removals::is_mass_removal;
 use model::state::{InferredRemovals, PartialState};
 use model::{EntryId, MailboxId, SiteId};
-use serde::Serialize;
 
 use crate::api::Refused;
+use crate::api::replication::BlockedRemoval;
 use crate::owner::Owner;
 use crate::owner::replica::inbound::BlockedMerge;
 
@@ -28,24 +28,12 @@ pub(crate) struct RemovalGuard {
     believed_mailboxes: BTreeSet<MailboxId>,
 }
 
-/// The effect that a blocked merge would have on one mailbox.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct BlockedRemoval {
-    pub mailbox: String,
-    /// Messages that would be removed.
-    pub messages: u64,
-    /// Messages in the mailbox.
-    pub of: u64,
-    /// True if the mailbox itself would be removed.
-    pub whole: bool,
-}
-
 impl Owner {
     /// Refuses a merge whose removals are implausible and not approved.
     pub(crate) fn check_removals(&mut self, theirs: &PartialState) -> Result<(), Refused> {
         let removals = self.image.state.removals_by(theirs);
         let messages = self.image.state.entry_count() as u64;
-        let RemovalGuard { by_site, believed, believed_mailboxes } = &mut self.doubts;
+        let RemovalGuard { by_site, believed, believed_mailboxes } = &mut self.replication.removal_guard;
         let unproven = removals.entries.iter().filter(|entry| !believed.contains(entry)).count() as u64;
         let forgotten = removals.mailboxes.iter().filter(|id| !believed_mailboxes.contains(id)).count();
         if forgotten == 0 && (!is_mass_removal(unproven, messages) || unproven <= removals.counted) {
@@ -73,7 +61,8 @@ impl Owner {
                 "ALARM: the site in this slot has lost mail, or has removed more than it has \
                  counted: {refused}"
             );
-            self.guarded = Some(BlockedMerge { site: theirs.site(), removals: removals.entries.len() });
+            self.replication.blocked_merge =
+                Some(BlockedMerge { site: theirs.site(), removals: removals.entries.len() });
             by_site.insert(theirs.site(), removals);
         }
         Err(Refused::Unavailable(refused))
@@ -81,10 +70,12 @@ impl Owner {
 
     /// Lists a site's blocked removals by mailbox, and approves them if `believe` is true.
     pub(crate) fn blocked_removals(&mut self, site: SiteId, believe: bool) -> Vec<BlockedRemoval> {
-        let Some(removals) = self.doubts.by_site.get(&site).cloned() else { return Vec::new() };
+        let Some(removals) = self.replication.removal_guard.by_site.get(&site).cloned() else {
+            return Vec::new();
+        };
         if believe {
-            self.doubts.believed.extend(&removals.entries);
-            self.doubts.believed_mailboxes.extend(&removals.mailboxes);
+            self.replication.removal_guard.believed.extend(&removals.entries);
+            self.replication.removal_guard.believed_mailboxes.extend(&removals.mailboxes);
         }
         let mut going: BTreeMap<MailboxId, u64> = removals.mailboxes.iter().map(|id| (*id, 0)).collect();
         for place in removals.entries.iter().filter_map(|entry| self.image.state.place_of(*entry)) {

@@ -18,8 +18,8 @@ use model::uid_allocation::{self, UidAuthority};
 use model::{MailboxId, SiteId, UidValidity, VersionVector};
 use rand::RngExt;
 
+use crate::api::now::Now;
 use crate::owner::recovery::journal_loss::UID_HIGH;
-use crate::owner::setup::Now;
 use crate::owner::{Owner, seed};
 
 /// The size of the random part of an incarnation jump, so that restoring the same backup twice is likely to
@@ -122,7 +122,7 @@ impl Owner {
     /// Issues all further operations under an unused incarnation.
     pub(crate) fn begin_incarnation(&mut self, now: Now) {
         self.replica = self.next_incarnation(now);
-        self.doubts_past = false;
+        self.replication.suspects_rollback = false;
     }
 
     /// Starts a new incarnation if the current one has forked. Its operations are kept.
@@ -152,8 +152,8 @@ impl Owner {
 
     /// Starts a new incarnation if the next dot may have been used before. Call it before allocating a dot.
     pub(crate) fn ensure_safe_incarnation(&mut self) {
-        if !self.doubts_past || self.setup.past.has_safe_dots() {
-            if self.uncounted.has_spent(self.replica) {
+        if !self.replication.suspects_rollback || self.setup.past.has_safe_dots() {
+            if self.recovery.uncommitted.has_spent(self.replica) {
                 self.begin_incarnation(self.began);
             }
             return;

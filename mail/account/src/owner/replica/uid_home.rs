@@ -12,8 +12,8 @@ use std::collections::BTreeMap;
 use model::{MailboxId, Op, Record, SiteId, VersionVector};
 
 use crate::api::Reply;
+use crate::api::now::Now;
 use crate::owner::Owner;
-use crate::owner::setup::Now;
 
 /// How long activity is measured before a decision.
 const WINDOW_MS: u64 = 600_000;
@@ -92,24 +92,24 @@ fn is_by_client(op: &Op) -> bool {
 impl Owner {
     /// Returns the number of mailboxes handed over since the last call, for each pair of sites.
     pub fn take_home_transfers(&mut self) -> BTreeMap<HomeTransfer, u32> {
-        std::mem::take(&mut self.activity.given)
+        std::mem::take(&mut self.replication.activity.given)
     }
 
     /// Hands mailboxes to the peer site where they are used. A standby site hands them to `from`, whose
     /// changes it has just received.
     pub(crate) fn follow_activity(&mut self, now: Now, from: SiteId) {
         let stands_by = self.setup.sites.is_standby();
-        if stands_by && self.activity.is_rid {
+        if stands_by && self.replication.activity.is_rid {
             return;
         }
-        let used = self.activity.dominant_site(now.unix_ms());
+        let used = self.replication.activity.dominant_site(now.unix_ms());
         let site = if stands_by { Some(from) } else { used.filter(|site| *site != self.setup.site) };
         let sites = &self.setup.sites;
         let may = |site: &SiteId| sites.may_be_home(*site) && sites.is_responsive(*site, self.setup.account);
         if let Some(site) = site.filter(may)
             && let Reply::HomesMoved { moved, staying } = self.move_homes(now, site)
         {
-            self.activity.is_rid = stands_by && (moved, staying) == (0, 0);
+            self.replication.activity.is_rid = stands_by && (moved, staying) == (0, 0);
         }
     }
 

@@ -9,7 +9,7 @@ use nfs_compat::{Fs, SimFs};
 
 use super::decisions::RequestedAge;
 use super::{DECISIONS, FieldCache, day};
-use crate::owner::setup::Now;
+use crate::api::now::Now;
 use crate::reader::cache::fields::Fields;
 use crate::reader::cache::record::CachedFields;
 

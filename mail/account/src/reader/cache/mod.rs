@@ -21,12 +21,13 @@ use nfs_compat::Fs;
 use store::heal::Healed;
 use store::index::cache::Cache;
 
-use crate::owner::setup::Now;
+use crate::api::now::Now;
 use crate::reader::cache::fields::Fields;
 use crate::reader::cache::record::CachedFields;
 use crate::snapshot::MessageView;
-pub(crate) use decisions::Day;
 use decisions::{CacheDecisions, NEW_DAYS, RequestedAge};
+
+pub(crate) use decisions::Day;
 
 /// The key under which the caching decisions are stored. No message has this id.
 const DECISIONS: EntryId = EntryId::from_bytes([0; EntryId::BYTES]);

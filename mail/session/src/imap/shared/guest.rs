@@ -10,8 +10,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use account::api::metadata::Annotation;
 use account::api::{Append, EditFlags, FlagEdit, NewMessage};
-use account::owner::ops::metadata::Annotation;
 use account::snapshot::MailboxEntry;
 use account::{Request, Snapshot};
 use codec::imap::Code;

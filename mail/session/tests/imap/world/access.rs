@@ -3,9 +3,11 @@
 use std::collections::BTreeMap;
 
 use account::MessageView;
+use account::api::acl::Grant;
+use account::api::metadata::Annotation;
 use account::api::{Expunge, MailboxRef, Refused, Reply};
-use account::owner::ops::acl::{AccessLists, Grant, RightsUpdate};
-use account::owner::ops::metadata::Annotation;
+use account::owner::ops::acl::RightsUpdate;
+use account::snapshot::acl::AccessLists;
 use model::Uid;
 use model::rights::{AccessList, Rights};
 use model::{MailboxId, MailboxName};

@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 
 use account::Fields;
 use account::api::{self, FlagEdit, MailboxRef, Refused, Reply, Request};
-use account::owner::ops::metadata::MetadataKey;
 use account::reader::query::Query;
+use account::snapshot::metadata::MetadataKey;
 use account::snapshot::quota::QuotaLimits;
 use account::snapshot::{MailboxEntry, MessageView, Snapshot};
 use bytes::Bytes;

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use account::Request;
-use account::owner::admin::restore::Restore;
+use account::api::admin::Restore;
 use account::owner::recovery::accept_loss::LossReport;
 use auth::UserRecord;
 use clap::{Args, Subcommand};

@@ -25,9 +25,10 @@ impl Owner {
         else {
             return;
         };
-        let is_settled = self.image.dues.is_placed() && !self.has_pending() && !self.vanished.has_recreated();
-        let glances =
-            maildir.directory_times(spilling.messages_min, &|id| is_settled && !self.unmatched.contains(&id));
+        let is_settled =
+            self.image.dues.is_placed() && !self.has_pending() && !self.scan.vanished.has_recreated();
+        let glances = maildir
+            .directory_times(spilling.messages_min, &|id| is_settled && !self.scan.unmatched.contains(&id));
         let Ok(note) = options().serialize(&(stored_mark(&mark), glances)) else { return };
         let left = match self.shared_dir_times_path() {
             Some(path) => {

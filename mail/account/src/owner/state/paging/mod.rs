@@ -31,14 +31,15 @@ use store::index::packs::{self, Pack};
 use store::index::spill::{Root, SpillFile};
 
 use crate::api::fencing::Volume;
+use crate::api::now::Now;
 use crate::owner::Owner;
 use crate::owner::persist::checkpoint::CheckpointLink;
-use crate::owner::setup::{Now, Setup};
-use crate::owner::state::view_builder;
-use crate::owner::state::{AccountImage, options};
-pub use read::PageUnreadable;
+use crate::owner::setup::Setup;
+use crate::owner::state::{AccountImage, options, view_builder};
 use read::{PageOrigin, PageStore};
 use shared_packs::PackedRanges;
+
+pub use read::PageUnreadable;
 
 /// Smaller accounts are read in a few milliseconds, and take less than a megabyte.
 pub const SPILLED_MESSAGES_MIN: usize = 2000;
@@ -342,7 +343,7 @@ impl Owner {
             self.image.links.clear();
         }
         // On a full volume, writing a record would stop the owner, and mail must stay readable.
-        let takes_record = self.log.is_checkpoint_name_taken() || self.uncounted.is_pending();
+        let takes_record = self.log.is_checkpoint_name_taken() || self.recovery.uncommitted.is_pending();
         if is_due
             && (!takes_record || self.has_free_space())
             && let Err(what) = self.checkpoint(now)

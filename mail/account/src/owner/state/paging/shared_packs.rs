@@ -13,8 +13,9 @@ use store::index::packs::{Pack, Packs};
 use store::index::spill::{Root, SpillFile};
 
 use super::{IDLE_US, PageTable, PagingOptions, PagingState, decode, pack_name};
+use crate::api::now::Now;
 use crate::owner::Owner;
-use crate::owner::setup::{Now, Setup};
+use crate::owner::setup::Setup;
 use crate::owner::state::options;
 
 const FETCH_BYTES_PER_TICK: u64 = 4 << 20;

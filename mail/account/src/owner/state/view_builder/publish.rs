@@ -9,9 +9,9 @@ use std::sync::Arc;
 use model::{AccountState, Epoch, MailboxId, MailboxName, ModSeq, Op};
 
 use super::{ViewBuilder, uid_next};
-use crate::owner::ops::acl::AccessLists;
-use crate::owner::ops::metadata::Metadata;
-use crate::owner::ops::scripts::Scripts;
+use crate::snapshot::acl::AccessLists;
+use crate::snapshot::metadata::Metadata;
+use crate::snapshot::scripts::Scripts;
 use crate::snapshot::{MailboxEntry, Snapshot, VisibleVersion};
 
 /// User data other than mail.

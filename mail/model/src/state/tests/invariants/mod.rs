@@ -59,7 +59,7 @@ static ELSEWHERE: [(&str, &str, &str); 9] = [
     (
         "I6",
         "whoever_goes_from_site_to_site_knows_what_each_shows_however_their_changes_meet",
-        include_str!("../../../../../account/src/tests/sites/hopping.rs"),
+        include_str!("../../../../../account/src/owner/tests/sites/hopping.rs"),
     ),
     (
         "I10",

@@ -1,0 +1,111 @@
+//! Requests and replies of operator commands: explaining a message, and restoring deleted mail.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use model::state::EntryExplanation;
+use model::{EntryId, MailboxId, MailboxName, ModSeq, Uid};
+
+use crate::snapshot::MailboxView;
+
+/// Selects the messages to explain.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ExplainTarget {
+    Number {
+        mailbox: MailboxName,
+        uid: Uid,
+    },
+    /// An entry id, or a message id, which selects all copies.
+    Id([u8; 16]),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Explanation {
+    pub entry: EntryId,
+    pub state: EntryExplanation,
+    /// The names of the existing mailboxes that the entry's tags refer to.
+    pub names: Vec<(MailboxId, MailboxName)>,
+    pub has_bytes: bool,
+    pub shown: MessageVisibility,
+}
+
+/// Where a message is visible, or the first reason why it is not.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum MessageVisibility {
+    Yes {
+        mailbox: MailboxId,
+        uid: Uid,
+        modseq: ModSeq,
+    },
+    Removed,
+    MailboxDeleted,
+    /// The given duplicate of the same delivery is visible instead (V7).
+    Twin(EntryId),
+    /// The body has not arrived.
+    Hollow,
+    /// The message waits for the bodies of messages with lower UIDs.
+    Early,
+    /// The message has no usable UID.
+    Unnumbered,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Restore {
+    /// Counts the messages whose bodies are missing. Read-only.
+    Lost,
+    /// Expunges those messages at all sites, because their files were removed on purpose.
+    GiveUpLost,
+    /// Counts the messages that were missing or truncated before adoption. With `accept`, they are no longer
+    /// reported.
+    Spoilt { accept: bool },
+    /// Salvages the damaged or missing bodies of these messages, or requests them from peer sites.
+    Fetch(Vec<(MailboxName, Uid)>),
+    /// Lists the deleted mailboxes that can be restored. Read-only.
+    Held,
+    /// Restores a deleted mailbox under `name`.
+    Undelete { mailbox: MailboxId, name: MailboxName },
+    /// Lists the expunged messages that can be restored. Read-only.
+    Expunged,
+    /// Restores expunged messages into a mailbox.
+    Unexpunge { messages: Vec<EntryId>, into: MailboxName },
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Restored {
+    /// The number of messages in each mailbox whose bodies are missing, or were until this request wrote them
+    /// off.
+    Lost(BTreeMap<MailboxName, u64>),
+    Held(Vec<RetainedMailbox>),
+    /// The number of messages restored.
+    Undeleted(u64),
+    Expunged(ExpungedMail),
+}
+
+/// A deleted mailbox that can be restored.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RetainedMailbox {
+    pub mailbox: MailboxId,
+    pub name: MailboxName,
+    /// UNIX seconds.
+    pub deleted: i64,
+    pub kept_until: i64,
+    pub messages: u64,
+    /// The stored size of the messages.
+    pub bytes: u64,
+}
+
+/// Restorable messages under their last mailbox and UID. Each mod-sequence is the time of the expunge.
+#[derive(Clone, Debug, Default)]
+pub struct ExpungedMail(pub BTreeMap<MailboxName, Arc<MailboxView>>);
+
+impl PartialEq for ExpungedMail {
+    fn eq(&self, other: &Self) -> bool {
+        let entries = |mail: &Self| -> Vec<_> {
+            let all = mail.0.iter().flat_map(|(name, view)| view.iter().map(move |message| (name, message)));
+            all.map(|(name, message)| (name.clone(), message.entry)).collect()
+        };
+        entries(self) == entries(other)
+    }
+}
+
+impl Eq for ExpungedMail {}

@@ -1,0 +1,43 @@
+//! What Sieve scripts did before.
+
+use super::sites::Pair;
+use super::world::*;
+use crate::api::Request;
+use crate::api::fencing::Volume;
+use crate::owner::ops::sieve_history::LIST_MAX;
+use crate::snapshot::sieve_history::SieveHistoryEntry;
+
+fn memory(list: u8, number: u8, until_s: i64) -> SieveHistoryEntry {
+    let mut key = [number; 16];
+    key[0] = list;
+    SieveHistoryEntry { key, until_s }
+}
+
+#[test]
+fn what_scripts_did_is_known_at_every_site_until_its_time_is_over() {
+    let mut pair = Pair::new(Volume::Private);
+    let [long, short] = [memory(1, 0, i64::MAX), memory(2, 0, i64::MAX - 1)];
+    pair.a.done(Request::Remember(vec![long, short]));
+    pair.agree();
+    for place in [&mut pair.a, &mut pair.b] {
+        let snapshot = place.owner().snapshot();
+        assert!(snapshot.scripts.remembered.contains(long.key, i64::MAX - 1));
+        assert!(!snapshot.scripts.remembered.contains(short.key, i64::MAX - 1));
+        assert_eq!(snapshot.metadata.values(None).count(), 0);
+    }
+}
+
+#[test]
+fn of_too_much_that_is_remembered_the_oldest_is_forgotten() {
+    let mut world = World::new(Volume::Private);
+    let mut owner = world.open();
+    let last = u8::try_from(LIST_MAX).unwrap();
+    for number in 0..=last {
+        world.done(&mut owner, Request::Remember(vec![memory(3, number, i64::MAX)]));
+    }
+    // The next owner knows it, too.
+    drop(owner);
+    let snapshot = world.open().snapshot();
+    let holds = |number| snapshot.scripts.remembered.contains(memory(3, number, 0).key, 0);
+    assert!(!holds(0) && holds(1) && holds(last));
+}

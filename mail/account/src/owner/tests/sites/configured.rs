@@ -1,0 +1,123 @@
+//! Mailboxes that every site makes by itself, because they are configured (R-ID2).
+
+use model::SpecialUse;
+
+use super::*;
+use crate::api::metadata::Annotation;
+use crate::owner::ops::auto_create::ConfiguredMailbox;
+
+/// Row 20 of the conflict table.
+#[test]
+fn a_mailbox_that_both_sites_made_because_it_is_configured_is_one_and_no_conflict() {
+    let mut pair = Pair::new(Volume::Shared);
+    let sent = Some(SpecialUse::Sent);
+    pair.link(false);
+    for place in [&mut pair.a, &mut pair.b] {
+        place.world.configured = vec![created("Sent", sent)];
+        place.owner();
+    }
+    let before = picture(pair.a.owner());
+    pair.link(true);
+    assert_eq!(pair.agree(), before, "the mailboxes of site a, whose slot is lower, are as they were");
+    assert_eq!(before.mailboxes.keys().collect::<Vec<_>>(), ["INBOX", "Sent"]);
+    for place in [&mut pair.a, &mut pair.b] {
+        assert_eq!(place.owner().snapshot().by_name(&name("Sent")).unwrap().special_use, sent);
+        assert_eq!(place.owner().take_conflicts(), []);
+    }
+}
+
+/// From its next opening on, the account is told what these mailboxes are for.
+fn configure(place: &mut Place, uses: &[(&str, SpecialUse)]) {
+    let named = |(text, purpose): &(&str, SpecialUse)| ConfiguredMailbox {
+        create: false,
+        ..created(text, Some(*purpose))
+    };
+    place.world.configured = uses.iter().map(named).collect();
+    place.owner = None;
+    place.owner();
+}
+
+fn uses(place: &mut Place) -> Vec<String> {
+    let snapshot = place.owner().snapshot();
+    let all = snapshot.mailboxes.iter();
+    all.filter_map(|(name, entry)| Some(format!("{name} {}", entry.special_use?.as_str()))).collect()
+}
+
+#[test]
+fn a_mailbox_that_never_had_a_special_use_gets_the_configured_one_and_a_users_choice_stays() {
+    let mut pair = Pair::new(Volume::Shared);
+    for text in ["Sent", "Trash", "Junk", "Drafts"] {
+        pair.a.done(Request::Create { name: name(text), special_use: None });
+    }
+    pair.a.done(Request::Create { name: name("Mine"), special_use: Some(SpecialUse::Drafts) });
+    pair.agree();
+    // Site b does not know of these when it gives what is configured, later.
+    pair.link(false);
+    for (text, purpose) in [("Trash", None), ("Junk", Some(SpecialUse::Archive))] {
+        let changes = vec![Annotation::SpecialUse(purpose)];
+        pair.a.done(Request::Annotate { mailbox: Some(name(text)), changes });
+    }
+    let configured = [
+        ("Sent", SpecialUse::Sent),
+        ("Sent Items", SpecialUse::Sent),
+        ("Trash", SpecialUse::Trash),
+        ("Junk", SpecialUse::Junk),
+        ("Drafts", SpecialUse::Drafts),
+    ];
+    for place in [&mut pair.a, &mut pair.b] {
+        place.world.later(60);
+        configure(place, &configured);
+    }
+    assert_eq!(uses(&mut pair.b), ["Junk \\Junk", "Mine \\Drafts", "Sent \\Sent", "Trash \\Trash"]);
+    pair.b.done(Request::Create { name: name("Sent Items"), special_use: None });
+    pair.link(true);
+    pair.agree();
+    for place in [&mut pair.a, &mut pair.b] {
+        assert_eq!(uses(place), ["Junk \\Archive", "Mine \\Drafts", "Sent \\Sent", "Sent Items \\Sent"]);
+        assert_eq!(place.owner().take_conflicts(), []);
+    }
+}
+
+#[test]
+fn a_created_mailbox_is_subscribed_unless_its_user_has_unsubscribed_at_any_site() {
+    let mut pair = Pair::new(Volume::Private);
+    pair.link(false);
+    for place in [&mut pair.a, &mut pair.b] {
+        let unmade = ConfiguredMailbox { create: false, ..created("Trash", None) };
+        place.world.configured = vec![created("Junk", None), created("Lists/Rust", None), unmade];
+    }
+    assert_eq!(picture(pair.a.owner()).subscriptions, ["Junk", "Lists/Rust"]);
+    pair.a.done(Request::Subscribe { name: name("Junk"), on: false });
+    pair.b.world.later(600);
+    assert_eq!(picture(pair.b.owner()).subscriptions, ["Junk", "Lists/Rust"]);
+    pair.link(true);
+    assert_eq!(pair.agree().subscriptions, ["Lists/Rust"]);
+    for place in [&mut pair.a, &mut pair.b] {
+        assert_eq!(place.owner().take_conflicts(), []);
+        place.owner = None;
+    }
+    assert_eq!(pair.agree().subscriptions, ["Lists/Rust"]);
+}
+
+#[test]
+fn a_former_servers_subscriptions_stay_beside_that_of_a_created_mailbox() {
+    let mut world = World::new(Volume::Private);
+    crate::owner::tests::neighbours::dovecot_store(&world);
+    world.configured = vec![created("Junk", None)];
+    assert_eq!(picture(&world.open()).subscriptions, ["Gone", "INBOX", "Junk"]);
+}
+
+#[test]
+fn a_nested_mailbox_that_its_user_removed_is_not_created_again() {
+    let mut world = World::new(Volume::Private);
+    world.configured =
+        ["INBOX/Bills", "Lists/Go", "Lists/Rust", "Old/2025/Sent"].map(|text| created(text, None)).into();
+    let mut owner = world.open();
+    for text in ["INBOX/Bills", "Lists/Go", "Old/2025/Sent"] {
+        world.done(&mut owner, Request::Delete { name: name(text) });
+    }
+    world.done(&mut owner, Request::Rename { from: name("Lists/Rust"), to: name("Rust") });
+    drop(owner);
+    world.configured.push(created("Lists/Lists", None));
+    assert_eq!(picture(&world.open()).mailboxes.keys().collect::<Vec<_>>(), ["INBOX", "Lists/Lists", "Rust"]);
+}

@@ -1,0 +1,257 @@
+//! To Dovecot's stores, and from them.
+
+use std::collections::BTreeMap;
+
+use model::{MailboxName, ModSeq, Uid};
+use store::dovecot::release::{Mailbox, Message, Release, ReleaseError, ReleaseFormat, UNFINISHED};
+use store::dovecot::{self, DecodedMessage, Location};
+
+use super::*;
+use crate::owner::tests::neighbours::sync_all;
+
+pub(super) fn release(world: &World, owner: &Owner, root: &Path) -> Result<(), ReleaseError> {
+    let to = match world.kind {
+        StoreKind::Maildir => ReleaseFormat::Maildir,
+        StoreKind::Mdbox => ReleaseFormat::Mdbox,
+        StoreKind::Sdbox => ReleaseFormat::Sdbox,
+    };
+    let (snapshot, format) = (owner.snapshot(), &owner.setup.format);
+    let mut release =
+        Release::begin(Arc::clone(&world.fs), root, to, snapshot.mailboxes.keys(), 1_767_225_000)?;
+    for (name, entry) in &snapshot.mailboxes {
+        let view = entry.view.as_ref().unwrap();
+        let mut mailbox = release.mailbox(&Mailbox {
+            name: name.clone(),
+            guid: view.id,
+            uid_validity: view.uid_validity,
+            uid_next: view.uid_next,
+            highest_modseq: view.highest_modseq.0,
+            first_recent: view.uid_next.get(),
+            keywords: vec![model::Keyword::new("$Work").unwrap()],
+            has_pop3_uidls: false,
+            has_pop3_orders: false,
+            access: [("bob", "lr".to_owned())].into_iter().collect(),
+        })?;
+        for message in view.iter() {
+            let released = Message {
+                uid: message.uid,
+                flags: message.flags,
+                keywords: message.keywords.as_deref().unwrap_or_default(),
+                modseq: message.modseq.0,
+                id: message.message,
+                guid: &message.message.to_string(),
+                internal_date: message.internal_date,
+                save_date: message.save_date,
+                wire_size: message.wire_size,
+                pop3_uidl: None,
+                pop3_order: None,
+                base: &message.base,
+            };
+            mailbox.push(&released, &format.open(view.id, &message.base)?)?;
+        }
+        mailbox.finish()?;
+    }
+    Ok(release.finish(&snapshot.subscriptions.iter().cloned().collect::<Vec<_>>())?)
+}
+
+/// What Dovecot would make of a store.
+fn read(world: &World, root: &Path) -> Vec<String> {
+    let at = Location::recognise(&*world.fs, root).unwrap().unwrap();
+    let store = dovecot::read(&*world.fs, &at).unwrap();
+    let mut said = vec![format!("{:?} {:?}", store.damage, store.subscriptions)];
+    for mailbox in &store.mailboxes {
+        let dovecot::LegacyMailbox { name, uid_validity, uid_next, access, .. } = mailbox;
+        said.push(format!("{name} {uid_validity:?} {uid_next} {:?}", access.list("")));
+        for dovecot::LegacyMessage { uid, flags, keywords, internal_date, place, .. } in &mailbox.messages {
+            let mut plain = DecodedMessage::open(&*world.fs, &at, place).unwrap();
+            let (mut text, mut piece) = (Vec::new(), [0; 100]);
+            while let count @ 1.. = plain.read_at(&mut piece, text.len() as u64).unwrap() {
+                text.extend_from_slice(&piece[..count]);
+            }
+            said.push(format!(
+                "{uid} {flags:?} {keywords:?} {internal_date} {}",
+                String::from_utf8_lossy(&text)
+            ));
+        }
+    }
+    said
+}
+
+#[test]
+fn whatever_happens_at_any_step_of_a_release_the_store_is_whole_or_says_that_it_is_not() {
+    let root = Path::new("/released/ada");
+    for kind in KINDS {
+        let (world, owner) = with_mail(kind, Volume::Private);
+        let account = picture(&owner);
+        let saved = Saved::of(world);
+        release(&saved.world, &owner, root).unwrap();
+        let whole = read(&saved.world, root);
+        assert!(["one", "two"].iter().all(|text| whole.concat().contains(&wire(text))), "{whole:?}");
+        let prepare = || {
+            let mut world = saved.again();
+            let owner = world.open();
+            (world.sim.clone(), (world, owner))
+        };
+        let calls = at_every_step(
+            prepare,
+            |(world, owner)| release(world, owner, root),
+            |(mut world, owner), released, step| {
+                drop(owner);
+                world.sim.crash(step.call);
+                let files = tree(&world.sim, root);
+                let is_marked = files.contains_key(&root.join(UNFINISHED));
+                assert!(released.is_err() || !is_marked);
+                if released.is_ok() || !(is_marked || files.is_empty()) {
+                    assert_eq!(read(&world, root), whole, "{kind:?}");
+                }
+                assert_eq!(picture(&world.open()), account);
+            },
+        );
+        assert!(calls > 30, "{calls}");
+    }
+}
+
+/// What [`picture`] leaves out.
+fn details(owner: &Owner) -> Vec<String> {
+    let snapshot = owner.snapshot();
+    let views = snapshot.mailboxes.values().filter_map(|entry| entry.view.as_ref());
+    let of_mailbox = |view: &Arc<crate::MailboxView>| {
+        let messages: Vec<_> =
+            view.iter().map(|one| (one.message, one.internal_date, one.save_date)).collect();
+        format!("{:?} {messages:?}", snapshot.access.get(view.id))
+    };
+    views.map(of_mailbox).collect()
+}
+
+/// Of each mailbox the highest, and that of each message.
+type ModSeqs = BTreeMap<MailboxName, (ModSeq, BTreeMap<Uid, ModSeq>)>;
+
+fn modseqs(owner: &Owner) -> ModSeqs {
+    let of_mailbox = |(name, entry): (&MailboxName, &crate::snapshot::MailboxEntry)| {
+        let view = entry.view.as_ref()?;
+        Some((name.clone(), (view.highest_modseq, view.iter().map(|one| (one.uid, one.modseq)).collect())))
+    };
+    owner.snapshot().mailboxes.iter().filter_map(of_mailbox).collect()
+}
+
+fn adopt_at_every_step(kind: StoreKind, directory: &str) {
+    let root = Path::new(HOME).join(directory);
+    let (world, expected, former_modseqs) = left_behind(kind, &root);
+    let saved = Saved::of(world);
+    let old = tree(&saved.world.sim, &root);
+    let undisturbed = details(&saved.again().open());
+    let prepare = || {
+        let world = saved.again();
+        (world.sim.clone(), world)
+    };
+    let calls = at_every_step(prepare, World::try_open, |mut world, opened, step| {
+        // Whoever is let in may be shown less for now, but nothing under other numbers.
+        let served =
+            opened.ok().filter(|_| step.process_survives()).map(|owner| (picture(&owner), modseqs(&owner)));
+        if let Some((shown, _)) = &served {
+            for (name, mailbox) in &shown.mailboxes {
+                let later = &expected.mailboxes[name];
+                assert_eq!(mailbox.uid_validity, later.uid_validity, "{name}");
+                assert!(
+                    mailbox.messages.iter().all(|(uid, seen)| later.messages.get(uid) == Some(seen)),
+                    "{name}"
+                );
+            }
+        }
+        let owner = world.open();
+        assert_eq!((&picture(&owner), &details(&owner)), (&expected, &undisturbed));
+        let now = modseqs(&owner);
+        assert!(served.is_some() || now == former_modseqs, "{now:?} {former_modseqs:?}");
+        for (name, (told, known)) in served.iter().flat_map(|(_, modseqs)| modseqs) {
+            let is_told = |(uid, modseq)| known.get(uid) == Some(modseq) || modseq > told;
+            assert!(now[name].0 >= *told && now[name].1.iter().all(is_told), "{name}: {now:?} {served:?}");
+        }
+        let mut files = tree(&world.sim, &root);
+        // A Maildir is ours from now on, and gets files that name its mailboxes.
+        files.retain(|path, _| kind != StoreKind::Maildir || old.contains_key(path));
+        assert!(files == old, "the old store has changed: {:?}, {:?}", files.keys(), old.keys());
+        lives_on(world, owner, step);
+    });
+    assert!(calls > 50, "{calls}");
+}
+
+/// A former server's store of what [`with_mail`] has, where the account is going to be; and what clients know of it.
+fn left_behind(kind: StoreKind, root: &Path) -> (World, Picture, ModSeqs) {
+    let (mut world, owner) = with_mail(kind, Volume::Private);
+    // A mailbox that was made anew would have another UIDVALIDITY.
+    world.later(1000);
+    let known = picture(&owner);
+    release(&world, &owner, &Path::new("/old").join(root.strip_prefix("/mail").unwrap())).unwrap();
+    for (from, to) in [("/mail", "/former"), ("/old", "/mail")] {
+        world.fs.rename(Path::new(from), Path::new(to)).unwrap();
+    }
+    sync_all(&world, Path::new("/"));
+    world.keeper.put_back(None);
+    (world, known, modseqs(&owner))
+}
+
+#[test]
+fn who_was_told_the_former_servers_last_mod_sequence_hears_of_a_message_that_was_removed_since() {
+    for (kind, directory) in
+        [(StoreKind::Maildir, "Maildir/cur"), (StoreKind::Sdbox, "sdbox/mailboxes/INBOX/dbox-Mails")]
+    {
+        let (mut world, _, former) =
+            left_behind(kind, &Path::new(HOME).join(directory.split('/').next().unwrap()));
+        let files = tree(&world.sim, &Path::new(HOME).join(directory));
+        let file = files.keys().find(|path| !path.to_string_lossy().contains("dovecot")).unwrap();
+        world.fs.unlink(file).unwrap();
+        let (owner, (told, had)) = (world.open(), &former[&name("INBOX")]);
+        let inbox = owner.snapshot().by_name(&name("INBOX")).unwrap().view.clone().unwrap();
+        if kind == StoreKind::Maildir {
+            assert_eq!(inbox.len() as usize, had.len() - 1);
+            assert!(inbox.highest_modseq > *told && inbox.vanished_since(*told).is_none());
+        } else {
+            // Nobody removes a message from an sdbox by its file: it is lost, and stays.
+            assert_eq!((inbox.len() as usize, inbox.highest_modseq), (had.len(), *told));
+            assert_eq!(owner.image.building.awaited.lost.len(), 1);
+        }
+    }
+}
+
+#[test]
+fn an_index_that_has_a_maildir_otherwise_than_its_files_may_be_an_old_one_and_its_mod_sequences_do_not_stay()
+{
+    // One that is served itself, and one that is read where it lies.
+    for directory in ["Maildir", "mail"] {
+        let root = Path::new(HOME).join(directory);
+        let (mut world, _, former) = left_behind(StoreKind::Maildir, &root);
+        let file = tree(&world.sim, &root.join("cur")).into_keys().next().unwrap();
+        world.fs.rename(&file, Path::new(&format!("{}D", file.display()))).unwrap();
+        let (told, _) = former[&name("INBOX")];
+        let (_, messages) = &modseqs(&world.open())[&name("INBOX")];
+        assert!(messages.values().all(|modseq| modseq.0 > told.0 + 100), "{directory}: {messages:?}");
+    }
+}
+
+#[test]
+fn a_mailbox_that_is_put_there_when_the_account_was_served_has_mod_sequences_of_ours() {
+    let (mut world, _, former) = left_behind(StoreKind::Maildir, Path::new("/mail/ada/Maildir"));
+    let (late, (told, _)) = former.iter().find(|(name, _)| !name.is_inbox()).unwrap();
+    let (directory, aside) = (Path::new(HOME).join(format!("Maildir/.{late}")), Path::new("/aside"));
+    world.fs.rename(&directory, aside).unwrap();
+    drop(world.open());
+    world.fs.rename(aside, &directory).unwrap();
+    let (highest, messages) = &modseqs(&world.open())[late];
+    assert!(highest > told && messages.values().all(|modseq| modseq > told));
+}
+
+#[test]
+#[ignore = "soak: replays thousands of steps"]
+fn whatever_happens_at_any_step_of_adopting_a_maildir_it_is_repeated_with_the_same_result() {
+    adopt_at_every_step(StoreKind::Maildir, "Maildir");
+}
+
+#[test]
+fn whatever_happens_at_any_step_of_adopting_an_mdbox_it_is_repeated_with_the_same_result() {
+    adopt_at_every_step(StoreKind::Mdbox, "mdbox");
+}
+
+#[test]
+fn whatever_happens_at_any_step_of_adopting_an_sdbox_it_is_repeated_with_the_same_result() {
+    adopt_at_every_step(StoreKind::Sdbox, "sdbox");
+}

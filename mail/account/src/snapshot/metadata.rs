@@ -1,0 +1,124 @@
+//! Account and mailbox metadata as readers see it, and the syntax of its keys (RFC 5464).
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use model::{AccountState, MailboxId};
+use rpds::RedBlackTreeMapSync;
+
+use crate::snapshot::legacy_metadata::LegacyMetadata;
+
+/// Maximum length of an entry name.
+pub const KEY_BYTES_MAX: usize = 256;
+/// Prefix of Roost's internal entries, below `/private` and `/shared`.
+const RESERVED: &str = "/vendor/roost/";
+
+/// A metadata entry name, such as `/private/comment`.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct MetadataKey(Arc<str>);
+
+/// Why a string is not an entry name that users may use.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum KeyError {
+    #[error("metadata entry does not begin with /private/ or /shared/")]
+    Nowhere,
+    #[error("metadata entry has an empty level, a wildcard or a character beyond ASCII")]
+    BadCharacter,
+    #[error("metadata entry is longer than {KEY_BYTES_MAX} octets")]
+    TooLong,
+    #[error("metadata entries below /vendor/roost are kept by the server")]
+    Reserved,
+}
+
+impl MetadataKey {
+    /// Validates and normalizes a name (RFC 5464 §4.1).
+    pub fn new(text: &str) -> Result<Self, KeyError> {
+        if text.len() > KEY_BYTES_MAX {
+            return Err(KeyError::TooLong);
+        }
+        let key = text.to_ascii_lowercase();
+        let below = key.strip_prefix("/private").or_else(|| key.strip_prefix("/shared"));
+        let below = below.filter(|below| below.starts_with('/')).ok_or(KeyError::Nowhere)?;
+        let is_bad = |letter: char| !(' '..='~').contains(&letter) || matches!(letter, '*' | '%');
+        if below.ends_with('/') || below.contains("//") || below.contains(is_bad) {
+            return Err(KeyError::BadCharacter);
+        }
+        if below.starts_with(RESERVED) || below == RESERVED.trim_end_matches('/') {
+            return Err(KeyError::Reserved);
+        }
+        Ok(Self(key.into()))
+    }
+
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
+
+    /// Whether the entry is visible to all users of the mailbox.
+    pub fn is_shared(&self) -> bool {
+        self.0.starts_with("/shared/")
+    }
+}
+
+/// A snapshot of all user-visible metadata.
+#[derive(Clone, Debug, Default)]
+pub struct Metadata {
+    values: RedBlackTreeMapSync<Option<MailboxId>, Values>,
+    /// Internal metadata adopted from a legacy server.
+    pub former: LegacyMetadata,
+}
+
+/// Values by name.
+pub type Values = BTreeMap<MetadataKey, Arc<[u8]>>;
+
+impl Metadata {
+    /// Reloads the values of one mailbox, or of the account if `of` is `None`.
+    pub(crate) fn update(&mut self, state: &AccountState, of: Option<MailboxId>) {
+        let values: Values = raw_entries(state, of)
+            .filter_map(|(key, value)| Some((MetadataKey::new(key).ok()?, value.into())))
+            .collect();
+        if values.is_empty() {
+            self.values.remove_mut(&of);
+        } else {
+            self.values.insert_mut(of, values);
+        }
+        self.former.update(state, of);
+    }
+
+    /// The entries of a mailbox, or of the account if `of` is `None`.
+    pub fn values(&self, of: Option<MailboxId>) -> impl Iterator<Item = (&MetadataKey, &Arc<[u8]>)> {
+        self.values.get(&of).into_iter().flatten()
+    }
+
+    pub fn get(&self, of: Option<MailboxId>, key: &MetadataKey) -> Option<&Arc<[u8]>> {
+        self.values.get(&of)?.get(key)
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        let values = self.values.values().flatten();
+        values.map(|(key, value)| key.as_str().len() + value.len()).sum()
+    }
+}
+
+/// Every value of a mailbox, or of the account, including Roost's own.
+pub(crate) fn raw_entries(
+    state: &AccountState,
+    of: Option<MailboxId>,
+) -> impl Iterator<Item = (&str, &[u8])> {
+    let of_account = of.is_none().then(|| state.metadata());
+    let of_mailbox = of.and_then(|id| state.mailbox(id)).map(|mailbox| mailbox.metadata());
+    of_account.into_iter().flatten().chain(of_mailbox.into_iter().flatten())
+}
+
+/// Each item starts with its mailbox, or with `None` for the account.
+impl FromIterator<(Option<MailboxId>, MetadataKey, Arc<[u8]>)> for Metadata {
+    fn from_iter<I: IntoIterator<Item = (Option<MailboxId>, MetadataKey, Arc<[u8]>)>>(values: I) -> Self {
+        let mut metadata = Self::default();
+        for (of, key, value) in values {
+            match metadata.values.get_mut(&of) {
+                Some(values) => _ = values.insert(key, value),
+                None => metadata.values.insert_mut(of, [(key, value)].into()),
+            }
+        }
+        metadata
+    }
+}

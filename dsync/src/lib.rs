@@ -1,8 +1,8 @@
 //! Migration of mail from another server while that server stays in use.
 //!
-//! This crate holds the sync algorithm and an IMAP client, both without I/O. The driver, `node::dsync`, owns
-//! the sockets and the account. It fetches listings from the source, passes them to [`brain`] with the local
-//! account and the saved sync state, and applies the resulting plan.
+//! The sync algorithm ([`brain`]) and the IMAP client ([`imap`]) do no I/O. [`run`] fetches listings from a
+//! [`source`], passes them to the algorithm with the local account and the saved sync state, and applies the
+//! resulting plan.
 //!
 //! The sync state ([`sync_state`]) records which source messages were processed and which flags they had at the
 //! source. Those flags are needed to tell a source change from a local one. The state is account metadata,
@@ -25,8 +25,11 @@ pub mod imap;
 pub mod listing;
 pub mod names;
 pub mod report;
+pub mod run;
 pub mod site_diff;
+pub mod source;
 pub mod sync_state;
+mod time;
 
 pub use address::{AddressError, SourceAddress};
 pub use brain::DsyncMode;

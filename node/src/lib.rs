@@ -9,14 +9,13 @@ pub mod cli;
 pub mod cluster;
 pub mod delivery;
 pub mod descriptors;
-pub mod dsync;
 pub mod frontend;
 pub mod pool;
 pub mod rebalance;
 #[cfg(feature = "seeded-bugs")]
 pub mod seeded_bugs;
 pub mod server;
-pub mod sites;
+pub mod services;
 pub mod telemetry;
 pub mod time;
 pub mod volume;

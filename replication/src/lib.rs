@@ -1,16 +1,31 @@
-//! Replication between sites: the wire encoding, resumable transfers, lag and backoff, bandwidth limits and
-//! clock skew.
+//! The engine that replicates accounts between sites, in both directions.
 //!
-//! Sockets belong to `rpc` and accounts to `account`; `node` connects them. The rules for merging concurrent
-//! operations are defined only in `model`. This crate makes no decisions about mail.
+//! [`replicator`] tracks the peer sites. [`send`] runs one stream for each account and peer, [`receive`]
+//! applies what arrives, and [`compare`] finds the differences when the journal no longer has them. The
+//! engine reaches the node that it runs on only through the traits in [`host`].
+//!
+//! Sockets belong to `rpc` and accounts to `account`. The rules for merging concurrent operations are defined
+//! only in `model`, so this crate makes no decisions about mail.
 
-pub mod backoff;
-pub mod clock_skew;
-pub mod partial_bodies;
-pub mod rate_limit;
+mod account_changes;
+mod agreement;
+pub mod compare;
+pub mod host;
+pub mod metrics;
+pub mod peer;
+pub mod receive;
+pub mod replicator;
+pub mod send;
+pub mod standby;
+pub mod status;
+mod time;
 pub mod wire;
 
-pub use backoff::{CatchUp, StreamProgress};
-pub use clock_skew::SkewEstimator;
-pub use partial_bodies::PartialBodies;
-pub use rate_limit::BandwidthLimiter;
+pub use peer::clock_skew::SkewEstimator;
+pub use receive::partial_bodies::PartialBodies;
+pub use send::backoff::{CatchUp, StreamProgress};
+pub use send::rate_limit::BandwidthLimiter;
+
+/// Log target for audit events: changes of the serving site or UID home, and changes that were blocked or
+/// approved. They are logged at every log level.
+pub const AUDIT: &str = "audit";

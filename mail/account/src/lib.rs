@@ -12,6 +12,7 @@
 //! - A snapshot is immutable, and its bodies stay readable for as long as a reader may hold it.
 
 pub mod api;
+pub mod handle;
 pub mod inspect;
 pub mod owner;
 pub mod reader;

@@ -10,6 +10,7 @@ pub mod flag;
 pub mod ids;
 pub mod name;
 pub mod op;
+pub mod ownership;
 pub mod packing;
 pub mod paged;
 pub mod removals;
@@ -21,6 +22,7 @@ pub mod user;
 pub mod utf7;
 pub mod version;
 pub mod view;
+pub mod wildcard;
 
 pub use clock::{Clock, ClockAhead, ModSeq, Stamp};
 pub use epoch::Epoch;

@@ -10,6 +10,8 @@ use std::sync::Arc;
 
 use unicode_normalization::UnicodeNormalization as _;
 
+use crate::AccountId;
+
 /// The maximum length of a mail address (RFC 5321 §4.5.3.1), with some margin.
 pub const USER_BYTES_MAX: usize = 320;
 
@@ -87,6 +89,14 @@ pub fn saslprep(text: &str) -> Cow<'_, str> {
     let is_dropped = |c: &char| matches!(c, '\u{ad}' | '\u{200b}'..='\u{200d}' | '\u{2060}' | '\u{feff}' | '\u{fe00}'..='\u{fe0f}');
     let kept = text.chars().filter(|c| !is_dropped(c));
     kept.map(|c| if c.is_whitespace() && !c.is_ascii() { ' ' } else { c }).nfkc().collect()
+}
+
+/// The namespace for account ids. All sites that replicate with each other derive ids from the same name.
+const FEDERATION: &str = "roost";
+
+/// Derives an account's id from its account name, which may differ from the user name.
+pub fn account_id(name: &UserName) -> AccountId {
+    AccountId::derive(FEDERATION, name.as_str(), 0)
 }
 
 #[cfg(test)]

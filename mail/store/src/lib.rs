@@ -16,3 +16,4 @@ pub mod paths;
 pub mod seeded;
 pub mod spool;
 mod text;
+pub mod volume_io;

@@ -10,7 +10,7 @@
 //! - The time is recorded last. After a crash, the operator or the peer site repeats the deletion.
 //! - A deletion that arrives late destroys no mail that was saved after it.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -18,26 +18,18 @@ use account::Snapshot;
 use auth::UserRecord;
 use model::AccountId;
 use nfs_compat::Fs;
+use replication::AUDIT;
+use replication::host::Deletion;
 use rpc::replication::{AccountChange, Change};
 
-use super::files::{self, SetAside};
-use super::{list_notes, on_volume, read_note, write_note};
+use super::on_volume;
 use crate::accounts::Account;
-use crate::frontend::backend::Services;
-use crate::telemetry::logging::AUDIT;
+use crate::accounts::files::{self, SetAside};
+use crate::accounts::notes::{list_notes, read_note, uid_validity_of, write_note};
+use crate::services::Services;
 use crate::time;
 
 const DELETED: &str = "the account was deleted";
-
-/// A request to delete an account.
-#[derive(Clone)]
-pub struct Deletion {
-    pub at_us: u64,
-    /// The site where the operator deleted the account, if it is not this one.
-    pub from: Option<String>,
-    /// The peer sites to notify.
-    pub tell: Vec<String>,
-}
 
 /// Unix time in microseconds of the account's last deletion, or 0 if it was never deleted.
 pub async fn time_of(services: &Services, account: AccountId) -> Result<u64, String> {
@@ -47,14 +39,6 @@ pub async fn time_of(services: &Services, account: AccountId) -> Result<u64, Str
     note.first().map_or(Ok(0), |line| {
         line.parse().map_err(|_| format!("the deletion record of {account} is garbled"))
     })
-}
-
-/// The greatest UIDVALIDITY of the deleted accounts with this id; 0 if there were none. Blocking.
-pub fn uid_validity_of(fs: &dyn Fs, notes: &Path, account: AccountId) -> nfs_compat::Result<u32> {
-    Ok(read_note(fs, &notes.join(account.to_string()))?
-        .get(1)
-        .and_then(|line| line.parse().ok())
-        .unwrap_or(0))
 }
 
 /// Deletes an account that this node owns. Repeating a deletion does nothing.
@@ -172,7 +156,7 @@ fn record_deletion(
     for site in &deletion.tell {
         write_unconfirmed(fs, notes.clone(), site, record, deletion.at_us)?;
     }
-    let id = crate::accounts::homes::account_id(&record.account);
+    let id = model::user::account_id(&record.account);
     let uid_validity = uid_validity.max(uid_validity_of(fs, &notes, id)?);
     write_note(fs, &notes, &id.to_string(), &[&deletion.at_us.to_string(), &uid_validity.to_string()])
 }
@@ -184,7 +168,7 @@ fn write_unconfirmed(
     record: &UserRecord,
     at_us: u64,
 ) -> nfs_compat::Result<()> {
-    let name = format!("{}-{at_us}", crate::accounts::homes::account_id(&record.account));
+    let name = format!("{}-{at_us}", model::user::account_id(&record.account));
     let lines = [record.user.as_str(), record.account.as_str(), &at_us.to_string()];
     write_note(fs, &notes.join(format!("owed-{site}")), &name, &lines)
 }

@@ -7,12 +7,12 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use auth::{UserName, UserRecord};
+use model::user::account_id;
+use replication::AUDIT;
 use store::paths::Home;
 
 use super::on_volume;
-use crate::accounts::homes::account_id;
-use crate::frontend::backend::Services;
-use crate::telemetry::logging::AUDIT;
+use crate::services::Services;
 
 /// A rename that has been checked.
 pub struct Rename {
@@ -80,7 +80,7 @@ impl Rename {
         });
         let renamed = services.registry.retire(&account, work).await?;
         renamed.map_err(|why| why.to_string())?.map_err(|error| error.to_string())?;
-        services.live.kick(old.user.as_str(), super::RENAMED);
+        services.live.kick(old.user.as_str(), crate::services::RENAMED);
         tracing::info!(target: AUDIT, user = old.user.as_str(), to = to.as_str(), account = %account.id, "account renamed");
         Ok(())
     }

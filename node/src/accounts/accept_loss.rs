@@ -9,11 +9,11 @@ use std::time::Duration;
 
 use account::Owner;
 use account::owner::recovery::accept_loss::{LossReport, open_after_restore};
+use store::volume_io::SUSPENDED;
 use tokio::sync::oneshot;
 
 use super::{Account, now};
 use crate::time;
-use crate::volume::monitor::SUSPENDED;
 
 /// The operation that the operator requested.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

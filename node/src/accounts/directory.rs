@@ -14,14 +14,16 @@ use std::time::Duration;
 use auth::passdb::{AccountStorage, PassdbEntry};
 use auth::{Unavailable, UserName};
 use config::{Config, MailLocation};
+use model::user::account_id;
 use nfs_compat::{Fs, Metadata};
 use store::paths::Home;
+use store::volume_io::SUSPENDED;
 use tokio::sync::watch;
 
-use crate::account_admin::{list_notes, on_volume, read_note, write_note};
-use crate::accounts::homes::{AccountLocation, Homes, account_id};
-use crate::frontend::backend::Services;
-use crate::volume::monitor::{SUSPENDED, VolumeMonitor};
+use crate::accounts::homes::{AccountLocation, Homes};
+use crate::accounts::notes::{list_notes, read_note, write_note};
+use crate::volume::io_pool::IoPool;
+use crate::volume::monitor::VolumeMonitor;
 
 pub const REFRESH: Duration = Duration::from_secs(3);
 
@@ -139,10 +141,15 @@ impl AccountStorage for AccountDirectory {
 }
 
 /// Polls for renames made by other nodes until shutdown.
-pub async fn poll_renames(services: Arc<Services>, mut ended: watch::Receiver<bool>) {
+pub async fn poll_renames(
+    directory: Arc<AccountDirectory>,
+    threads: Arc<IoPool>,
+    mut ended: watch::Receiver<bool>,
+) {
     while tokio::time::timeout(REFRESH, ended.wait_for(|ended| *ended)).await.is_err() {
-        let directory = Arc::clone(&services.directory);
-        if let Err(why) = on_volume(&services, move || directory.refresh()).await {
+        let directory = Arc::clone(&directory);
+        let done = threads.run_for_site(move || directory.refresh().map_err(|error| error.to_string())).await;
+        if let Err(why) = done.unwrap_or_else(|why| Err(why.to_string())) {
             tracing::debug!(why, "cannot read the list of renamed users");
         }
     }

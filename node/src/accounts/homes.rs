@@ -3,15 +3,10 @@
 use std::path::{Component, Path, PathBuf};
 
 use auth::{UserName, UserRecord};
-use config::{MailLayout, MailLocation, UserPath};
-use model::AccountId;
-use store::dovecot::Layout;
+use config::{MailFormat, MailLayout, MailLocation, UserPath};
+use model::user::account_id;
+use store::dovecot::{Layout, StoreKind};
 use store::location::ConfiguredLocation;
-
-use crate::server::options;
-
-/// The namespace for account ids. All sites that replicate with each other derive ids from the same name.
-const FEDERATION: &str = "roost";
 
 /// Resolves homes from `mail.root` and the validated `mail.account_dir` pattern.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -129,15 +124,13 @@ fn resolve_location(
         MailLayout::Index => Layout::Guids,
     });
     let alternative = location.alternative.as_ref().map(path).transpose()?;
-    Ok(ConfiguredLocation {
-        kind: options::kind(location.driver),
-        layout,
-        root: path(&location.root)?,
-        alternative,
-    })
+    Ok(ConfiguredLocation { kind: kind(location.driver), layout, root: path(&location.root)?, alternative })
 }
 
-/// Derives an account's id from its account name, which may differ from the user name.
-pub fn account_id(name: &UserName) -> AccountId {
-    AccountId::derive(FEDERATION, name.as_str(), 0)
+pub fn kind(format: MailFormat) -> StoreKind {
+    match format {
+        MailFormat::Maildir => StoreKind::Maildir,
+        MailFormat::Mdbox => StoreKind::Mdbox,
+        MailFormat::Sdbox => StoreKind::Sdbox,
+    }
 }

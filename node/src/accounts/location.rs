@@ -10,6 +10,7 @@ use account::api::fencing::Volume;
 use account::{Owner, Request, Setup};
 use auth::UserName;
 use auth::passdb::AccountStorage as _;
+use model::user::account_id;
 use model::{Epoch, Uid};
 use nfs_compat::EntryKind;
 use store::dovecot::Location;
@@ -17,10 +18,8 @@ use store::location::ConfiguredLocation;
 use store::paths::Home;
 
 use super::{Account, now};
-use crate::account_admin::deletion;
-use crate::account_admin::files::{ROOST_DIRS, SetAside};
 use crate::accounts::caches;
-use crate::accounts::homes::account_id;
+use crate::accounts::files::{ROOST_DIRS, SetAside};
 use crate::time;
 
 impl Account {
@@ -29,7 +28,8 @@ impl Account {
         let mut home = Home::recognise(fs, &self.place.home).map_err(failed)?;
         let is_new = !home.has_journal(fs).map_err(failed)?;
         if is_new {
-            let deleted = deletion::uid_validity_of(fs, &self.shared.directory.deleted(), self.id);
+            let deleted =
+                crate::accounts::notes::uid_validity_of(fs, &self.shared.directory.deleted(), self.id);
             self.past.known.exceed_uid_validity(deleted.map_err(failed)?);
         }
         self.check_name(is_new)?;

@@ -16,11 +16,14 @@ mod batch;
 pub mod caches;
 mod descriptors;
 pub mod directory;
+pub mod files;
+mod handle;
 mod heal_metrics;
 pub mod homes;
 mod location;
 pub mod maildrop;
 mod move_out;
+pub mod notes;
 pub mod open_retry;
 mod quorum_wait;
 pub mod quota;
@@ -29,7 +32,7 @@ mod request_kind;
 pub mod rollback_check;
 pub(crate) mod sieve_lock;
 mod spool_sync;
-mod suspended;
+pub mod suspended;
 pub mod takeovers;
 mod timers;
 mod uid_wait;
@@ -47,31 +50,31 @@ use account::api::fencing::{Fencing, Volume, Witness};
 use account::owner::admin::verify::BodyVerifier;
 use account::owner::ops::auto_create::ConfiguredMailbox;
 use account::reader::Reader;
-use account::{Limits, Now, Owner, Setup};
-use account::{Refused, Request, Snapshot};
+use account::{Limits, Now, Owner, Refused, Request, Setup, Snapshot};
 use futures::StreamExt as _;
 use locking::QuorumStatus;
 use model::{AccountId, Epoch, SiteId};
 use nfs_compat::Fs;
+use replication::replicator::Replicator;
+use replication::standby::Standby;
 use store::dovecot::StoreKind;
 use store::format;
+use store::volume_io::SUSPENDED;
 use tokio::sync::{oneshot, watch};
 
 use crate::accounts::directory::AccountDirectory;
 use crate::accounts::homes::AccountLocation;
 use crate::accounts::open_retry::{AccountOpener, AccountUnavailable};
 use crate::accounts::quota::AccountQuota;
+use crate::accounts::sieve_lock::SieveLocks;
 use crate::accounts::takeovers::{TakeOver, TakeOvers};
 use crate::accounts::usage::AccountActivity;
-use crate::delivery::SieveLocks;
 use crate::descriptors::AccountSlots;
 use crate::pool::{Job, Pool};
-use crate::sites::Replicator;
-use crate::sites::standby::Standby;
 use crate::telemetry::metrics::Metrics;
 use crate::time;
 use crate::volume::io_pool::IoPool;
-use crate::volume::monitor::{SUSPENDED, VolumeMonitor};
+use crate::volume::monitor::VolumeMonitor;
 use request_kind::is_user_change;
 use suspended::is_rescan;
 use timers::AccountTimers;
@@ -552,7 +555,7 @@ impl Account {
             changed
         });
         if let Some(this) = self.this.upgrade().filter(|_| is_new) {
-            self.shared.sites.notify_changed(&this);
+            self.shared.sites.notify_changed(&this.replica());
         }
     }
 

@@ -3,9 +3,9 @@
 use std::sync::atomic::Ordering;
 
 use account::Owner;
+use replication::AUDIT;
 
 use super::Account;
-use crate::telemetry::logging::AUDIT;
 use crate::telemetry::metrics::{ByKind, ByRow};
 use crate::time;
 

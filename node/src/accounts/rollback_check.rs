@@ -15,16 +15,15 @@ use std::time::Duration;
 use account::api::replication::{SyncReply, SyncRequest};
 use account::{Reply, Request};
 use model::{MailboxName, SiteId, VersionVector};
+use replication::host::RETURN_WAIT;
+use replication::replicator::Replicator;
 use tokio::sync::watch;
 
 use super::Account;
-use crate::sites::Replicator;
 use crate::time;
 
 /// Maximum wait for the peer sites' reports, which normally take one round trip.
 const WAIT: Duration = Duration::from_secs(1);
-/// Maximum wait for the peer sites to send back changes that were lost here.
-pub const RETURN_WAIT: Duration = Duration::from_secs(10);
 /// The first use of an account waits at most this long for the peer sites to agree on its mailboxes.
 const AGREEMENT_WAIT: Duration = Duration::from_secs(3);
 
@@ -75,7 +74,7 @@ impl Account {
         if !known.needs_agreement() {
             return Ok(());
         }
-        let has_heard_peers = sites.agree(self, &VersionVector::default(), until).await;
+        let has_heard_peers = sites.agree(&self.replica(), &VersionVector::default(), until).await;
         let done = match self.request(Request::Exchange(SyncRequest::FirstUse { has_heard_peers })).await {
             Ok(done) => done,
             // Mail stays readable while nothing can be committed, and the next use tries again.
@@ -85,7 +84,7 @@ impl Account {
             Err(refused) => return Err(refused.to_string()),
         };
         if let Reply::Exchanged(SyncReply::Joined { version, .. }) = done.reply {
-            sites.agree(self, &version, until).await;
+            sites.agree(&self.replica(), &version, until).await;
         }
         known.end_agreement();
         Ok(())

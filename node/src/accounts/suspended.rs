@@ -1,11 +1,15 @@
 //! Handles account requests while the mail volume is unresponsive or full.
 
+use std::sync::Arc;
+use std::time::Duration;
+
 use account::api::fencing::WatchedVolume;
 use account::api::{AccountResponse, Reply};
 use account::{Refused, Request};
+use store::volume_io::SUSPENDED;
 
 use super::{Account, Registry, lock};
-use crate::volume::monitor::SUSPENDED;
+use crate::volume::monitor::VolumeMonitor;
 
 impl Registry {
     /// Whether free space has fallen into the reserve, so that new mail must be refused.
@@ -45,4 +49,14 @@ impl Account {
 /// Whether the request only scans for external changes.
 pub(super) fn is_rescan(request: &Request) -> bool {
     matches!(request, Request::Discover | Request::Observe { .. })
+}
+
+/// Refuses the accounts' queued requests whenever the volume is suspended. Never returns.
+pub async fn refuse_queued_requests(watch: Arc<VolumeMonitor>, registry: Arc<Registry>) {
+    loop {
+        watch.wait_suspended().await;
+        registry.refuse_waiting();
+        // Repeat, because a request may have been queued concurrently.
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
 }

@@ -7,8 +7,7 @@ use account::Refused;
 use account::api::acl::GrantRefused;
 use account::api::scripts::ScriptRefused;
 use account::reader::ReadError;
-
-use crate::volume::io_pool::NotRun;
+use store::volume_io::NotRun;
 
 /// Exit codes, as sysexits(3) names them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

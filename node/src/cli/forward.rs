@@ -12,6 +12,8 @@ use std::time::{Duration, Instant};
 
 use auth::UserRecord;
 use futures::future::BoxFuture;
+use model::ownership::OwnerNode;
+use model::user::account_id;
 use rpc::admin::{
     self, Call, Captured, CommandForwardError, Declined, Event, ForwardContext, Replies, captured,
 };
@@ -22,8 +24,7 @@ use super::output::{Context, Output};
 use super::select_users::SelectedUsers;
 use super::target::CommandTarget;
 use super::{Cli, Command, dispatch};
-use crate::accounts::homes::account_id;
-use crate::cluster::router::{ADMIT_WAIT, AccountRoute, NOT_OWNER_MAX, OwnerNode, unknown_node};
+use crate::cluster::router::{ADMIT_WAIT, AccountRoute, NOT_OWNER_MAX, unknown_node};
 use crate::server::NodeContext;
 use crate::time;
 

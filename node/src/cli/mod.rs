@@ -28,7 +28,6 @@ pub(crate) mod select_messages;
 pub(crate) mod select_users;
 mod table;
 pub(crate) mod target;
-pub(crate) mod wildcard;
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -37,8 +36,9 @@ use std::process::ExitCode;
 use clap::error::ErrorKind;
 use clap::{Args, CommandFactory, Parser, Subcommand};
 
-pub(crate) use crate::time::format::rfc5322;
 use exit::{Exit, Failure};
+
+pub(crate) use crate::time::format::rfc5322;
 pub(crate) use output::{Context, Output};
 
 /// The configuration file used if neither `--config` nor `ROOST_CONFIG` is set.

@@ -11,11 +11,10 @@ use std::collections::VecDeque;
 use account::MailboxView;
 use account::reader::query::Query;
 use codec::imap::{Body, Frame, Framer, Limits, SearchKey};
-use model::{MailboxName, Uid};
+use model::{MailboxName, Uid, wildcard};
 use session::imap::criteria::Criteria;
 
 use super::exit::Failure;
-use super::wildcard;
 use crate::time::format;
 
 /// Maximum nesting of parentheses, NOT and OR.

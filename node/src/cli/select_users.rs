@@ -6,14 +6,14 @@ use std::sync::Arc;
 use auth::{UserName, UserRecord};
 use clap::Args;
 use futures::future::BoxFuture;
+use model::wildcard;
 use serde_json::{Map, Value, json};
 
 use super::exit::{Exit, Failure};
 use super::output::Context;
-use super::wildcard;
 use crate::accounts::Account;
-use crate::frontend::backend::Services;
 use crate::server::NodeContext;
+use crate::services::Services;
 
 /// Options that select users instead of USER.
 #[derive(Clone, Debug, Default, Args)]

@@ -13,10 +13,11 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use locking::{Bucket, GrantError, LeaseState, Locking, NodeId, Surplus};
 use model::AccountId;
+use model::ownership::OwnerNode;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
-use crate::cluster::router::{HandoverFuture, OwnerNode, OwnershipMap};
+use crate::cluster::router::{HandoverFuture, OwnershipMap};
 use crate::time;
 
 /// Interval between checks of this node's lease. Its expiry does not change the bucket map.

@@ -15,12 +15,13 @@ use std::time::{Duration, Instant};
 use futures::future::BoxFuture;
 use locking::{LeaseState, NodeId, Surplus};
 use model::AccountId;
+use model::ownership::OwnerNode;
 use rpc::peer::{Channel, Channels};
 use rpc::relay::{self, Declined, Pipe, RelayOpen, RelayOpenError};
 use tokio::sync::watch;
 
+use crate::cluster::departures::any_account;
 use crate::cluster::sessions::SessionTable;
-use crate::rebalance::handover::any_account;
 use crate::telemetry::metrics::{ByKind, Metrics};
 use crate::time;
 
@@ -37,15 +38,6 @@ pub const RETRY_DELAY: Duration = Duration::from_millis(250);
 const DEBOUNCE: Duration = Duration::from_millis(100);
 /// Maximum wait to catch up with another node's ownership version.
 const CATCH_UP_WAIT: Duration = Duration::from_secs(2);
-
-/// The owner of an account, as far as this node knows.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum OwnerNode {
-    Here,
-    Node(u8),
-    /// The owner has died or there never was one, and no node has been granted the bucket yet.
-    Nobody,
-}
 
 /// The source of account ownership.
 pub trait OwnershipMap: Send + Sync + 'static {

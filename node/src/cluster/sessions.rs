@@ -7,12 +7,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use model::AccountId;
+use model::ownership::OwnerNode;
 use serde::Serialize;
 use session::SessionActivity;
 use tokio::sync::watch;
 
-use crate::cluster::router::OwnerNode;
-use crate::rebalance::handover::HandoverNotice;
+use crate::cluster::departures::HandoverNotice;
 
 /// A signal that a session must end or move.
 #[derive(Clone, Debug, Default)]

@@ -8,9 +8,8 @@ use message::header;
 use nfs_compat::Result;
 use store::spool::{Spool, Spooled};
 
-use super::DeliveryContext;
 use super::evaluate::read;
-use crate::frontend::backend::Services;
+use super::{DeliveryContext, Filter};
 
 const CHUNK_BYTES: usize = 128 << 10;
 
@@ -34,7 +33,7 @@ impl EditedCopies {
     }
 }
 
-impl Services {
+impl Filter {
     /// Returns the original message `came`, or a copy with its header replaced if `header` is given.
     pub(super) async fn with_header(
         &self,

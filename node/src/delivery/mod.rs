@@ -35,12 +35,12 @@ use nfs_compat::Fs;
 use session::Envelope;
 use session::refused::{self, LmtpReply};
 use sieve::{Action, GeneratedMail, Store};
+use store::spool::Spool;
 
 use crate::accounts::Account;
 use crate::accounts::sieve_lock::EvaluationGuard;
-use crate::frontend::backend::Services;
-use crate::frontend::protocols;
 use crate::time;
+use crate::volume::io_pool::IoPool;
 use edit_header::EditedCopies;
 use evaluate::{REDIRECT_FIELD, ScriptCache, ScriptWarning, SieveEvaluation, SieveInput};
 use global_scripts::GlobalScripts;
@@ -49,7 +49,6 @@ use outgoing::Outgoing;
 use progress::{HistoryClaims, StepKeys, done, forgotten};
 use submission::{Submission, SubmissionError};
 
-pub use crate::accounts::sieve_lock::SieveLocks;
 pub use report::DeliveryReport;
 
 /// Time limit for all redirects of one message. A node that forwarded the delivery waits five minutes.
@@ -68,6 +67,12 @@ pub struct Filter {
     host: Arc<str>,
     /// Header fields that scripts may not edit.
     protected: Arc<[String]>,
+    /// The namespace prefix of other users' mailboxes. `None` if sharing is disabled.
+    sharing: Option<MailboxName>,
+    /// Whether mail for an account that is over quota is deferred instead of rejected.
+    full_tempfail: bool,
+    spool: Arc<Spool>,
+    threads: Arc<IoPool>,
 }
 
 /// Why a message was not accepted.
@@ -78,6 +83,17 @@ pub enum DeliveryError {
 }
 
 impl DeliveryError {
+    /// Turns an over-quota error into a temporary failure if `full_tempfail` is set.
+    fn with_tempfail(self, full_tempfail: bool) -> Self {
+        match self {
+            Self::Refused(Refused::OverQuota { .. }) if full_tempfail => {
+                let text = "Quota exceeded, try again later".to_owned();
+                Self::Told(LmtpReply { code: 452, enhanced: "4.2.2", text })
+            }
+            why @ (Self::Refused(_) | Self::Told(_)) => why,
+        }
+    }
+
     pub fn reply(&self) -> LmtpReply {
         match self {
             Self::Refused(why) => refused::lmtp(why),
@@ -126,14 +142,26 @@ struct DeliveryPlan {
 }
 
 impl Filter {
-    pub fn new(config: &config::Config, host: &str, fs: Arc<dyn Fs>) -> Result<Self> {
+    pub fn new(
+        config: &config::Config,
+        host: &str,
+        names: MailboxNaming,
+        sharing: Option<MailboxName>,
+        fs: Arc<dyn Fs>,
+        spool: Arc<Spool>,
+        threads: Arc<IoPool>,
+    ) -> Result<Self> {
         Ok(Self {
+            sharing,
+            full_tempfail: config.quota.full_tempfail,
+            spool,
+            threads,
             compiled: Arc::default(),
             operators: Arc::new(GlobalScripts::read(&config.sieve, fs)?),
             submission: config.sieve.submission.as_ref().map(|to| Submission::new(to)),
             said: SieveLogLimiter::default(),
             delimiter: config.mail.recipient_delimiter.as_str().into(),
-            names: protocols::names(config),
+            names,
             host: host.into(),
             // Protect the redirect field, or a loop between two users could go undetected.
             protected: config
@@ -145,9 +173,7 @@ impl Filter {
                 .collect(),
         })
     }
-}
 
-impl Services {
     /// Delivers a message to an open account, running its Sieve scripts. Without an envelope no script runs,
     /// because it would see a null sender.
     pub async fn deliver_filtered(
@@ -159,7 +185,7 @@ impl Services {
     ) -> Result<(), DeliveryError> {
         self.filter_and_store(account, append, envelope, report)
             .await
-            .map_err(|why| self.quotas.apply_tempfail(why))
+            .map_err(|why| why.with_tempfail(self.full_tempfail))
     }
 
     async fn filter_and_store(
@@ -171,7 +197,7 @@ impl Services {
     ) -> Result<(), DeliveryError> {
         let snapshot = account.snapshot();
         let script = snapshot.as_ref().and_then(|snapshot| snapshot.scripts.activated.clone());
-        let has_scripts = script.is_some() || self.filter.operators.has_before_or_after();
+        let has_scripts = script.is_some() || self.operators.has_before_or_after();
         let Some(envelope) = envelope.filter(|_| has_scripts) else {
             let mailbox = append.mailbox.clone();
             account.request(Request::Append(append)).await?;
@@ -217,12 +243,12 @@ impl Services {
             snapshot,
             envelope: arrival.envelope.clone(),
             steps: arrival.steps.clone(),
-            compiled: Arc::clone(&self.filter.compiled),
-            operators: Arc::clone(&self.filter.operators),
-            delimiter: Arc::clone(&self.filter.delimiter),
-            names: self.filter.names,
-            host: Arc::clone(&self.filter.host),
-            protected: Arc::clone(&self.filter.protected),
+            compiled: Arc::clone(&self.compiled),
+            operators: Arc::clone(&self.operators),
+            delimiter: Arc::clone(&self.delimiter),
+            names: self.names,
+            host: Arc::clone(&self.host),
+            protected: Arc::clone(&self.protected),
             now_s: time::unix_s(),
             zone_minutes: time::zone_minutes(),
         };
@@ -315,7 +341,7 @@ impl Services {
         if stores.is_empty() && redirects.is_empty() {
             arrival.report.action("discard");
         }
-        let stays = match &self.filter.submission {
+        let stays = match &self.submission {
             _ if redirects.is_empty() => None,
             None => Some("cannot redirect: [sieve] has no submission"),
             Some(_) if was_sent_on => {
@@ -328,7 +354,7 @@ impl Services {
             redirects.clear();
             keep(&mut stores);
         }
-        if self.filter.submission.is_none() && !letters.is_empty() {
+        if self.submission.is_none() && !letters.is_empty() {
             self.warn_active_script(
                 arrival,
                 "cannot send auto-replies or notifications: [sieve] has no submission",
@@ -360,7 +386,7 @@ impl Services {
                     is_there = true;
                     stored.push(step);
                 }
-                Err(why @ Refused::OverQuota { .. }) if is_there && !self.quotas.full_tempfail => {
+                Err(why @ Refused::OverQuota { .. }) if is_there && !self.full_tempfail => {
                     let name = store.mailbox.as_str();
                     self.warn_active_script(
                         arrival,
@@ -412,8 +438,7 @@ impl Services {
         stores: &[Store],
         redirects: &[RedirectTarget],
     ) -> Result<Option<SieveHistoryKey>, DeliveryError> {
-        let (Some(submission), Some(message)) = (&self.filter.submission, arrival.append.messages.first())
-        else {
+        let (Some(submission), Some(message)) = (&self.submission, arrival.append.messages.first()) else {
             return Ok(None);
         };
         let (mut stays, mut last) = (false, None);
@@ -424,7 +449,7 @@ impl Services {
                 continue;
             }
             let body = self.with_header_to_send(arrival, &message.body, header.as_ref()).await?;
-            let outgoing = Outgoing::redirected(self, &arrival.account.user, &body);
+            let outgoing = Outgoing::redirected(&self.threads, &arrival.account.user, &body);
             match submission.send(&arrival.envelope.sender, to, outgoing, until).await {
                 Ok(()) => {
                     arrival.report.action(format!("redirect {to}"));
@@ -467,10 +492,10 @@ impl Services {
         letters: Vec<GeneratedMail>,
     ) -> Vec<SieveHistoryEntry> {
         let mut unanswered = Vec::new();
-        let Some(submission) = &self.filter.submission else { return unanswered };
+        let Some(submission) = &self.submission else { return unanswered };
         let until = time::now() + AUTO_REPLIES_TIMEOUT;
         for GeneratedMail { to, message, remembered } in letters {
-            match submission.send("", &to, Outgoing::generated(self, message), until).await {
+            match submission.send("", &to, Outgoing::generated(&self.threads, message), until).await {
                 Ok(()) => {
                     let action = if remembered.is_some() { "vacation" } else { "notify" };
                     arrival.report.action(format!("{action} {to}"));
@@ -506,7 +531,7 @@ impl Services {
         written
     }
 
-    /// Like [`Services::record_history`], but ignores failure, because the message is already committed.
+    /// Like [`Filter::record_history`], but ignores failure, because the message is already committed.
     async fn record_history_best_effort(
         &self,
         arrival: &DeliveryContext<'_>,
@@ -526,7 +551,7 @@ impl Services {
 
     /// Logs a script warning, at most once an hour for the same account and text.
     fn warn_script(&self, arrival: &DeliveryContext<'_>, script: &str, what: &str) {
-        if let Some(what) = self.filter.said.admit(arrival.account.id, what, time::now()) {
+        if let Some(what) = self.said.admit(arrival.account.id, what, time::now()) {
             tracing::warn!("{script}: {what}");
         }
     }
@@ -594,4 +619,18 @@ fn rejected(reason: &str) -> LmtpReply {
     let text =
         if text.is_ascii() { text } else { format!("Rejected by the recipient's mail filter: {text}") };
     LmtpReply { code: 550, enhanced: "5.7.1", text }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn full_tempfail_makes_over_quota_a_temporary_failure() {
+        let over = || Refused::OverQuota { what: "bytes", used: 1, limit: 1, more: 1 };
+        let code = |why, tempfail| DeliveryError::Refused(why).with_tempfail(tempfail).reply().code;
+        assert_eq!(code(over(), false), 552);
+        assert_eq!(code(over(), true), 452);
+        assert_eq!(code(Refused::Deposed, true), 451);
+    }
 }

@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 use bytes::{Buf, Bytes};
 use futures::stream::{FuturesUnordered, StreamExt};
 use locking::LeaseState;
+use model::ownership::OwnerNode;
 use rpc::relay::{Login, MovedSession};
 use session::export::SessionExport;
 use session::{CloseReason, Input, Output, Session, SessionActivity};
@@ -23,7 +24,8 @@ use tokio::io::{AsyncRead, AsyncWriteExt, ReadBuf};
 use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
 
-use crate::cluster::router::{self, OwnerNode};
+use crate::cluster::departures::{HandoverNotice, HandoverOutcome};
+use crate::cluster::router;
 use crate::cluster::sessions::{SessionRegistration, SessionSignal};
 use crate::frontend::backend::{
     Backend, BackendFuture, BackendOutcome, BackendStep, LocatedAccount, ProxyUpstream, SessionAccount,
@@ -32,7 +34,6 @@ use crate::frontend::lease_loss::ConnectionLease;
 use crate::frontend::proxy::{self, ProxyOutcome};
 use crate::frontend::resume::{ResumeContext, ResumedSession};
 use crate::frontend::stream::Stream;
-use crate::rebalance::handover::{HandoverNotice, HandoverOutcome};
 use crate::telemetry::metrics::{ByDirection, ByName, ByProtocol, Metrics};
 use crate::time;
 

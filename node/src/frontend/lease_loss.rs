@@ -13,10 +13,10 @@ use locking::LeaseState;
 use session::{Input, Output};
 use tokio::sync::watch;
 
+use crate::cluster::departures::HandoverNotice;
 use crate::cluster::router::{self, Router};
 use crate::frontend::backend::OutputPermission;
 use crate::frontend::connection::ClientConnection;
-use crate::rebalance::handover::HandoverNotice;
 use crate::time;
 
 /// Fallback interval between checks of the lease state.

@@ -16,12 +16,13 @@ use tokio_rustls::TlsAcceptor;
 use tracing::Instrument;
 
 use crate::cluster::sessions::SessionRegistration;
-use crate::frontend::backend::{Backend, Services};
+use crate::frontend::backend::Backend;
 use crate::frontend::connection::ClientConnection;
 use crate::frontend::lease_loss::ConnectionLease;
 use crate::frontend::protocols::SessionAdmitter;
 use crate::frontend::resume::ResumeContext;
 use crate::frontend::stream::Stream;
+use crate::services::Services;
 use crate::telemetry::metrics::{ByProtocol, Metrics};
 
 /// Timeout for a TLS handshake.

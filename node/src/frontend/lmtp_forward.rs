@@ -16,15 +16,16 @@ use account::Refused;
 use account::api::Append;
 use auth::UserRecord;
 use futures::future::join_all;
+use model::ownership::OwnerNode;
+use model::user::account_id;
 use rpc::relay::{self, DeliverError, Envelope, Message, Outcome, RECIPIENTS_MAX, Recipient};
 use session::refused::{self, LmtpReply};
 use store::spool::Spooled;
 use tokio::sync::oneshot;
 
-use crate::accounts::homes::account_id;
-use crate::cluster::router::{NOT_OWNER_MAX, OWNER_WAIT, OwnerNode, unknown_node};
+use crate::cluster::router::{NOT_OWNER_MAX, OWNER_WAIT, unknown_node};
 use crate::delivery::{DeliveryError, DeliveryReport};
-use crate::frontend::backend::Services;
+use crate::services::Services;
 use crate::telemetry::metrics::ByResult;
 use crate::time;
 
@@ -202,7 +203,7 @@ impl Services {
             true => Refused::Deposed,
             false => Refused::Unavailable(why),
         })?;
-        match self.deliver_filtered(&account, append, envelope, report).await {
+        match self.filter.deliver_filtered(&account, append, envelope, report).await {
             // The request was not started, so it is safe to retry. Another node may take over before the MTA
             // times out.
             Err(DeliveryError::Refused(Refused::NoMajority)) => Err(Refused::Deposed.into()),

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use codec::imap::MailboxNaming;
 use config::{Config, DeliveryHeader};
 use model::{MailboxName, SiteId};
+use replication::standby::Standby;
 use session::export::{Protocol, ResumeError, SessionExport};
 use session::imap::{self, Imap, Sharing};
 use session::lmtp::{self, Lmtp};
@@ -13,7 +14,6 @@ use session::pop3::{self, Pop3};
 use session::{Connection, LoggedIn, PendingLogin, Session, Timeouts};
 
 use crate::frontend::listener::{Protocol as Served, SessionFactory};
-use crate::sites::standby::Standby;
 use crate::time;
 
 /// The protocol of a `[listen]` key.

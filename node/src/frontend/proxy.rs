@@ -18,6 +18,7 @@ use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
 use bytes::{Buf, Bytes};
+use model::ownership::OwnerNode;
 use rpc::relay::{Login, MovedSession, Pipe, PipeStatus, RelayEndRequest, RelayOpen};
 use session::export::SessionExport;
 use session::imap::boundary::Boundary;
@@ -25,7 +26,6 @@ use session::{CloseReason, Connection, Input};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::sync::watch;
 
-use crate::cluster::router::OwnerNode;
 use crate::cluster::sessions::{SessionRegistration, SessionSignal};
 use crate::frontend::backend::{BackendStep, LocatedAccount, ProxyUpstream};
 use crate::frontend::resume::{ResumeContext, ResumedSession};

@@ -15,7 +15,9 @@ use account::api::{Append, NewMessage};
 use auth::UserRecord;
 use codec::imap::Tag;
 use futures::stream::{self, StreamExt};
+use model::ownership::OwnerNode;
 use model::rights::AclPrincipal;
+use model::user::account_id;
 use model::{ContentId, DeliveryKey, MailboxName};
 use rpc::PeerIdentity;
 use rpc::relay::{
@@ -29,8 +31,6 @@ use tokio::sync::{mpsc, watch};
 use tracing::Instrument;
 
 use crate::accounts::Account;
-use crate::accounts::homes::account_id;
-use crate::cluster::router::OwnerNode;
 use crate::cluster::sessions::{ProxyLink, SessionSignal};
 use crate::delivery::DeliveryError;
 use crate::frontend::backend::Backend;
@@ -38,8 +38,8 @@ use crate::frontend::connection::ClientConnection;
 use crate::frontend::lease_loss::ConnectionLease;
 use crate::frontend::listener::{Frontend, log_end};
 use crate::frontend::resume::{ResumeContext, ResumedSession, protocol_name};
-use crate::frontend::shared_mailbox::LocalSharedSession;
 use crate::frontend::stream::Stream;
+use crate::services::LocalSharedSession;
 use crate::telemetry::metrics::ByDirection;
 
 /// Maximum recipients of one message that are stored concurrently.

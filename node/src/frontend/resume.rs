@@ -7,8 +7,9 @@ use session::{Connection, LoggedIn, Session};
 
 use crate::accounts::Account;
 use crate::accounts::maildrop::MaildropClaimant;
-use crate::frontend::backend::{Backend, Services};
+use crate::frontend::backend::Backend;
 use crate::frontend::protocols::SessionAdmitter;
+use crate::services::Services;
 
 /// The context needed to resume a connection's session.
 #[derive(Clone)]

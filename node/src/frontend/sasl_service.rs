@@ -23,9 +23,9 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::sync::watch;
 use tracing::Instrument;
 
-use crate::frontend::backend::Services;
 use crate::frontend::listener::{ACCEPT_RETRY_DELAY, BoundListener};
 use crate::frontend::stream::Stream;
+use crate::services::Services;
 use crate::telemetry::metrics::ByResult;
 use crate::time;
 

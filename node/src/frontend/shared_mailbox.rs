@@ -10,7 +10,7 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -21,12 +21,12 @@ use model::MailboxName;
 use model::rights::AclPrincipal;
 use rpc::relay::{Login, RelayOpen, SharedLogin};
 use session::{BackendReply, LoginFailed, SharedSession, SharedSessionError, Ticket};
-use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, ReadHalf};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf};
 use tokio::sync::{Mutex, mpsc};
 
-use crate::accounts::Account;
-use crate::frontend::backend::{Backend, BackendFuture, BackendStep, LocatedAccount, Services};
+use crate::frontend::backend::{Backend, BackendFuture, BackendStep, LocatedAccount};
 use crate::frontend::stream::Stream;
+use crate::services::{LocalSharedSession, Services};
 
 /// Maximum size of one read from a shared-mailbox session.
 const READ_BYTES: usize = 32 * 1024;
@@ -48,28 +48,6 @@ pub struct SharedSessionLinks(BTreeMap<Arc<str>, SharedSessionLink>);
 struct SharedSessionLink {
     tell: mpsc::Sender<Bytes>,
     heard: Arc<Mutex<mpsc::Receiver<Result<Bytes, SharedSessionError>>>>,
-}
-
-/// A shared-mailbox session whose target account is on this node.
-pub struct LocalSharedSession {
-    pub open: RelayOpen,
-    pub account: Arc<Account>,
-    pub user: String,
-    pub stream: DuplexStream,
-}
-
-/// The queue of shared-mailbox sessions for local accounts. Unset until the node is serving.
-#[derive(Default)]
-pub struct LocalSharedQueue(OnceLock<mpsc::UnboundedSender<LocalSharedSession>>);
-
-impl LocalSharedQueue {
-    /// Opens the queue. The caller must serve the sessions from the returned receiver.
-    pub fn open(&self) -> mpsc::UnboundedReceiver<LocalSharedSession> {
-        let (sender, receiver) = mpsc::unbounded_channel();
-        // Only the first call has an effect.
-        let _ = self.0.set(sender);
-        receiver
-    }
 }
 
 impl Backend {

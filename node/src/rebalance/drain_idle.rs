@@ -17,9 +17,9 @@ use std::time::Duration;
 use locking::{NodeId, Surplus};
 use tokio::sync::watch;
 
-use crate::frontend::backend::Services;
 use crate::rebalance::handover::MAP_UPDATE_WAIT;
 use crate::rebalance::plan::distribute;
+use crate::services::Services;
 use crate::time;
 
 /// Interval between checks if the bucket map does not change, and the delay after a failure.

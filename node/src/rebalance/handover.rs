@@ -13,25 +13,25 @@
 //!   owner would restart that wait, so each move would delay the alarm.
 //! - A session gets each response from the old owner or the new one, never from both.
 
-use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::stream::{self, StreamExt};
 use model::AccountId;
+use model::ownership::OwnerNode;
 use tokio::sync::{mpsc, watch};
 
 use crate::accounts::Account;
-use crate::cluster::router::OwnerNode;
-use crate::frontend::backend::Services;
+use crate::cluster::departures::{
+    CLIENTS_WAIT, CONCURRENT_MAX, HandoverNotice, HandoverOutcome, any_account,
+};
 use crate::rebalance::plan::pick_successor;
+use crate::services::Services;
 use crate::time;
 
 /// A handover is cancelled if the bucket is not quiescent within this time.
 pub const HANDOVER_TIMEOUT: Duration = Duration::from_secs(2);
-/// A session whose client has not finished sending its command by this time ends with BYE.
-const CLIENTS_WAIT: Duration = Duration::from_millis(1200);
 /// A command that is still running after this time cancels the handover.
 const SESSIONS_WAIT: Duration = Duration::from_millis(1700);
 const _: () = assert!(
@@ -40,105 +40,10 @@ const _: () = assert!(
 );
 /// How long to wait for the local bucket map to show an ownership change.
 pub(crate) const MAP_UPDATE_WAIT: Duration = Duration::from_secs(2);
-/// Maximum concurrent handovers.
-const CONCURRENT_MAX: usize = 64;
 /// Interval between checks for requested handovers if the bucket map does not change.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Time limit for a stopping node to hand over its accounts.
 pub const SHUTDOWN_HANDOVER_WAIT: Duration = Duration::from_secs(8);
-
-/// Whether a handover moved the bucket.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum HandoverOutcome {
-    Left,
-    Stays,
-}
-
-/// Notifies a session that its account is being handed over.
-#[derive(Clone, Debug)]
-pub struct HandoverNotice {
-    /// The handover waits until every session has dropped this sender at the end of its command.
-    _busy: Option<mpsc::Sender<Infallible>>,
-    outcome: watch::Receiver<Option<HandoverOutcome>>,
-    clients_until: Instant,
-}
-
-impl HandoverNotice {
-    /// A notice for an account that has already moved. Nothing waits for the session.
-    pub fn already_moved() -> Self {
-        let (_, outcome) = watch::channel(Some(HandoverOutcome::Left));
-        Self { _busy: None, outcome, clients_until: time::now() + CLIENTS_WAIT }
-    }
-
-    /// The deadline for the client to finish sending its command.
-    pub fn clients_until(&self) -> Instant {
-        self.clients_until
-    }
-
-    /// Whether the handover has been cancelled.
-    pub fn is_cancelled(&self) -> bool {
-        *self.outcome.borrow() == Some(HandoverOutcome::Stays)
-    }
-
-    /// Signals that the session is at a command boundary, and waits for the outcome.
-    pub async fn wait_for_outcome(self) -> HandoverOutcome {
-        let Self { _busy, mut outcome, .. } = self;
-        drop(_busy);
-        let known = outcome.wait_for(Option::is_some).await.map(|outcome| *outcome);
-        // A closed channel means that the handover task is gone, which ends the attempt.
-        known.ok().flatten().unwrap_or(HandoverOutcome::Stays)
-    }
-}
-
-/// The buckets that are being handed over. Check this before starting work for an account.
-pub struct Departures {
-    leaving: watch::Sender<BTreeSet<u16>>,
-    /// True during shutdown, when a request for a bucket triggers its handover.
-    all: watch::Sender<bool>,
-}
-
-impl Default for Departures {
-    fn default() -> Self {
-        Self { leaving: watch::Sender::default(), all: watch::Sender::new(false) }
-    }
-}
-
-impl Departures {
-    pub fn is_leaving(&self, bucket: u16) -> bool {
-        self.leaving.borrow().contains(&bucket)
-    }
-
-    /// Waits until the bucket is not being handed over. The bucket map then shows its owner.
-    pub async fn wait_for_handover(&self, bucket: u16) {
-        // This cannot fail, because `self` holds the sender.
-        let _ = self.leaving.subscribe().wait_for(|leaving| !leaving.contains(&bucket)).await;
-    }
-
-    fn begin(&self, bucket: u16) -> bool {
-        let has_room = |leaving: &BTreeSet<u16>| leaving.len() < CONCURRENT_MAX;
-        self.leaving.send_if_modified(|leaving| has_room(leaving) && leaving.insert(bucket))
-    }
-
-    /// Marks idle buckets as leaving and returns those that were not already marked. They have no work to
-    /// wait for, so the concurrency limit does not apply.
-    pub(crate) fn begin_unused(&self, buckets: &[u16]) -> BTreeSet<u16> {
-        let mut begun = BTreeSet::new();
-        self.leaving.send_modify(|leaving| {
-            begun.extend(buckets.iter().copied().filter(|bucket| leaving.insert(*bucket)));
-        });
-        begun
-    }
-
-    pub(crate) fn end_unused(&self, buckets: &BTreeSet<u16>) {
-        self.leaving.send_modify(|leaving| leaving.retain(|bucket| !buckets.contains(bucket)));
-    }
-
-    fn end(&self, bucket: u16) {
-        self.leaving.send_modify(|leaving| {
-            leaving.remove(&bucket);
-        });
-    }
-}
 
 /// Starts the handovers requested in the bucket map, until shutdown.
 pub async fn run(services: Arc<Services>, mut ended: watch::Receiver<bool>) {
@@ -277,16 +182,10 @@ impl Services {
     }
 }
 
-/// An arbitrary account id in `bucket`, for ownership lookups. All accounts in a bucket have the same owner.
-pub fn any_account(bucket: u16) -> AccountId {
-    let mut bytes = [0; AccountId::BYTES];
-    bytes[..2].copy_from_slice(&bucket.to_be_bytes());
-    AccountId::from_bytes(bytes)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cluster::departures::Departures;
 
     #[test]
     fn any_account_is_in_the_given_bucket() {

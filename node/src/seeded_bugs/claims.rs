@@ -12,10 +12,11 @@ use std::time::Duration;
 
 use config::Config;
 use model::AccountId;
+use model::ownership::OwnerNode;
 use nfs_compat::{DiskFs, Fs};
 use tokio::sync::watch;
 
-use crate::cluster::router::{OwnerNode, OwnershipMap};
+use crate::cluster::router::OwnershipMap;
 
 /// Delay before rereading a claim file in which the winner has not yet written its node id.
 const RETRY_DELAY: Duration = Duration::from_millis(20);

@@ -1,10 +1,9 @@
 //! Node health: readiness to commit changes, sampled metrics and the status summary.
 
 use locking::{NodeStatus, Role};
+use replication::receive::missing_bodies;
 
 use crate::server::NodeContext;
-use crate::sites::receive::missing_bodies;
-use crate::telemetry::metrics::Metrics;
 use crate::time;
 
 impl NodeContext {
@@ -39,16 +38,15 @@ impl NodeContext {
         metrics.raft_term.set(wide(status.group.term));
         metrics.raft_leader.set(i64::from(status.group.leader == Some(u64::from(status.node_id))));
         let commit_s = status.counters.latency_us_last as f64 / 1e6;
-        Metrics::set_float(&metrics.raft_commit_seconds, commit_s);
-        Metrics::set_float(&metrics.lease_remaining_seconds, status.lease_remaining.as_secs_f64());
+        metrics.raft_commit_seconds.set(commit_s);
+        metrics.lease_remaining_seconds.set(status.lease_remaining.as_secs_f64());
         metrics.witness_batches.set(wide(status.counters.batches));
         metrics.stale_epochs.set(wide(status.counters.stale_epoch));
         metrics.accounts_owned.set(wide(self.services.registry.open_count() as u64));
         let hollow = self.services.registry.accounts().iter().map(|account| account.pending_bodies()).sum();
         metrics.replication_hollow.set(wide(hollow));
-        let waited =
-            missing_bodies::longest_pending(&self.services).map_or(0.0, |(_, waited)| waited.as_secs_f64());
-        Metrics::set_float(&metrics.replication_hollow_seconds, waited);
+        let waited = missing_bodies::longest_pending(self).map_or(0.0, |(_, waited)| waited.as_secs_f64());
+        metrics.replication_hollow_seconds.set(waited);
         metrics.volume_suspended.set(i64::from(self.volume.is_suspended()));
         metrics.penalised_addresses.set(wide(self.services.auth.counters().penalised_addresses));
         let standing = self.locking.lease_state();

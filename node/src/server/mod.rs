@@ -7,6 +7,7 @@
 //! - On SIGTERM, the node stops accepting sessions, hands open accounts to other nodes and lets running
 //!   commands finish. It makes everything durable, completes the write-back and exits with status 0.
 
+pub mod admin;
 pub mod cluster_log;
 pub mod health;
 pub mod http;
@@ -16,6 +17,7 @@ pub mod peer_listener;
 pub mod privileges;
 pub mod rebuild_cluster;
 pub mod reload;
+mod replication_host;
 pub mod share_volume;
 pub mod sockets;
 pub mod startup;
@@ -34,6 +36,9 @@ use locking::Locking;
 use model::SiteId;
 use nfs_compat::lock::DirectoryLock;
 use nfs_compat::{DiskFs, Fs};
+use replication::receive::ChangeReceiver;
+use replication::replicator::Replicator;
+use replication::standby::{self, Standby};
 use rpc::tls::NodeTls;
 use store::dovecot::StoreKind;
 use store::spool::Spool;
@@ -41,41 +46,36 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-use crate::accounts::caches;
 use crate::accounts::directory::{self, AccountDirectory};
 use crate::accounts::homes::Homes;
 use crate::accounts::quota::Quotas;
 use crate::accounts::takeovers::TakeOvers;
 use crate::accounts::witness::RaftWitness;
-use crate::accounts::{Registry, RegistryContext};
+use crate::accounts::{Registry, RegistryContext, caches};
+use crate::cluster::departures::Departures;
 use crate::cluster::ownership::BucketOwners;
-use crate::cluster::router;
-use crate::cluster::router::{OwnershipMap, Router, SingleNodeOwnership};
+use crate::cluster::router::{self, OwnershipMap, Router, SingleNodeOwnership};
 use crate::cluster::sessions::SessionTable;
 use crate::delivery::Filter;
 use crate::descriptors::{self, FileLimit};
-use crate::frontend::backend::Services;
 use crate::frontend::key_files::KeyFiles;
 use crate::frontend::listener::{self, Frontend};
 use crate::frontend::proxy_server::ProxyServer;
-use crate::frontend::shared_mailbox::LocalSharedQueue;
 use crate::frontend::{protocols, sasl_service, tls};
 use crate::pool::Pool;
-use crate::rebalance::handover::Departures;
 use crate::rebalance::{self, drain_idle, evacuate, handover};
 use crate::server::peer_listener::PeerHandlers;
 use crate::server::sockets::{Sockets, StdListener};
-use crate::sites::Replicator;
-use crate::sites::receive::ChangeReceiver;
-use crate::sites::standby::{self, Standby};
+use crate::services::{LocalSharedQueue, Services};
 use crate::telemetry::metrics::Metrics;
 use crate::time;
 use crate::volume::ballast::Ballast;
 use crate::volume::io_pool::IoPool;
 use crate::volume::metered_fs::MeteredFs;
-use crate::volume::monitor::{VolumeMonitor, VolumeProber};
+use crate::volume::monitor::{self, VolumeMonitor, VolumeProber};
 use crate::volume::nosync_fs::NoSyncFs;
-use crate::volume::{self, monitor, startup_check};
+use crate::volume::{self, startup_check};
+use admin::CommandRunner;
 
 /// Interval between checks for accounts with background work.
 const TICK: Duration = Duration::from_secs(1);
@@ -123,7 +123,7 @@ impl Misconfigured {
 }
 
 /// Runs a node until it is signalled to stop. Returns `Ok` after an orderly shutdown.
-pub fn run(config: Config, config_file: PathBuf) -> Result<()> {
+pub fn run(config: Config, config_file: PathBuf, runner: &'static dyn CommandRunner) -> Result<()> {
     #[cfg(feature = "seeded-bugs")]
     crate::seeded_bugs::plant()?;
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
@@ -145,14 +145,22 @@ pub fn run(config: Config, config_file: PathBuf) -> Result<()> {
         "node.state_dir belongs to another process: stop that, or give this node a directory of its own",
     )?;
     startup_check::examine_at_start(&config, silent)?;
-    let outcome = runtime.block_on(serve(config, config_file, sockets, hangup));
+    let outcome = runtime.block_on(serve(config, config_file, sockets, hangup, runner));
     // Reads from a hung file server must not block the exit. Everything committed is already on disk.
     runtime.shutdown_timeout(Duration::from_secs(5));
     outcome
 }
 
-async fn serve(config: Config, config_file: PathBuf, sockets: Sockets, hangup: Signal) -> Result<()> {
-    let node = Node::start(config, config_file, sockets, Ownership::OfMembers).await?;
+async fn serve(
+    config: Config,
+    config_file: PathBuf,
+    sockets: Sockets,
+    hangup: Signal,
+    runner: &'static dyn CommandRunner,
+) -> Result<()> {
+    let node =
+        Node::start_on(Arc::new(disk(&config)?), config, config_file, sockets, Ownership::OfMembers, runner)
+            .await?;
     // Install the signal handlers first, because a supervisor may stop the node as soon as it is ready.
     let ended = {
         let mut end = std::pin::pin!(wait_for_shutdown(&node.running, hangup));
@@ -181,9 +189,9 @@ pub enum Ownership {
 }
 
 impl Ownership {
-    fn site(&self, tls: &NodeTls, config: &Config, doors: &PeerHandlers) -> Option<locking::SitePeers> {
+    fn site(&self, tls: &NodeTls, config: &Config, handlers: &PeerHandlers) -> Option<locking::SitePeers> {
         match self {
-            Self::OfMembers => peer_listener::site(tls, config, doors),
+            Self::OfMembers => peer_listener::site(tls, config, Arc::clone(&handlers.coordination)),
             Self::Told(_) => None,
         }
     }
@@ -225,23 +233,14 @@ pub struct Node {
 }
 
 impl Node {
-    /// Starts a node on the real filesystem. It is serving clients when this returns.
-    pub async fn start(
-        config: Config,
-        config_file: PathBuf,
-        sockets: Sockets,
-        ownership: Ownership,
-    ) -> Result<Self> {
-        Self::start_on(Arc::new(disk(&config)?), config, config_file, sockets, ownership).await
-    }
-
-    /// Starts a node on the given filesystem, so that tests can inject faults.
+    /// Starts a node on the given filesystem. It is serving clients when this returns.
     pub async fn start_on(
         disk: Arc<dyn Fs>,
         config: Config,
         config_file: PathBuf,
         sockets: Sockets,
         ownership: Ownership,
+        runner: &'static dyn CommandRunner,
     ) -> Result<Self> {
         let metrics = Metrics::new();
         let measured = |volume| MeteredFs::new(Arc::clone(&disk), volume, Arc::clone(&metrics));
@@ -261,15 +260,16 @@ impl Node {
         let acceptor =
             tls::acceptor(&certificates, Arc::clone(&fs), Arc::clone(&keys)).map_err(Misconfigured::of)?;
         let startup::EarlyListeners { started, http_addresses, commands } =
-            startup::listen(&config, admin, http, &ended)?;
+            startup::listen(&config, admin, runner, http, &ended)?;
         // The peer listener must be up before the coordination service starts, because that needs an
         // election.
-        let sites = Replicator::new(&config, &disk, &node_tls, Arc::clone(&metrics))?;
-        let (doors, channels) = (PeerHandlers::default(), peer_listener::channels(node_tls.clone(), &config));
+        let sites = Replicator::new(&config, &disk, &node_tls, &metrics.sites)?;
+        let (handlers, channels) =
+            (PeerHandlers::new(runner), peer_listener::channels(node_tls.clone(), &config));
         let peers =
-            peers.map(|socket| doors.serve(socket, &config, (&node_tls, &channels), &metrics, &ended));
+            peers.map(|socket| handlers.serve(socket, &config, (&node_tls, &channels), &metrics, &ended));
         let (peer_address, peers) = peers.transpose()?.unzip();
-        let locking = start_locking(&config, &own, ownership.site(&node_tls, &config, &doors)).await?;
+        let locking = start_locking(&config, &own, ownership.site(&node_tls, &config, &handlers)).await?;
         let balances = matches!(ownership, Ownership::OfMembers) && config.cluster.member.0.len() > 1;
         let router = Router::new(ownership.owners(&config, &locking), Some(channels), Arc::clone(&metrics));
         let pool = Arc::new(Pool::start("account", workers(&config))?);
@@ -285,7 +285,7 @@ impl Node {
         crate::server::share_volume::prepare(&running).await?;
         let phases = ShutdownPhases { stopping, closing, ended };
         let mut addresses =
-            listen(&running, Listeners { protocols, sasl, acceptor, counts }, &doors, &phases)?;
+            listen(&running, Listeners { protocols, sasl, acceptor, counts }, &handlers, &phases)?;
         started.send_replace(Some(Arc::clone(&running)));
         addresses.extend(http_addresses.into_iter().map(|address| ("admin_http".to_owned(), address)));
         addresses.extend(peer_address.map(|address| ("peer".to_owned(), address)));
@@ -457,10 +457,15 @@ fn assemble(
         directory: Arc::clone(&directory),
         slots: FileLimit::current().account_slots(),
     };
+    let (spool, names) = (Arc::new(spool), protocols::names(&config));
+    let sharing = protocols::sharing(&config.acl).map(|sharing| sharing.prefix.clone());
+    let host = options::node_name(&config);
+    let filter =
+        Filter::new(&config, &host, names, sharing.clone(), fs.clone(), spool.clone(), threads.clone())?;
     let services = Services {
         auth: Arc::new(auth),
         registry: Registry::new(shared, Arc::clone(pool)),
-        spool: Arc::new(spool),
+        spool,
         threads,
         homes: Homes::new(config.mail.root.clone(), config.mail.account_dir.clone()),
         directory,
@@ -468,14 +473,14 @@ fn assemble(
         sessions_per_user_max: config.limits.connections_per_user as usize,
         recipient_delimiter: config.mail.recipient_delimiter.clone(),
         quotas: Quotas::new(&config),
-        filter: Filter::new(&config, &options::node_name(&config), Arc::clone(&fs))?,
+        filter,
         metrics: Arc::clone(&metrics),
         router,
         departures: Departures::default(),
         standby,
         near: LocalSharedQueue::default(),
-        sharing: protocols::sharing(&config.acl).map(|sharing| sharing.prefix.clone()),
-        names: protocols::names(&config),
+        sharing,
+        names,
     };
     Ok(NodeContext {
         name: options::node_name(&config),
@@ -506,7 +511,7 @@ struct Listeners {
 fn listen(
     running: &Arc<NodeContext>,
     sockets: Listeners,
-    doors: &PeerHandlers,
+    handlers: &PeerHandlers,
     phases: &ShutdownPhases,
 ) -> Result<Vec<(String, SocketAddr)>> {
     let config = &running.config;
@@ -539,20 +544,23 @@ fn listen(
     }
     let receiving = Arc::new(new_proxy_server(config, &front, closing));
     tokio::spawn(Arc::clone(&receiving).serve_local_shared(running.services.near.open()));
-    doors.relay.open(receiving);
-    doors.admin.open(Arc::clone(running));
-    doors.replication.open(new_replication_receiver(running));
-    running.sites.start(Arc::clone(&running.services), running.locking.clone(), ended);
+    handlers.relay.open(receiving);
+    handlers.admin.open(Arc::clone(running));
+    handlers
+        .replication
+        .open(ChangeReceiver { sites: Arc::downgrade(&running.sites), host: running.clone() });
+    running.sites.start(running.clone(), ended);
     tokio::spawn(handover::run(Arc::clone(&running.services), ended.clone()));
     tokio::spawn(drain_idle::run(Arc::clone(&running.services), ended.clone()));
-    tokio::spawn(standby::watch_promotion(Arc::clone(&running.services), ended.clone()));
+    tokio::spawn(standby::watch_promotion(running.clone(), ended.clone()));
     tokio::spawn(router::end_moved(running.services.router.clone(), Arc::clone(&running.services.live)));
     tokio::spawn(tick(Arc::clone(running), ended.clone()));
     let caches = running.config.node.state_dir.join("cache");
     tokio::spawn(caches::prune_periodically(Arc::clone(&running.fs), caches, ended.clone()));
     tokio::spawn(time::watch_for_steps(ended.clone()));
     if running.balances {
-        tokio::spawn(directory::poll_renames(Arc::clone(&running.services), ended.clone()));
+        let Services { directory, threads, .. } = &*running.services;
+        tokio::spawn(directory::poll_renames(Arc::clone(directory), Arc::clone(threads), ended.clone()));
         let (locking, metrics) = (running.locking.clone(), Arc::clone(&running.metrics));
         tokio::spawn(rebalance::run(locking, metrics, ended.clone()));
         tokio::spawn(cluster_log::run(running.locking.clone(), ended.clone()));
@@ -569,7 +577,7 @@ fn listen(
     };
     tokio::spawn(monitor::run(Arc::clone(&running.volume), looker, ended.clone()));
     let registry = Arc::clone(&running.services.registry);
-    tokio::spawn(monitor::refuse_queued_requests(Arc::clone(&running.volume), registry));
+    tokio::spawn(crate::accounts::suspended::refuse_queued_requests(Arc::clone(&running.volume), registry));
     tokio::spawn(follow_addresses(running.locking.clone(), running.services.router.clone()));
     Ok(addresses)
 }
@@ -582,21 +590,6 @@ fn new_proxy_server(config: &Config, front: &Arc<Frontend>, closing: &watch::Rec
         message_bytes_max: config.limits.message_size.0,
         site: config.cluster.site.clone(),
         node: config.node.id,
-    }
-}
-
-/// Builds the receiver for replication from peer sites.
-fn new_replication_receiver(running: &Arc<NodeContext>) -> ChangeReceiver {
-    let (locking, members) = (running.locking.clone(), running.config.cluster.member.0.clone());
-    let address_of = move |node: u8| {
-        let known = locking.nodes().into_iter().find(|known| known.id.0 == node && !known.address.is_empty());
-        let member = || members.iter().find(|member| member.id == node).map(|member| member.peer.clone());
-        known.map(|known| known.address).or_else(member)
-    };
-    ChangeReceiver {
-        sites: Arc::downgrade(&running.sites),
-        services: Arc::clone(&running.services),
-        address_of: Box::new(address_of),
     }
 }
 

@@ -5,11 +5,12 @@ use std::path::Path;
 use account::owner::ops::auto_create::ConfiguredMailbox;
 use account::owner::setup::Limits;
 use anyhow::Result;
-use config::{Config, MailFormat, Purpose};
+use config::{Config, Purpose};
 use model::{MailboxName, SpecialUse};
 use nfs_compat::Fs;
 use store::dovecot::StoreKind;
 
+use crate::accounts::homes::kind;
 use crate::frontend::tls;
 
 const DECOY_FILE: &str = "decoy-secret";
@@ -69,14 +70,6 @@ fn purpose(purpose: Purpose) -> SpecialUse {
 /// The storage format for new accounts.
 pub fn format(config: &Config) -> StoreKind {
     kind(config.mail.format)
-}
-
-pub fn kind(format: MailFormat) -> StoreKind {
-    match format {
-        MailFormat::Maildir => StoreKind::Maildir,
-        MailFormat::Mdbox => StoreKind::Mdbox,
-        MailFormat::Sdbox => StoreKind::Sdbox,
-    }
 }
 
 pub fn tls(config: &Config, host: &str) -> tls::Options {

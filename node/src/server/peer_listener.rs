@@ -17,21 +17,20 @@ use config::Config;
 use locking::peer::grpc;
 use nfs_compat::Fs;
 use nfs_compat::publish::publish_new;
-use rpc::PeerIdentity;
 use rpc::peer::{self, Channels, HANDSHAKES_MAX, PeerStream, Routes};
 use rpc::pki::{self, CertificateAndKey};
 use rpc::tls::{NodeTls, Pems};
-use rpc::tunnel;
+use rpc::{PeerIdentity, tunnel};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::task::JoinHandle;
 
-use crate::cli::handler;
+use super::admin::{CommandRunner, ForwardedCommandHandler};
 use crate::cluster::router::unknown_node;
 use crate::frontend::key_files::KeyFiles;
 use crate::frontend::proxy_server::ProxyHandler;
 use crate::telemetry::metrics::Metrics;
-use crate::{sites, time};
+use crate::time;
 
 /// The directory in `state_dir` for generated certificates.
 const DIRECTORY: &str = "pki";
@@ -99,15 +98,19 @@ pub fn channels(tls: NodeTls, config: &Config) -> Channels {
 }
 
 /// The RPC handlers at `listen.peer`. They accept calls during startup and reply that the node is not ready.
-#[derive(Default)]
 pub struct PeerHandlers {
     pub relay: Arc<ProxyHandler>,
-    pub admin: Arc<handler::ForwardedCommandHandler>,
+    pub admin: Arc<ForwardedCommandHandler>,
     pub coordination: Arc<locking::PeerHandler>,
-    pub replication: Arc<sites::receive::ReplicationHandler>,
+    pub replication: Arc<replication::receive::ReplicationHandler>,
 }
 
 impl PeerHandlers {
+    pub fn new(runner: &'static dyn CommandRunner) -> Self {
+        let admin = Arc::new(ForwardedCommandHandler::new(runner));
+        Self { relay: Arc::default(), admin, coordination: Arc::default(), replication: Arc::default() }
+    }
+
     /// Serves peers until `ended`, including tunnels to the nodes in `channels`. Returns the listening
     /// address and a task that finishes once the address is released.
     pub fn serve(
@@ -144,7 +147,11 @@ impl PeerHandlers {
 
 /// The coordination service's view of the other nodes, or `None` for a single node. It has its own channels,
 /// so that mail traffic never delays an election.
-pub fn site(tls: &NodeTls, config: &Config, doors: &PeerHandlers) -> Option<locking::SitePeers> {
+pub fn site(
+    tls: &NodeTls,
+    config: &Config,
+    handler: Arc<locking::PeerHandler>,
+) -> Option<locking::SitePeers> {
     let members: BTreeMap<u8, String> =
         config.cluster.member.0.iter().map(|member| (member.id, member.peer.clone())).collect();
     if members.len() < 2 {
@@ -158,7 +165,7 @@ pub fn site(tls: &NodeTls, config: &Config, doors: &PeerHandlers) -> Option<lock
         channels.to(node).ok_or_else(|| unknown_node(node))
     };
     let peers = grpc::GrpcPeers::new(&config.cluster.site, config.node.id, others, Box::new(dial));
-    Some(locking::SitePeers { members, peers, door: Arc::clone(&doors.coordination) })
+    Some(locking::SitePeers { members, peers, door: handler })
 }
 
 /// Returns the paths of the generated CA, certificate and key, creating them if needed. A renamed node gets a

@@ -22,8 +22,7 @@ use nfs_compat::{DiskFs, Fs};
 
 use crate::accounts::witness;
 use crate::server::journal_scan::{self, PROGRESS_EVERY};
-use crate::server::peer_listener::{self, PeerHandlers};
-use crate::server::{privileges, sockets};
+use crate::server::{peer_listener, privileges, sockets};
 use crate::volume;
 
 /// Longer than a host caches the state of a network filesystem.
@@ -91,7 +90,7 @@ fn ensure_others_stopped(config: &Config, fs: &Arc<dyn Fs>, founding: &RebuiltSt
         config.cluster.member.0.iter().map(|member| member.id).filter(|id| *id != config.node.id).collect();
     let answering = runtime.block_on(async {
         let tls = peer_listener::tls(config, &**fs, &crate::frontend::key_files::KeyFiles::default())?;
-        let Some(site) = peer_listener::site(&tls, config, &PeerHandlers::default()) else {
+        let Some(site) = peer_listener::site(&tls, config, Arc::default()) else {
             return Ok(Vec::new());
         };
         anyhow::Ok(founding.reachable_nodes(&site.peers, &others).await)

@@ -12,8 +12,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use config::{Config, LogLevel};
 
-use crate::server::peer_listener;
-use crate::server::{NodeContext, load_config};
+use crate::server::{NodeContext, load_config, peer_listener};
 use crate::telemetry::logging;
 
 /// The keys that changed in a reload.
@@ -56,7 +55,7 @@ pub fn apply(running: &NodeContext) -> Result<Reloaded, Vec<String>> {
     }
     if let Some(certificate) = renewed {
         running.node_tls.replace(&certificate);
-        tracing::info!(target: logging::AUDIT, "reloaded the certificates between nodes and the revocation list");
+        tracing::info!(target: replication::AUDIT, "reloaded the certificates between nodes and the revocation list");
         reloaded.applied.push("cluster.tls".to_owned());
     }
     running.sites.set_bandwidth(&new.replication.site.0);

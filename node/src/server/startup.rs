@@ -10,9 +10,8 @@ use config::Config;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-use crate::cli::handler;
-use crate::server::NodeContext;
-use crate::server::http;
+use super::admin::{self, CommandRunner};
+use crate::server::{NodeContext, http};
 
 /// A handle to a node that may still be starting.
 #[derive(Clone)]
@@ -43,6 +42,7 @@ impl Startup {
 pub fn listen(
     config: &Config,
     admin: UnixListener,
+    runner: &'static dyn CommandRunner,
     http: Vec<TcpListener>,
     ended: &watch::Receiver<bool>,
 ) -> std::io::Result<EarlyListeners> {
@@ -54,7 +54,7 @@ pub fn listen(
         http_addresses.push(listener.local_addr()?);
         tokio::spawn(http::serve(listener, startup.clone(), config.metrics.token.clone(), ended.clone()));
     }
-    let commands = tokio::spawn(handler::serve(admin, startup, ended.clone()));
+    let commands = tokio::spawn(admin::serve(admin, startup, runner, ended.clone()));
     Ok(EarlyListeners { started, http_addresses, commands })
 }
 

@@ -12,8 +12,6 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
-use crate::telemetry::metrics::Metrics;
-
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub struct ByNode {
     pub node: u32,
@@ -159,13 +157,13 @@ impl ClusterMetrics {
             let by = ByNode { node: u32::from(follower.node) };
             self.log_lag.get_or_create(&by).set(wide(last.saturating_sub(follower.matched.unwrap_or(0))));
             if let Some(heard) = follower.heard {
-                Metrics::set_float(&self.silence_seconds.get_or_create(&by), heard.as_secs_f64());
+                self.silence_seconds.get_or_create(&by).set(heard.as_secs_f64());
             }
         }
         self.witness_records.set(wide(counters.records));
         self.witness_largest.set(wide(counters.largest_batch));
         self.witness_unknown.set(wide(counters.unknown));
-        Metrics::set_float(&self.witness_seconds, counters.latency_us_sum as f64 / 1e6);
+        self.witness_seconds.set(counters.latency_us_sum as f64 / 1e6);
         let bounds = LATENCY_BOUNDS_US.iter().copied().chain([0]);
         for (at_most_us, count) in bounds.zip(counters.latency) {
             self.witness_latency.get_or_create(&ByBound { at_most_us }).set(wide(count));

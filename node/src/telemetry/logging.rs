@@ -4,6 +4,7 @@ use std::io::IsTerminal as _;
 use std::sync::OnceLock;
 
 use config::{LogFormat, LogLevel};
+use replication::AUDIT;
 use tracing::level_filters::LevelFilter;
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::SubscriberExt as _;
@@ -14,10 +15,6 @@ use tracing_subscriber::{Layer as _, Registry, reload};
 const CHATTY: [&str; 6] = ["sled", "h2", "hyper", "hyper_util", "tonic", "tower"];
 
 const CONSENSUS: &str = "openraft";
-
-/// Log target for audit events: changes of the serving site or UID home, and changes that were blocked or
-/// approved. They are logged at every log level.
-pub(crate) const AUDIT: &str = "audit";
 
 static LEVEL: OnceLock<reload::Handle<Targets, Registry>> = OnceLock::new();
 

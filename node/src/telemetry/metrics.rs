@@ -1,7 +1,7 @@
 //! The node's metrics, in Prometheus text format.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use prometheus_client::encoding::EncodeLabelSet;
@@ -11,8 +11,8 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
+use replication::metrics::ReplicationMetrics;
 
-use crate::sites::metrics::ReplicationMetrics;
 use crate::telemetry::cluster_metrics::ClusterMetrics;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -51,24 +51,6 @@ pub struct ByOperation {
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub struct ByKind {
     pub kind: &'static str,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-pub struct BySite {
-    pub site: String,
-}
-
-/// Labels for the replication level towards a peer site, as shown by `roost replication status`.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-pub struct ByLevel {
-    pub site: String,
-    pub level: &'static str,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-pub struct ByClass {
-    pub site: String,
-    pub class: &'static str,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -113,7 +95,6 @@ pub struct Metrics {
     pub router_retries: Family<ByKind, Counter>,
     pub peers_refused: Counter,
     pub sites: ReplicationMetrics,
-    pub replication_unconfirmed: Counter,
     pub replication_conflicts: Family<ByRow, Counter>,
     pub replication_renumbered: Counter,
     pub replication_uid_fallback: Counter,
@@ -163,7 +144,6 @@ impl Default for Metrics {
             router_retries: Family::default(),
             peers_refused: Counter::default(),
             sites: ReplicationMetrics::default(),
-            replication_unconfirmed: Counter::default(),
             replication_conflicts: Family::default(),
             replication_renumbered: Counter::default(),
             replication_uid_fallback: Counter::default(),
@@ -273,8 +253,6 @@ impl Metrics {
         );
         registry.register("peers_refused", "Connections refused at listen.peer", self.peers_refused.clone());
         self.sites.register(registry);
-        let help = "Messages that no peer site acknowledged in time (semi-prefer, semi-require)";
-        registry.register("replication_unconfirmed", help, self.replication_unconfirmed.clone());
         let help = "Concurrent changes at this site and a peer site, by row of the conflict table";
         registry.register("replication_conflicts", help, self.replication_conflicts.clone());
         let help = "Replicated messages that got new UIDs because clients had already seen higher ones";
@@ -318,10 +296,5 @@ impl Metrics {
         if let Some(took) = took {
             self.fs_seconds.get_or_create(&by).observe(took.as_secs_f64());
         }
-    }
-
-    /// Sets a floating-point gauge.
-    pub fn set_float(gauge: &Gauge<f64, AtomicU64>, value: f64) {
-        gauge.inner().store(value.to_bits(), Ordering::Relaxed);
     }
 }

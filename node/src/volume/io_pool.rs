@@ -9,8 +9,10 @@
 use std::io;
 use std::sync::Arc;
 
+use store::volume_io::NotRun;
+
 use crate::pool::Pool;
-use crate::volume::monitor::{SUSPENDED, VolumeMonitor};
+use crate::volume::monitor::VolumeMonitor;
 
 /// Maximum concurrent volume operations for sessions. They mostly wait for the disk or file server.
 pub const SESSION_THREADS: usize = 32;
@@ -19,16 +21,6 @@ pub const COMMAND_THREADS: usize = 8;
 /// Maximum concurrent volume operations for replication. A disk can sync many files in the time that one
 /// takes.
 pub const SITE_THREADS: usize = 32;
-
-/// Why a job did not return a result. It may have run in part.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum NotRun {
-    #[error("{SUSPENDED}")]
-    Suspended,
-    /// The job panicked, or the node has stopped.
-    #[error("what was to do it has died")]
-    Died,
-}
 
 pub struct IoPool {
     sessions: Pool,

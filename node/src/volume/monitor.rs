@@ -18,7 +18,6 @@ use nfs_compat::{Fs, Space};
 use store::spool::Spool;
 use tokio::sync::{Notify, oneshot, watch};
 
-use crate::accounts::Registry;
 use crate::pool::Pool;
 use crate::time;
 use crate::volume::ballast::Ballast;
@@ -31,9 +30,6 @@ pub const HANGS_S: u32 = 5;
 /// two seconds apart, so every outage of [`HANGS_S`] seconds is detected.
 const STALL_S: u32 = HANGS_S - 2;
 const PROBE_TEXT: &[u8] = b"Roost looks whether this volume takes writes.\n";
-
-/// The refusal reason while the volume is suspended.
-pub const SUSPENDED: &str = "the mail volume does not answer";
 
 #[derive(Default)]
 struct VolumeMonitorState {
@@ -254,16 +250,6 @@ fn probe_write(spool: &Spool) -> Result<(), String> {
     let mut incoming = spool.begin();
     incoming.write(PROBE_TEXT).map_err(|error| error.to_string())?;
     incoming.finish().map(drop).map_err(|error| error.to_string())
-}
-
-/// Refuses the accounts' queued requests whenever the volume is suspended. Never returns.
-pub async fn refuse_queued_requests(watch: Arc<VolumeMonitor>, registry: Arc<Registry>) {
-    loop {
-        watch.wait_suspended().await;
-        registry.refuse_waiting();
-        // Repeat, because a request may have been queued concurrently.
-        tokio::time::sleep(SECOND).await;
-    }
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use roost::cluster::router::OwnerNode;
+use model::ownership::OwnerNode;
 
 use crate::world::{ADA, BOB, Client, EVE, eventually, message, world};
 

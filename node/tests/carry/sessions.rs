@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use roost::cluster::router::OwnerNode;
+use model::ownership::OwnerNode;
 use roost::cluster::sessions::ProxyLink;
 
 use crate::world::{ADA, BOB, EVE, eventually, message, world};

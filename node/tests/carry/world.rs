@@ -10,9 +10,10 @@ use std::time::{Duration, Instant};
 use auth::UserName;
 use config::{Config, Member};
 use model::AccountId;
+use model::ownership::OwnerNode;
+use model::user::account_id;
 use nfs_compat::{DiskFs, Fs};
-use roost::accounts::homes::account_id;
-use roost::cluster::router::{OwnerNode, OwnershipMap};
+use roost::cluster::router::OwnershipMap;
 use roost::server::sockets::{Sockets, prepare_directories};
 use roost::server::{Node, NodeContext, Ownership};
 use rpc::PeerIdentity;
@@ -167,7 +168,14 @@ impl InProcessNode {
         directory: TempDir,
     ) -> Self {
         let runtime = Runtime::new().unwrap();
-        let started = Node::start_on(fs, config, PathBuf::from("test"), sockets, ownership);
+        let started = Node::start_on(
+            fs,
+            config,
+            PathBuf::from("test"),
+            sockets,
+            ownership,
+            &roost::cli::handler::AdminCommands,
+        );
         let node = runtime.block_on(started).unwrap();
         Self { runtime: Some(runtime), node: Some(node), told, directory: Some(directory) }
     }

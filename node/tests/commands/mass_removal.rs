@@ -56,7 +56,7 @@ fn papers(node: &Node) -> u32 {
 /// It also includes a third site's operation that is in no journal. A peer that lacks this operation must
 /// therefore be sent the full state.
 fn without_papers(site: &Node) -> AccountState {
-    let account = roost::accounts::homes::account_id(&UserName::parse(ADA, None).unwrap());
+    let account = model::user::account_id(&UserName::parse(ADA, None).unwrap());
     let third = SiteId::new(2).unwrap();
     let (fs, directory) = (DiskFs::new(), site.path("mail/example.org/ada/.roost/j"));
     let mut state = AccountState::new(account, third);

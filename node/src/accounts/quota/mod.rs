@@ -12,15 +12,12 @@ mod rule;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use account::Refused;
 use account::snapshot::quota::{MailboxAllowance, Quota, QuotaAmount, QuotaLimits};
 use config::Config;
 use model::MailboxName;
-use session::refused::LmtpReply;
 use store::dovecot::MaildirQuota;
 
 use crate::accounts::Account;
-use crate::delivery::DeliveryError;
 use rule::{Limit, QuotaValue, Rule};
 
 /// Optional prefix of user database fields.
@@ -32,8 +29,6 @@ const RULES_MAX: usize = 100;
 pub struct Quotas {
     all: Quota,
     grace_percent: u32,
-    /// Whether exceeding the quota is a temporary failure for the MTA.
-    pub full_tempfail: bool,
 }
 
 /// One account's limits.
@@ -52,7 +47,7 @@ impl Quotas {
             messages: limit(quota.messages.into()),
             ..Quota::default()
         };
-        Self { all, grace_percent: quota.grace_percent, full_tempfail: quota.full_tempfail }
+        Self { all, grace_percent: quota.grace_percent }
     }
 
     /// Updates an account's quota from its user database `fields`. Called whenever the account is looked up
@@ -96,17 +91,6 @@ impl Quotas {
         // Per-mailbox percentages depend on the final account limits.
         quota.mailboxes = shares.into_iter().map(|(name, limits)| share(&quota, name, &limits)).collect();
         (quota, mistakes)
-    }
-
-    /// Turns an over-quota error into a temporary failure if `full_tempfail` is set.
-    pub fn apply_tempfail(&self, why: DeliveryError) -> DeliveryError {
-        match why {
-            DeliveryError::Refused(Refused::OverQuota { .. }) if self.full_tempfail => {
-                let text = "Quota exceeded, try again later".to_owned();
-                DeliveryError::Told(LmtpReply { code: 452, enhanced: "4.2.2", text })
-            }
-            why @ (DeliveryError::Refused(_) | DeliveryError::Told(_)) => why,
-        }
     }
 }
 
@@ -174,7 +158,7 @@ mod tests {
 
     fn quotas() -> Quotas {
         let all = Quota { bytes: Some(1000), ..Quota::default() };
-        Quotas { all, grace_percent: 10, full_tempfail: false }
+        Quotas { all, grace_percent: 10 }
     }
 
     fn limits(text: &[(&str, &str)]) -> (Option<u64>, Option<u64>) {
@@ -253,16 +237,5 @@ mod tests {
             assert!(quota.mailboxes.is_empty(), "{text}");
             assert!(mistakes.len() == 1 && mistakes[0].starts_with("quota_rule="), "{text}: {mistakes:?}");
         }
-    }
-
-    #[test]
-    fn full_tempfail_makes_over_quota_a_temporary_failure() {
-        let over =
-            || DeliveryError::Refused(Refused::OverQuota { what: "bytes", used: 1, limit: 1, more: 1 });
-        let code = |quotas: &Quotas| quotas.apply_tempfail(over()).reply().code;
-        assert_eq!(code(&quotas()), 552);
-        let patient = Quotas { full_tempfail: true, ..quotas() };
-        assert_eq!(code(&patient), 452);
-        assert_eq!(patient.apply_tempfail(DeliveryError::Refused(Refused::Deposed)).reply().code, 451);
     }
 }

@@ -4,13 +4,13 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use auth::{LoginContext, LoginOutcome, Password};
 use clap::{Args, Subcommand};
+use model::ownership::OwnerNode;
+use model::user::account_id;
 use serde_json::json;
 
 use super::lock;
-use crate::accounts::homes::account_id;
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::Context;
-use crate::cluster::router::OwnerNode;
 use crate::time;
 
 /// The address that failed test logins are charged to. No real client has it, so a test never delays one.

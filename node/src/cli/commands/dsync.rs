@@ -13,9 +13,14 @@ use clap::{Args, Subcommand};
 use dsync::address::ServerAddress;
 use dsync::imap::{Credentials, Secret};
 use dsync::report::Report;
+use dsync::run::{
+    SourceEndpoint, SourceSpec, SourceTrust, SyncEnvironment, SyncError, SyncJob, SyncProgress,
+    run as run_job,
+};
 use dsync::{AddressError, DsyncMode, SourceAddress};
 use futures::FutureExt as _;
 use nfs_compat::{DiskFs, Fs as _};
+use replication::compare::plan::{SitePlan, SyncBacklog};
 use tokio::sync::watch;
 
 use crate::cli::exit::{Exit, Failure};
@@ -25,10 +30,6 @@ use crate::cli::select_users::{
     SelectedAccount, UserOutput, UserPosition, UserSelector, for_each_account, resolve_users,
 };
 use crate::cli::target::{CommandTarget, OutputShape};
-use crate::dsync::{
-    SourceEndpoint, SourceSpec, SourceTrust, SyncError, SyncJob, SyncProgress, run as run_job,
-};
-use crate::sites::compare::plan::{SitePlan, SyncBacklog};
 use crate::time;
 
 const PASSWORD_BYTES_MAX: u64 = 64 << 10;
@@ -211,17 +212,18 @@ async fn with_site(
 ) -> Result<UserOutput, Failure> {
     let sites = &context.running.sites;
     let unreachable = |why: String| Failure::try_again(format!("site {site}: {why}"));
-    let (mut level, mut cost) = sites.backlog(&one.account, site).await.map_err(unreachable)?;
+    let (mut level, mut cost) = sites.backlog(&one.account.replica(), site).await.map_err(unreachable)?;
     let may_remove_many = match command {
         DsyncCommand::Plan(_) => None,
         DsyncCommand::Sync(args) | DsyncCommand::Mirror(args) => Some(args.yes),
     };
-    let mut doubted = sites.guarded_removals(&one.account, site, false).await.map_err(unreachable)?;
+    let mut doubted =
+        sites.guarded_removals(&one.account.replica(), site, false).await.map_err(unreachable)?;
     if let Some(yes) = may_remove_many {
-        sites.retry(&one.account);
+        sites.retry(&one.account.replica());
         let (total, mut moved) = (level.missing(), time::now());
         while level.missing() > 0 {
-            doubted = sites.guarded_removals(&one.account, site, yes).await.map_err(unreachable)?;
+            doubted = sites.guarded_removals(&one.account.replica(), site, yes).await.map_err(unreachable)?;
             if !yes && !doubted.is_empty() {
                 let what = format!(
                     "{}check what site {site} has lost; if the removal is intended, repeat the \
@@ -238,7 +240,7 @@ async fn with_site(
             }
             tokio::time::sleep(POLL_INTERVAL).await;
             let before = level;
-            (level, cost) = sites.backlog(&one.account, site).await.map_err(unreachable)?;
+            (level, cost) = sites.backlog(&one.account.replica(), site).await.map_err(unreachable)?;
             if level != before {
                 moved = time::now();
             }
@@ -279,8 +281,9 @@ async fn with_site(
 type PeerSyncPlan = Result<[SitePlan; 2], String>;
 
 async fn plan(context: &Context, one: &SelectedAccount, site: &str) -> Result<PeerSyncPlan, Failure> {
+    let replica = one.account.replica();
     tokio::select! {
-        plan = context.running.sites.plan(&one.account, site) => Ok(plan),
+        plan = context.running.sites.plan(&replica, site) => Ok(plan),
         () = context.out.hung_up() => Err(rpc::admin::HungUp.into()),
     }
 }
@@ -324,7 +327,17 @@ fn describe_removals(site: &str, doubted: &[BlockedRemoval]) -> String {
 async fn sync(context: &Context, one: &SelectedAccount, command: &DsyncCommand) -> Result<Report, Failure> {
     let job = job(context, one, command)?;
     let (progress, mut seen) = watch::channel(SyncProgress::default());
-    let running = run_job(&job, &one.account, one.services.clone(), &context.running.fs, &progress);
+    let environment = SyncEnvironment {
+        volume: one.services.clone(),
+        fs: context.running.fs.clone(),
+        sharing: one.services.sharing.clone(),
+        uidl_format: one.services.registry.limits().uidl_format.clone().into(),
+        local_to_unix: crate::time::local_to_unix,
+    };
+    let running = async {
+        let _exclusive = one.account.importing.try_lock().map_err(|_| SyncError::Busy)?;
+        run_job(&job, &*one.account, &environment, &progress).await
+    };
     tokio::pin!(running);
     let report = loop {
         tokio::select! {

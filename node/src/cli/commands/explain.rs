@@ -4,12 +4,12 @@
 use std::path::Path;
 
 use clap::Args;
+use model::user::account_id;
 use nfs_compat::{EntryKind, Fs};
 use serde_json::json;
 use store::paths::Home;
 
 use super::{explain_message, lock};
-use crate::accounts::homes::account_id;
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::Context;
 use crate::cli::select_users::find_user;

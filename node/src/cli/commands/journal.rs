@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use clap::{Args, Subcommand};
 use journal::{Entry, JournalItem, JournalListing};
+use model::user::account_id;
 use model::{AccountId, Epoch};
 use nfs_compat::Fs;
 use serde_json::{Value, json};
 use store::paths::Home;
 
-use crate::accounts::homes::account_id;
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::op_format;
 use crate::cli::output::{BlockingOutput, Context};

@@ -3,12 +3,13 @@
 use std::collections::BTreeSet;
 
 use clap::Args;
+use model::wildcard;
 use serde_json::{Value, json};
 
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::forward::{self, NodeReply};
 use crate::cli::output::Context;
-use crate::cli::{select_users, wildcard};
+use crate::cli::select_users;
 use crate::cluster::sessions::{LiveSessionInfo, ProxyLink};
 
 /// Disconnect a user's sessions, for all protocols and on all nodes of the site

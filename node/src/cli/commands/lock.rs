@@ -3,9 +3,9 @@
 use clap::{Args, Subcommand};
 use locking::{BUCKETS, Bucket, BucketStatus};
 use model::AccountId;
+use model::user::account_id;
 use serde_json::{Value, json};
 
-use crate::accounts::homes::account_id;
 use crate::accounts::witness::{self, AcceptedWitness};
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::Context;

@@ -338,7 +338,7 @@ pub(crate) async fn pause(context: &Context, args: &SiteArgs, pause: bool) -> Re
 pub(crate) async fn retry(context: &Context, args: &RetryArgs) -> Result<Exit, Failure> {
     let record = find_user(context, &args.user).await?;
     let one = crate::cli::select_users::open(context, record, false).await?;
-    context.running.sites.retry(&one.account);
+    context.running.sites.retry(&one.account.replica());
     context.respond("offered again\n", json!({ "user": one.name() })).await
 }
 

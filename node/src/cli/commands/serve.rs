@@ -29,7 +29,7 @@ pub(crate) fn run(args: &ServeArgs, globals: &Globals) -> Result<Exit, Failure> 
     if args.until_stdin_ends {
         std::thread::Builder::new().name("parent".into()).spawn(stop_with_parent)?;
     }
-    match crate::server::run(config, file) {
+    match crate::server::run(config, file, &crate::cli::handler::AdminCommands) {
         Ok(()) => Ok(Exit::Ok),
         Err(error) => {
             tracing::error!("{error:#}");

@@ -11,6 +11,7 @@ use account::owner::admin::verify::{Problem, Verified};
 use account::owner::admin::verify_progress::VerifyProgress;
 use auth::UserRecord;
 use clap::Args;
+use dsync::source::throttle::ReadThrottle;
 use futures::FutureExt;
 use model::{MailboxName, Uid};
 use nfs_compat::publish;
@@ -23,7 +24,6 @@ use crate::cli::output::Context;
 use crate::cli::per_user::{UserOutcome, for_each_user};
 use crate::cli::select_users::{SelectedAccount, UserPosition, UserSelector, open, resolve_users};
 use crate::cli::target::{CommandTarget, OutputShape};
-use crate::dsync::source::throttle::ReadThrottle;
 use crate::time::{self, format};
 
 /// How long a repair waits for the next message body from a peer site.

@@ -1,13 +1,13 @@
 //! `roost who`
 
 use clap::Args;
+use model::wildcard;
 use serde_json::{Value, json};
 
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::forward::{self, NodeReply};
 use crate::cli::output::Context;
 use crate::cli::table::table;
-use crate::cli::wildcard;
 use crate::time::format;
 
 /// List the live sessions on all nodes of the site, with user, address and current command

@@ -13,12 +13,13 @@ use std::sync::Arc;
 use account::api::{AccountResponse, Reply};
 use account::reader::Reader;
 use account::{Refused, Request, Snapshot};
-use auth::{Authenticator, LoginContext, LoginOutcome, LoginVerdict, SaslExchange, SaslProgress, UserRecord};
+use auth::{LoginContext, LoginOutcome, LoginVerdict, SaslExchange, SaslProgress, UserRecord};
 use bytes::Bytes;
-use codec::imap::MailboxNaming;
 use futures::future::BoxFuture;
 use locking::LeaseState;
+use model::ownership::OwnerNode;
 use model::rights::AclPrincipal;
+use model::user::account_id;
 use model::{AccountId, EntryId, MailboxId, MailboxName};
 use rpc::relay::{Login, Pipe, RelayOpen};
 use session::{
@@ -26,51 +27,17 @@ use session::{
     ReadFailed, RecipientId, RecipientRefused, RemoteLogin, Ticket,
 };
 use store::body::Body;
-use store::spool::{Incoming, Spool};
+use store::spool::Incoming;
 
-use crate::accounts::directory::AccountDirectory;
-use crate::accounts::homes::{Homes, account_id};
+use crate::accounts::Account;
 use crate::accounts::maildrop::{MaildropClaimant, MaildropGuard};
-use crate::accounts::quota::Quotas;
 use crate::accounts::usage::SessionGuard;
-use crate::accounts::{Account, Registry};
-use crate::cluster::router::{AccountRoute, OWNER_WAIT, OwnerNode, Proxied, Router, RoutingError};
-use crate::cluster::sessions::SessionTable;
-use crate::delivery::Filter;
+use crate::cluster::router::{AccountRoute, OWNER_WAIT, Proxied, RoutingError};
 use crate::frontend::lmtp_forward::{RecipientBatch, RecipientDelivery};
-use crate::frontend::shared_mailbox::{ActingUser, LocalSharedQueue, SharedSessionLinks};
-use crate::rebalance::handover::Departures;
-use crate::sites::standby::Standby;
-use crate::telemetry::metrics::{ByResult, Metrics};
+use crate::frontend::shared_mailbox::{ActingUser, SharedSessionLinks};
+use crate::services::Services;
+use crate::telemetry::metrics::ByResult;
 use crate::time;
-use crate::volume::io_pool::IoPool;
-
-/// Handles shared by all sessions.
-pub struct Services {
-    pub auth: Arc<Authenticator>,
-    pub registry: Arc<Registry>,
-    pub spool: Arc<Spool>,
-    pub threads: Arc<IoPool>,
-    pub homes: Homes,
-    pub directory: Arc<AccountDirectory>,
-    pub live: Arc<SessionTable>,
-    pub sessions_per_user_max: usize,
-    /// Separates user and detail in a recipient address. Empty disables subaddressing.
-    pub recipient_delimiter: String,
-    pub filter: Filter,
-    pub quotas: Quotas,
-    pub metrics: Arc<Metrics>,
-    pub router: Router,
-    /// Buckets that are being handed over to other nodes.
-    pub departures: Departures,
-    pub standby: Arc<Standby>,
-    /// Entry point for shared-mailbox sessions whose target account is on this node.
-    pub near: LocalSharedQueue,
-    /// The namespace prefix of other users' mailboxes. `None` if sharing is disabled.
-    pub sharing: Option<MailboxName>,
-    /// How mailbox names are represented in IMAP.
-    pub names: MailboxNaming,
-}
 
 /// The account of an authenticated session.
 pub struct SessionAccount {
@@ -561,14 +528,6 @@ impl Services {
         self.auth.lookup(&bare).await.map_err(unavailable)?.ok_or(RecipientRefused::UnknownUser)
     }
 
-    /// Opens a user's account for replication. Unlike [`Self::open`], this gives a new account no mailboxes.
-    pub async fn open_replica(&self, record: &UserRecord) -> Result<Arc<Account>, String> {
-        let account = self.unopened(record).await?;
-        account.ensure_open().await?;
-        self.quotas.apply(&account, record.user.as_str(), &record.extra);
-        Ok(account)
-    }
-
     /// Locates an authenticated user's account. Waits if the account currently has no owner.
     async fn open_for_session(&self, record: &UserRecord) -> Result<LocatedAccount, LoginFailed> {
         let (until, id) = (time::now() + OWNER_WAIT, account_id(&record.account));
@@ -586,11 +545,6 @@ impl Services {
                 },
             }
         }
-    }
-
-    /// Whether the account is being handed over or is not owned by this node.
-    pub fn is_moving_or_remote(&self, account: AccountId) -> bool {
-        self.departures.is_leaving(account.bucket()) || self.router.owner(account) != OwnerNode::Here
     }
 
     /// Opens a session at the account's current owner, after any handover has finished.

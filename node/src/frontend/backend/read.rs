@@ -10,10 +10,11 @@ use bytes::Bytes;
 use model::MailboxId;
 use session::{BackendReply, Read, ReadFailed, Ticket};
 use store::body::Body;
+use store::volume_io::NotRun;
 
-use super::{Backend, BackendFuture, BackendStep, OpenBody, Services, SessionAccount, ready};
+use super::{Backend, BackendFuture, BackendStep, OpenBody, SessionAccount, ready};
+use crate::services::Services;
 use crate::time;
-use crate::volume::io_pool::NotRun;
 
 impl Backend {
     pub(super) fn read(&mut self, ticket: Ticket, read: Read) -> BackendFuture {

@@ -10,7 +10,8 @@ use futures::future::join_all;
 use session::{BackendReply, SpoolFailed, Ticket};
 use store::spool::Spooled;
 
-use super::{Backend, BackendFuture, BackendStep, Services, ready};
+use super::{Backend, BackendFuture, BackendStep, ready};
+use crate::services::Services;
 
 impl Backend {
     pub(super) fn spool_prefix(&mut self, fields: &[u8]) -> Option<BackendFuture> {

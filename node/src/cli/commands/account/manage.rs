@@ -4,13 +4,14 @@ use std::sync::Arc;
 
 use auth::{UserName, UserRecord};
 use clap::Args;
+use model::user::account_id;
+use replication::host::Deletion;
 use rpc::replication::{AccountChange, Change};
 use serde_json::json;
 
-use crate::account_admin::deletion::{self, Deletion};
+use crate::account_admin::deletion;
 use crate::account_admin::rename::Rename;
 use crate::accounts::directory::REFRESH;
-use crate::accounts::homes::account_id;
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::Context;
 use crate::cli::select_users::find_former;

@@ -4,10 +4,10 @@ use std::time::{Duration, Instant};
 
 use locking::command::Refusal;
 use locking::{Bucket, BucketPlacement, GrantError, Locking, NodeId};
+use model::user::account_id;
 use serde_json::json;
 
 use super::MoveArgs;
-use crate::accounts::homes::account_id;
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::Context;
 use crate::cli::select_users;

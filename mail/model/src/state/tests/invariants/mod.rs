@@ -79,7 +79,7 @@ static ELSEWHERE: [(&str, &str, &str); 9] = [
     (
         "I12",
         "a_policy_limits_users_direction_and_roles",
-        include_str!("../../../../../../node/src/sites/peer/policy.rs"),
+        include_str!("../../../../../../replication/src/peer/policy.rs"),
     ),
     (
         "I12",

@@ -1,0 +1,382 @@
+//! Applies a sync plan to the account in batches.
+
+use std::collections::{HashSet, VecDeque};
+use std::time::Duration;
+
+use account::api::import::{Import, ImportChanges, ImportOutcome, ImportedMessage, SourceUids};
+use account::{Refused, Request};
+use model::{MailboxId, Uid, UidValidity};
+
+use super::plan::{MailboxTask, SyncPlan, VanishedMailbox};
+use super::{SyncError, SyncRun};
+use crate::brain::messages::MessageChange;
+use crate::imap::is_temporary;
+use crate::listing::SourceMessage;
+use crate::report::{MailboxDisposition, MailboxReport, Report};
+use crate::source::spool::FetchedMessage;
+use crate::sync_state::{SourceState, SyncState, SyncedMessage};
+use crate::{DsyncMode, time};
+
+/// Maximum number of messages fetched in one batch.
+const BATCH_MESSAGES_MAX: usize = 100;
+/// A batch ends once it reaches this size.
+const BATCH_BYTES_MAX: u64 = 16 << 20;
+/// Maximum number of changes to existing messages in one batch.
+const BATCH_CHANGES_MAX: usize = 1000;
+/// A message is skipped after fetching it has broken the connection this many times.
+const DISCONNECTS_MAX: u32 = 3;
+/// Maximum consecutive retries of a temporarily refused fetch. Some servers always refuse a damaged message
+/// that way.
+const REFUSALS_MAX: u32 = 4;
+
+/// How long to wait for a peer site to report on a new account. The account is offered at once, so a running
+/// peer answers in time.
+const PEER_WAIT: Duration = Duration::from_secs(15);
+const PEER_POLL: Duration = Duration::from_millis(50);
+
+/// Work on a mailbox that is left for a later run.
+#[derive(Default)]
+struct UnfinishedWork {
+    /// UIDs of messages that the source did not return.
+    unread: Vec<u32>,
+    /// The first UID that was not fetched because the mailbox became unreadable.
+    rest: Option<u32>,
+    /// True if the next run must compare the mailbox again, for example after a concurrent local change.
+    is_incomplete: bool,
+}
+
+impl SyncRun<'_> {
+    pub(super) async fn apply(&mut self, mut looked: SyncPlan) -> Result<Report, SyncError> {
+        let total = looked.tasks.iter().map(|task| task.work.bring.len() as u64).sum();
+        self.progress.send_modify(|progress| progress.total = total);
+        let mut report = Report { unchanged: looked.unchanged, ..Report::default() };
+        looked.tasks.reverse();
+        while let Some(task) = looked.tasks.pop() {
+            let is_view = task.is_view;
+            let done = self.apply_mailbox(task, &looked.remembered).await?;
+            if is_view && !done.troubles.is_empty() {
+                looked.postpone_removals(&done.name);
+            }
+            report.add(done);
+        }
+        // Delete children before their parents.
+        looked.gone.sort_by(|a, b| b.name.cmp(&a.name));
+        for gone in &mut looked.gone {
+            self.remove_mailbox(gone).await?;
+        }
+        let subscriptions = &looked.subscriptions;
+        for (names, on) in [(&subscriptions.on, true), (&subscriptions.off, false)] {
+            for name in names {
+                self.account.request(Request::Subscribe { name: name.clone(), on }).await?;
+            }
+        }
+        if subscriptions.is_new {
+            let notes = vec![looked.remembered.subscriptions_entry(&subscriptions.there)];
+            self.import(Import::Changes(ImportChanges { notes, ..ImportChanges::default() })).await?;
+        }
+        looked.report_rest(&mut report);
+        Ok(report)
+    }
+
+    /// Syncs one mailbox. If the account rejects the mailbox, that is reported and the run continues.
+    async fn apply_mailbox(
+        &mut self,
+        mut task: MailboxTask,
+        remembered: &SourceState,
+    ) -> Result<MailboxReport, SyncError> {
+        self.progress.send_modify(|progress| progress.mailbox = task.mailbox.name.as_str().to_owned());
+        let here = match self.prepare_mailbox(&task).await {
+            Ok(here) => here,
+            Err(SyncError::Account(
+                why @ (Refused::BadName(_)
+                | Refused::Limit { .. }
+                | Refused::CannotDo { .. }
+                | Refused::MailboxExists(_)),
+            )) => {
+                let troubles = vec![why.to_string()];
+                return Ok(MailboxReport {
+                    messages: 0,
+                    bytes: 0,
+                    state: MailboxDisposition::LeftOut,
+                    troubles,
+                    ..task.report
+                });
+            }
+            Err(trouble) => return Err(trouble),
+        };
+        let new = || remembered.new_mailbox(&task.mailbox.path, task.status.uid_validity, here);
+        let is_new = task.memory.is_none();
+        let mut memory = task.memory.take().unwrap_or_else(new);
+        let before = Some(memory.head.clone()).filter(|_| !is_new);
+        memory.head.here = here;
+        memory.head.path.clone_from(&task.mailbox.path);
+        let mut left = self.copy_messages(&mut task, &mut memory).await?;
+        left.is_incomplete |= !left.unread.is_empty();
+        // A message that was expunged at the source during the run is not an error.
+        self.source.retain_present(&task.mailbox, &mut left.unread).await;
+        left.is_incomplete |= self.apply_changes(&task.work.changes, &mut memory).await?;
+        let last = task.work.bring.last().map_or(0, |message| message.uid.saturating_add(1));
+        let next = last.max(task.status.uid_next).max(memory.head.next);
+        memory.head.next = left.unread.iter().copied().chain(left.rest).min().unwrap_or(next);
+        let is_complete = !left.is_incomplete;
+        memory.head.settled = self.source.synced_modseq(&task.status).filter(|_| is_complete);
+        let mut notes =
+            if Some(&memory.head) == before.as_ref() { Vec::new() } else { memory.pending_entries() };
+        notes.extend(task.former.iter().flat_map(SyncState::removal_entries));
+        if !notes.is_empty() {
+            let numbers = numbers(task.status.uid_validity, next).filter(|_| is_complete);
+            let uid_next = numbers.map(|numbers| (here, numbers));
+            self.import(Import::Changes(ImportChanges { uid_next, notes, ..ImportChanges::default() }))
+                .await?;
+        }
+        task.report.troubles.extend(left.unread.iter().map(|uid| format!("UID {uid} there cannot be read")));
+        Ok(task.report)
+    }
+
+    /// Returns the local mailbox. Creates it, renames it or gives it the source's UIDVALIDITY as needed.
+    async fn prepare_mailbox(&self, task: &MailboxTask) -> Result<MailboxId, SyncError> {
+        let current = |id: MailboxId| {
+            let snapshot = self.account.snapshot()?;
+            snapshot.by_id(id).map(|(name, _)| name.clone())
+        };
+        let name = task.here.and_then(current);
+        if let Some(from) = &task.renamed_from
+            && name.as_ref() == Some(from)
+        {
+            let to = task.mailbox.name.clone();
+            self.account.request(Request::Rename { from: from.clone(), to }).await?;
+        }
+        let is_needed = task.memory.is_none() || !task.work.bring.is_empty();
+        if let Some(here) = task.here.filter(|_| !is_needed) {
+            return Ok(here);
+        }
+        if let Some(memory) = task.memory.as_ref().filter(|_| !is_needed) {
+            // The mailbox was deleted locally, and the source has no new mail for it.
+            return Ok(memory.head.here);
+        }
+        let name = task.here.and_then(current).unwrap_or_else(|| task.mailbox.name.clone());
+        let last = task.work.bring.last().map_or(1, |message| message.uid.saturating_add(1));
+        let numbers = numbers(task.status.uid_validity, task.status.uid_next.max(last));
+        let special_use = task.mailbox.special_use;
+        let until = time::now() + PEER_WAIT;
+        loop {
+            let import = Import::Mailbox { name: name.clone(), special_use, numbers };
+            match self.import(import).await?.0 {
+                ImportOutcome::Mailbox { mailbox, .. } => return Ok(mailbox),
+                ImportOutcome::Unheard if time::now() < until => tokio::time::sleep(PEER_POLL).await,
+                ImportOutcome::Unheard => {
+                    let why = "no peer site has reported whether it has the account: see `roost replication \
+                     status`";
+                    return Err(Refused::Unavailable(why.into()).into());
+                }
+                ImportOutcome::Recalled(_)
+                | ImportOutcome::Taken { .. }
+                | ImportOutcome::Changed
+                | ImportOutcome::Outdated(_) => {
+                    return Err(Refused::MailboxGone.into());
+                }
+            }
+        }
+    }
+
+    /// Fetches and imports the mailbox's new messages.
+    async fn copy_messages(
+        &mut self,
+        task: &mut MailboxTask,
+        memory: &mut SyncState,
+    ) -> Result<UnfinishedWork, SyncError> {
+        let mut left = UnfinishedWork::default();
+        let mut waiting: VecDeque<SourceMessage> = task.work.bring.iter().cloned().collect();
+        (task.report.messages, task.report.bytes) = (0, 0);
+        let (mut most, mut refusals) = (BATCH_MESSAGES_MAX, 0);
+        while !waiting.is_empty() {
+            let now: Vec<SourceMessage> = waiting.drain(..batch_len(waiting.iter(), most)).collect();
+            let uids =
+                |messages: &[SourceMessage]| messages.iter().map(|message| message.uid).collect::<Vec<_>>();
+            let ahead: Vec<_> =
+                waiting.iter().take(batch_len(waiting.iter(), most)).map(|message| message.uid).collect();
+            let fetched = self.source.fetch(&task.mailbox, &uids(&now), &ahead, &self.spooling).await;
+            let (arrived, refused) = match fetched {
+                Ok(fetched) => fetched,
+                Err(trouble @ (SyncError::Lost(_) | SyncError::Throttled(..))) => {
+                    most = (now.len() / 8).max(1);
+                    if matches!(trouble, SyncError::Throttled(..)) || !self.should_skip(task, &now) {
+                        now.into_iter().rev().for_each(|message| waiting.push_front(message));
+                        self.back_off(trouble).await?;
+                    } else {
+                        self.source.disconnect();
+                        left.unread.extend(uids(&now));
+                    }
+                    continue;
+                }
+                Err(SyncError::Mailbox(why)) => {
+                    task.report.troubles.push(why);
+                    (left.is_incomplete, left.rest) = (true, now.first().map(|message| message.uid));
+                    return Ok(left);
+                }
+                Err(trouble) => return Err(trouble),
+            };
+            if !arrived.is_empty() {
+                refusals = 0;
+            } else if let Some(why) =
+                refused.as_ref().filter(|why| is_temporary(why) && refusals < REFUSALS_MAX)
+            {
+                refusals += 1;
+                now.into_iter().rev().for_each(|message| waiting.push_front(message));
+                self.back_off(SyncError::Lost(why.clone())).await?;
+                continue;
+            }
+            self.failures = 0;
+            let came: HashSet<u32> = arrived.iter().map(|arrived| arrived.uid).collect();
+            let (came, missing): (Vec<_>, Vec<_>) =
+                now.into_iter().partition(|message| came.contains(&message.uid));
+            self.store(task, memory, &came, arrived, &left).await?;
+            self.progress.send_modify(|progress| progress.done += came.len() as u64);
+            match refused {
+                Some(_) if missing.len() == 1 && came.is_empty() => left.unread.extend(uids(&missing)),
+                Some(_) => {
+                    most = 1;
+                    missing.into_iter().rev().for_each(|message| waiting.push_front(message));
+                }
+                None => {
+                    // Cyrus and Courier omit a message that they cannot open, and still say OK.
+                    left.unread.extend(uids(&missing));
+                    most = BATCH_MESSAGES_MAX.min(most * 8);
+                }
+            }
+        }
+        Ok(left)
+    }
+
+    /// Counts a lost connection against a single-message batch. Returns `true` once the message should be
+    /// skipped.
+    fn should_skip(&mut self, task: &MailboxTask, messages: &[SourceMessage]) -> bool {
+        let [message] = messages else { return false };
+        let times = self.fatal.entry((task.mailbox.path.clone(), message.uid)).or_default();
+        *times += 1;
+        *times >= DISCONNECTS_MAX
+    }
+
+    async fn store(
+        &self,
+        task: &mut MailboxTask,
+        memory: &mut SyncState,
+        messages: &[SourceMessage],
+        arrived: Vec<FetchedMessage>,
+        left: &UnfinishedWork,
+    ) -> Result<(), SyncError> {
+        let uid_validity = UidValidity::new(task.status.uid_validity);
+        let mut imported = Vec::with_capacity(arrived.len());
+        for arrived in arrived {
+            let Some(message) = messages.iter().find(|message| message.uid == arrived.uid) else { continue };
+            let date = message.facts.map(|facts| facts.internal_date).or(arrived.dates.internal);
+            task.report.messages += 1;
+            task.report.bytes += arrived.body.wire_size;
+            imported.push(ImportedMessage {
+                entry: memory.entry(arrived.uid),
+                body: arrived.body,
+                flags: message.flags.iter().collect(),
+                internal_date: date.unwrap_or_else(time::unix_s),
+                save_date: arrived.dates.saved,
+                number: uid_validity.zip(Uid::new(arrived.uid)),
+                uidl: arrived.uidl,
+                again: self.job.mode == DsyncMode::Mirror,
+            });
+            memory.record(arrived.uid, Some(SyncedMessage { flags: message.flags.clone(), twin: None }));
+            if left.unread.is_empty() {
+                memory.head.next = memory.head.next.max(arrived.uid.saturating_add(1));
+            }
+        }
+        if imported.is_empty() {
+            return Ok(());
+        }
+        memory.head.settled = None;
+        let (mailbox, notes) = (memory.head.here, memory.pending_entries());
+        let (taken, _) = self.import(Import::Messages { mailbox, messages: imported, notes }).await?;
+        memory.mark_written();
+        if let ImportOutcome::Taken { renumbered: 1.., .. } = taken {
+            task.report.same_uids = false;
+            let why = "their UIDs there are taken here, or passed over";
+            task.report.because.get_or_insert_with(|| why.to_owned());
+        }
+        Ok(())
+    }
+
+    /// Applies flag changes and removals. Returns `true` if some were skipped because the local messages
+    /// changed after planning.
+    async fn apply_changes(
+        &self,
+        changes: &[MessageChange],
+        memory: &mut SyncState,
+    ) -> Result<bool, SyncError> {
+        let mut is_incomplete = false;
+        for some in changes.chunks(BATCH_CHANGES_MAX) {
+            let mut some: Vec<&MessageChange> = some.iter().collect();
+            let before: Vec<_> =
+                some.iter().map(|change| (change.uid, memory.get(change.uid).cloned())).collect();
+            loop {
+                for change in some.iter().filter(|change| change.uid > 0) {
+                    memory.record(change.uid, change.known.clone());
+                }
+                let changes = ImportChanges {
+                    flags: some.iter().filter_map(|change| change.flags()).collect(),
+                    removals: some.iter().filter_map(|change| change.removal()).collect(),
+                    uid_next: None,
+                    notes: memory.pending_entries(),
+                };
+                let (outcome, _) = self.import(Import::Changes(changes)).await?;
+                let ImportOutcome::Outdated(outdated) = outcome else { break };
+                is_incomplete = true;
+                let outdated: HashSet<_> = outdated.into_iter().collect();
+                let is_outdated =
+                    |change: &&MessageChange| change.target().is_some_and(|entry| outdated.contains(&entry));
+                let undone: HashSet<u32> =
+                    some.iter().copied().filter(is_outdated).map(|change| change.uid).collect();
+                for (uid, known) in before.iter().filter(|(uid, _)| *uid > 0 && undone.contains(uid)) {
+                    memory.record(*uid, known.clone());
+                }
+                some.retain(|change| !is_outdated(change));
+            }
+            memory.mark_written();
+        }
+        Ok(is_incomplete)
+    }
+
+    /// Applies the plan for a mailbox that the source does not have.
+    async fn remove_mailbox(&self, gone: &mut VanishedMailbox) -> Result<(), SyncError> {
+        let mut is_empty = true;
+        if let Some(memory) = &mut gone.memory {
+            self.apply_changes(&gone.work.changes, memory).await?;
+            let snapshot = self.account.snapshot();
+            let found = snapshot.as_ref().and_then(|snapshot| snapshot.by_id(memory.head.here));
+            // Mail may have arrived since planning.
+            is_empty = found.and_then(|(_, entry)| entry.view.as_ref()).is_none_or(|view| view.is_empty());
+        }
+        if let Some(name) = gone.name.clone().filter(|_| gone.is_removed && is_empty) {
+            self.account.request(Request::Delete { name }).await?;
+        }
+        if let Some(memory) = &gone.memory {
+            self.import(Import::Changes(ImportChanges {
+                notes: memory.removal_entries(),
+                ..ImportChanges::default()
+            }))
+            .await?;
+        }
+        Ok(())
+    }
+}
+
+fn numbers(uid_validity: u32, uid_next: u32) -> Option<SourceUids> {
+    UidValidity::new(uid_validity).map(|uid_validity| SourceUids { uid_validity, uid_next })
+}
+
+/// The number of leading messages that fit in one batch.
+fn batch_len<'a>(messages: impl Iterator<Item = &'a SourceMessage>, most: usize) -> usize {
+    let mut bytes = 0;
+    let fitting = messages.take(most).take_while(|message| {
+        let fits = bytes < BATCH_BYTES_MAX;
+        bytes += message.facts.map_or(0, |facts| facts.size);
+        fits
+    });
+    fitting.count()
+}

@@ -1,0 +1,304 @@
+//! A source that is a mail store on this node's filesystem. Another server may still be using the store.
+//!
+//! It can be a Dovecot Maildir, mdbox, sdbox or mbox, or an account home of another Roost installation
+//! (`ours`).
+//!
+//! Invariants:
+//! - The store is never modified. If its server moves files during a run, the next run finds them.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use account::inspect::offline::OfflineAccount;
+use account::snapshot::uidl::UidlFormat;
+use message::wire::WireSizeCounter;
+use model::{ContentId, Flag, MailboxName, UidValidity};
+use nfs_compat::{EntryKind, Fs};
+use store::dovecot::{
+    DecodedMessage, LegacyMailbox, LegacyMessage, LegacyStore, Location, MboxMessage, read, read_mbox,
+};
+use store::spool::{Incoming, Spooled};
+use store::volume_io::IoClass;
+
+use super::roost_tree;
+use super::spool::{FetchedMessage, ImportSpool, SourceDates};
+use super::survey::{SkippedMailbox, SourceSurvey};
+use super::throttle::ReadThrottle;
+use crate::Flags;
+use crate::listing::{
+    DateAndSize, SYNTHETIC_UID_VALIDITY, SourceListing, SourceMailbox, SourceMessage, SourceStatus,
+    UnlistedMessages,
+};
+use crate::run::{SyncEnvironment, SyncError};
+
+const READ_BYTES: usize = 256 << 10;
+
+pub(crate) struct StoreSource {
+    environment: SyncEnvironment,
+    path: PathBuf,
+    pace: Option<ReadThrottle>,
+    found: Option<Arc<ScannedStore>>,
+}
+
+enum ScannedStore {
+    Dovecots {
+        location: Location,
+        store: LegacyStore,
+    },
+    /// All mbox files at this path.
+    Mbox {
+        path: PathBuf,
+        store: LegacyStore,
+    },
+    Ours(OfflineAccount),
+}
+
+impl ScannedStore {
+    fn scan(fs: &Arc<dyn Fs>, path: &Path, local_to_unix: fn(i64) -> i64) -> Result<Self, SyncError> {
+        let is_file = fs.metadata(path).is_ok_and(|found| found.kind == EntryKind::File);
+        if !is_file && let Some(account) = roost_tree::read(fs, path)? {
+            return Ok(Self::Ours(account));
+        }
+        let location = if is_file { None } else { Location::recognise(&**fs, path)? };
+        if location.is_none()
+            && fs.exists(path)?
+            && let Some(store) = read_mbox(&**fs, path, &local_to_unix)?
+        {
+            return Ok(Self::Mbox { path: path.to_owned(), store });
+        }
+        let nothing = || {
+            let path = path.display();
+            format!(
+                "{path} is not a Maildir, mdbox, sdbox, mbox or Roost account, or this node is \
+                 not permitted to read it"
+            )
+        };
+        let location = location.ok_or_else(|| SyncError::Refused(nothing()))?;
+        let mut store = read(&**fs, &location)?;
+        fill_wire_sizes(&**fs, &location, &mut store);
+        Ok(Self::Dovecots { location, store })
+    }
+
+    fn messages(&self, mailbox: &MailboxName) -> Vec<SourceMessage> {
+        match self {
+            Self::Dovecots { store, .. } | Self::Mbox { store, .. } => find_mailbox(store, mailbox)
+                .map_or_else(Vec::new, |former| former.messages.iter().map(message).collect()),
+            Self::Ours(account) => roost_tree::messages(account, mailbox),
+        }
+    }
+
+    /// Copies a message into the spool. Returns `None` if the UID does not exist. Blocking.
+    fn copy(
+        &self,
+        fs: &dyn Fs,
+        mailbox: &MailboxName,
+        uid: u32,
+        (incoming, uidls): (Incoming, &UidlFormat),
+    ) -> Option<nfs_compat::Result<FetchedMessage>> {
+        let store = match self {
+            Self::Dovecots { store, .. } | Self::Mbox { store, .. } => store,
+            Self::Ours(account) => return roost_tree::copy(account, mailbox, uid, incoming),
+        };
+        let LegacyMailbox { messages, uid_validity, .. } = find_mailbox(store, mailbox)?;
+        let at = messages.binary_search_by_key(&uid, |message| message.uid.get()).ok()?;
+        let message = messages.get(at)?;
+        let dates = SourceDates { internal: Some(message.internal_date), saved: message.save_date };
+        let uidl = match uid_validity.and_then(UidValidity::new) {
+            Some(validity) => uidls.legacy_uidl(validity, message),
+            None => message.pop3_uidl.clone(),
+        };
+        let arrived = |body| FetchedMessage { uid, dates, body: Arc::new(body), uidl };
+        let body = match self {
+            Self::Mbox { path, .. } => copy_from_mbox(fs, path, message, incoming),
+            Self::Dovecots { location, .. } => copy(fs, location, message, incoming),
+            Self::Ours(_) => return None,
+        };
+        Some(body.map(arrived))
+    }
+}
+
+impl StoreSource {
+    pub(crate) fn new(environment: SyncEnvironment, path: PathBuf, bytes_per_s: Option<u64>) -> Self {
+        Self { environment, path, pace: bytes_per_s.map(ReadThrottle::new), found: None }
+    }
+
+    async fn scanned(&mut self) -> Result<Arc<ScannedStore>, SyncError> {
+        if let Some(found) = &self.found {
+            return Ok(Arc::clone(found));
+        }
+        let (fs, path) = (Arc::clone(&self.environment.fs), self.path.clone());
+        let local_to_unix = self.environment.local_to_unix;
+        let found = Arc::new(
+            self.environment
+                .volume
+                .run(IoClass::Command, move || ScannedStore::scan(&fs, &path, local_to_unix))
+                .await??,
+        );
+        self.found = Some(Arc::clone(&found));
+        Ok(found)
+    }
+
+    pub(crate) async fn survey(&mut self) -> Result<SourceSurvey, SyncError> {
+        self.found = None;
+        Ok(match &*self.scanned().await? {
+            ScannedStore::Dovecots { store, .. } | ScannedStore::Mbox { store, .. } => {
+                survey(store, &self.path)
+            }
+            ScannedStore::Ours(account) => roost_tree::survey(account, &self.path),
+        })
+    }
+
+    pub(crate) async fn listing(
+        &mut self,
+        mailbox: &SourceMailbox,
+    ) -> Result<(SourceListing, SourceStatus), SyncError> {
+        let messages = self.scanned().await?.messages(&mailbox.name);
+        Ok((SourceListing { messages, missing: UnlistedMessages::AreGone }, mailbox.status))
+    }
+
+    /// Copies messages into the spool. Also returns the last error if some could not be read.
+    pub(crate) async fn fetch(
+        &mut self,
+        mailbox: &SourceMailbox,
+        uids: &[u32],
+        spooling: &ImportSpool,
+    ) -> Result<(Vec<FetchedMessage>, Option<String>), SyncError> {
+        let found = self.scanned().await?;
+        let (mut arrived, mut refused) = (Vec::with_capacity(uids.len()), None);
+        for uid in uids.iter().copied() {
+            let (fs, found, incoming) =
+                (Arc::clone(&self.environment.fs), Arc::clone(&found), spooling.begin());
+            let (name, uidl_format) = (mailbox.name.clone(), Arc::clone(&self.environment.uidl_format));
+            let copy = move || found.copy(&*fs, &name, uid, (incoming, &uidl_format));
+            match self.environment.volume.run(IoClass::Command, copy).await? {
+                None => {}
+                Some(Ok(message)) => {
+                    if let Some(pace) = &mut self.pace {
+                        pace.consume(message.body.size).await;
+                    }
+                    arrived.push(message);
+                }
+                // A full local volume is not a fault of the source, so it ends the run.
+                Some(Err(error)) if error.is_full() => return Err(error.into()),
+                Some(Err(error)) => refused = Some(error.to_string()),
+            }
+        }
+        Ok((arrived, refused))
+    }
+}
+
+fn survey(store: &LegacyStore, path: &Path) -> SourceSurvey {
+    let mailbox = |former: &LegacyMailbox| SourceMailbox {
+        wire: Vec::new(),
+        path: former.name.as_str().to_owned(),
+        name: former.name.clone(),
+        special_use: None,
+        status: status(former),
+    };
+    let damage = store.damage.iter().map(|damage| SkippedMailbox {
+        path: path.display().to_string(),
+        why: damage.clone(),
+        is_trouble: true,
+    });
+    SourceSurvey {
+        mailboxes: store.mailboxes.iter().map(mailbox).collect(),
+        subscriptions: Some(store.subscriptions.iter().map(|name| name.as_str().to_owned()).collect()),
+        damage: damage.collect(),
+        ..SourceSurvey::default()
+    }
+}
+
+fn find_mailbox<'a>(store: &'a LegacyStore, mailbox: &MailboxName) -> Option<&'a LegacyMailbox> {
+    store.mailboxes.iter().find(|former| former.name == *mailbox)
+}
+
+fn copy(
+    fs: &dyn Fs,
+    location: &Location,
+    message: &LegacyMessage,
+    incoming: Incoming,
+) -> nfs_compat::Result<Spooled> {
+    let mut plain = DecodedMessage::open(fs, location, &message.place)?;
+    let mut buffer = vec![0; READ_BYTES];
+    write_all(incoming, |offset| {
+        let count = plain.read_at(&mut buffer, offset)?;
+        Ok(buffer.get(..count).unwrap_or_default().to_vec())
+    })
+}
+
+/// Copies a message from an mbox into the spool.
+fn copy_from_mbox(
+    fs: &dyn Fs,
+    path: &Path,
+    message: &LegacyMessage,
+    incoming: Incoming,
+) -> nfs_compat::Result<Spooled> {
+    let letter = MboxMessage::open(fs, path, &message.place)?;
+    let mut buffer = vec![0; READ_BYTES];
+    write_all(incoming, |offset| {
+        let count = letter.read_at(&mut buffer, offset)?;
+        Ok(buffer.get(..count).unwrap_or_default().to_vec())
+    })
+}
+
+/// Spools the bytes that `read` returns for successive offsets, until it returns none.
+pub(crate) fn write_all(
+    mut incoming: Incoming,
+    mut read: impl FnMut(u64) -> nfs_compat::Result<Vec<u8>>,
+) -> nfs_compat::Result<Spooled> {
+    let mut offset = 0;
+    loop {
+        let octets = read(offset)?;
+        if octets.is_empty() {
+            return incoming.finish();
+        }
+        incoming.write(&octets)?;
+        offset += octets.len() as u64;
+    }
+}
+
+/// The status has no mod-sequence, so every run compares all messages.
+fn status(former: &LegacyMailbox) -> SourceStatus {
+    SourceStatus {
+        uid_validity: former.uid_validity.unwrap_or_else(|| synthetic_uid_validity(former)),
+        uid_next: former.uid_next,
+        messages: u32::try_from(former.messages.len()).unwrap_or(u32::MAX),
+        modseq: None,
+    }
+}
+
+/// Derives a UIDVALIDITY from the contents of a mailbox that has none. Its UIDs are assigned by position, so
+/// removing a message must invalidate them.
+fn synthetic_uid_validity(former: &LegacyMailbox) -> u32 {
+    let facts = former
+        .messages
+        .iter()
+        .flat_map(|message| [message.internal_date.to_le_bytes(), message.size.to_le_bytes()].concat());
+    let hash = ContentId::of(&facts.collect::<Vec<u8>>());
+    let [a, b, c, d, ..] = *hash.as_bytes();
+    SYNTHETIC_UID_VALIDITY | u32::from_le_bytes([a, b, c, d])
+}
+
+/// Computes the CRLF sizes of messages without stored UIDs, because they are matched by date and size.
+fn fill_wire_sizes(fs: &dyn Fs, location: &Location, store: &mut LegacyStore) {
+    let unnumbered = store.mailboxes.iter_mut().filter(|mailbox| mailbox.uid_validity.is_none());
+    for message in unnumbered.flat_map(|mailbox| &mut mailbox.messages) {
+        if message.wire_size.is_some() {
+            continue;
+        }
+        // An unreadable message is reported later, when it is copied.
+        let Ok(mut plain) = DecodedMessage::open(fs, location, &message.place) else { continue };
+        let (mut counter, mut buffer) = (WireSizeCounter::default(), vec![0; READ_BYTES]);
+        while let Ok(count @ 1..) = plain.read_at(&mut buffer, counter.stored()) {
+            counter.push(buffer.get(..count).unwrap_or_default());
+        }
+        message.wire_size = Some(counter.size());
+    }
+}
+
+fn message(former: &LegacyMessage) -> SourceMessage {
+    let keywords = former.keywords.iter().cloned().map(Flag::Keyword);
+    let flags: Flags = former.flags.iter().map(Flag::System).chain(keywords).collect();
+    let facts = former.wire_size.map(|size| DateAndSize { internal_date: former.internal_date, size });
+    SourceMessage { uid: former.uid.get(), flags, facts }
+}

@@ -1,0 +1,55 @@
+//! Access to the mail volume from async code.
+//!
+//! A call to a hung file server blocks its thread and cannot be cancelled. The replication and dsync engines
+//! therefore hand their file operations to threads that the node provides.
+
+use std::sync::mpsc;
+
+use async_trait::async_trait;
+
+use crate::spool::Incoming;
+
+#[async_trait]
+pub trait VolumeIo: Send + Sync {
+    /// Starts a message in this node's spool.
+    fn begin_spool(&self) -> Incoming;
+
+    /// Whether free space has fallen into the reserve, so that new mail must be refused.
+    fn is_full(&self) -> bool;
+
+    /// Runs a blocking job and waits for it. Fails if the volume is or becomes suspended.
+    async fn submit(&self, class: IoClass, job: Box<dyn FnOnce() + Send>) -> Result<(), NotRun>;
+}
+
+impl dyn VolumeIo {
+    /// Like [`VolumeIo::submit`], for a job that has a result.
+    pub async fn run<T: Send + 'static>(
+        &self,
+        class: IoClass,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, NotRun> {
+        let (sender, result) = mpsc::sync_channel(1);
+        self.submit(class, Box::new(move || drop(sender.send(work())))).await?;
+        result.try_recv().map_err(|_| NotRun::Died)
+    }
+}
+
+/// Selects the thread pool, so that one kind of work cannot take the threads of another.
+#[derive(Clone, Copy, Debug)]
+pub enum IoClass {
+    Command,
+    Replication,
+}
+
+/// The refusal reason while the volume is suspended.
+pub const SUSPENDED: &str = "the mail volume does not answer";
+
+/// Why a job did not return a result. It may have run in part.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum NotRun {
+    #[error("{SUSPENDED}")]
+    Suspended,
+    /// The job panicked, or the node has stopped.
+    #[error("what was to do it has died")]
+    Died,
+}

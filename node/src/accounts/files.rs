@@ -1,0 +1,118 @@
+//! Finds the files of one account and moves them aside.
+//!
+//! A home can hold more than mail, including other accounts. Only mail store and Sieve files are touched.
+//! Files are renamed first and removed later, so a node that turns out not to be the owner has destroyed
+//! nothing.
+
+use std::path::{Path, PathBuf};
+
+use nfs_compat::{Fs, Result};
+use store::paths::Home;
+
+/// The directories that Roost creates in a home: the journal's first, then the stores.
+pub const ROOST_DIRS: [&str; 6] = [".roost", "Maildir", "mdbox", "sdbox", "mdbox.roost", "sdbox.roost"];
+/// The directories at the root of a Maildir or a dbox.
+const STORE: [&str; 5] = ["cur", "new", "tmp", "mailboxes", "storage"];
+/// Name prefixes of a store's other files.
+const STORE_PREFIXES: [&str; 5] = ["dovecot", "courier", "roost-mailbox", "maildirsize", "subscriptions"];
+
+/// Lists the names in a directory. A missing directory is treated as empty.
+pub(crate) fn names(fs: &dyn Fs, directory: &Path) -> Result<Vec<String>> {
+    match fs.read_dir(directory) {
+        Err(error) if error.is_not_found() => Ok(Vec::new()),
+        entries => Ok(entries?.into_iter().filter_map(|entry| entry.name.into_string().ok()).collect()),
+    }
+}
+
+/// The directories that can hold an account's files, with its home first.
+pub(crate) fn roots(home: &Home, alternative: Option<PathBuf>) -> Vec<PathBuf> {
+    let stated = home
+        .configured_store()
+        .into_iter()
+        .flat_map(|at| std::iter::once(at.root.clone()).chain(at.alternative.clone()));
+    std::iter::once(home.home().to_owned()).chain(stated).chain(alternative).collect()
+}
+
+/// The account's files and directories in these roots, with the journal first. None lies inside another.
+pub(crate) fn of_account(fs: &dyn Fs, roots: &[PathBuf]) -> Result<Vec<PathBuf>> {
+    let mut paths: Vec<PathBuf> = Vec::new();
+    for root in roots {
+        if paths.iter().any(|path| root.starts_with(path)) {
+            continue;
+        }
+        let has = |path: PathBuf| fs.exists(&path).unwrap_or(false);
+        // Alternative storage contains only `storage`. In a home, that name does not imply a store.
+        let is_home = Some(root) == roots.first();
+        let is_store =
+            has(root.join("cur")) || has(root.join("mailboxes")) || (!is_home && has(root.join("storage")));
+        let mut names = names(fs, root)?;
+        names.sort_by_key(|name| name != ".roost");
+        for name in names {
+            let path = root.join(&name);
+            let is_own = ROOST_DIRS.contains(&name.as_str())
+                || name == "sieve"
+                || name.starts_with(".dovecot.")
+                || (is_store && STORE_PREFIXES.iter().any(|prefix| name.starts_with(prefix)))
+                || (is_store && (STORE.contains(&name.as_str()) || has(path.join("cur"))))
+                || (name == "mail" && has(path.join("mailboxes")))
+                || (is_home && roots.contains(&path));
+            // A directory with a journal is another account's home.
+            if is_own && !has(path.join(".roost")) && !paths.contains(&path) {
+                paths.push(path);
+            }
+        }
+    }
+    Ok(paths)
+}
+
+/// Files that were moved into a new directory beside them.
+#[derive(Default)]
+pub struct SetAside {
+    /// The old and new path of each moved file.
+    moved: Vec<(PathBuf, PathBuf)>,
+    pub directories: Vec<PathBuf>,
+}
+
+impl SetAside {
+    /// Moves each path that exists into the directory `label` beside it. After an error, everything is moved back.
+    pub fn of(fs: &dyn Fs, paths: &[PathBuf], label: &str) -> Result<Self> {
+        let mut aside = Self::default();
+        match paths.iter().try_for_each(|path| aside.take(fs, path, label)) {
+            Ok(()) => Ok(aside),
+            Err(error) => {
+                aside.restore(fs);
+                Err(error)
+            }
+        }
+    }
+
+    fn take(&mut self, fs: &dyn Fs, path: &Path, label: &str) -> Result<()> {
+        let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else { return Ok(()) };
+        let directory = parent.join(label);
+        if !self.directories.contains(&directory) {
+            fs.create_dir_all(&directory)?;
+            self.directories.push(directory.clone());
+        }
+        match fs.rename(path, &directory.join(name)) {
+            Err(error) if error.is_not_found() => return Ok(()),
+            renamed => renamed?,
+        }
+        self.moved.push((path.to_owned(), directory.join(name)));
+        fs.sync_dir(parent)
+    }
+
+    /// Moves everything back. Failures are logged.
+    pub fn restore(self, fs: &dyn Fs) {
+        for (from, to) in self.moved.iter().rev() {
+            if let Err(error) = fs.rename(to, from) {
+                tracing::error!(%error, "cannot restore account files that were set aside; move them back by hand");
+            }
+        }
+        // A directory that is not empty stays.
+        self.directories.iter().for_each(|directory| drop(fs.remove_dir(directory)));
+    }
+
+    pub(crate) fn remove(self, fs: &dyn Fs) -> Result<()> {
+        self.directories.iter().try_for_each(|directory| nfs_compat::probe::remove_all(fs, directory))
+    }
+}

@@ -1,0 +1,72 @@
+//! Makes a registered account usable by the replication and dsync engines.
+
+use std::sync::Arc;
+
+use account::api::AccountResponse;
+use account::handle::AccountHandle;
+use account::{Reader, Refused, Request, Snapshot};
+use async_trait::async_trait;
+use model::{AccountId, SiteId};
+use replication::host::Replica;
+use tokio::sync::watch;
+
+use super::Account;
+
+impl Account {
+    pub fn replica(self: &Arc<Self>) -> Arc<dyn Replica> {
+        self.clone()
+    }
+}
+
+#[async_trait]
+impl AccountHandle for Account {
+    fn id(&self) -> AccountId {
+        self.id
+    }
+
+    fn user(&self) -> &str {
+        &self.user
+    }
+
+    fn snapshot(&self) -> Option<Arc<Snapshot>> {
+        Self::snapshot(self)
+    }
+
+    fn reader(&self) -> Option<Reader> {
+        Self::reader(self)
+    }
+
+    async fn request(&self, request: Request) -> Result<AccountResponse, Refused> {
+        Self::request(self, request).await
+    }
+}
+
+impl Replica for Account {
+    fn watch(&self) -> watch::Receiver<Option<Arc<Snapshot>>> {
+        Self::watch(self)
+    }
+
+    fn has_moved(&self) -> bool {
+        Self::has_moved(self)
+    }
+
+    fn links_files(&self) -> bool {
+        Self::links_files(self)
+    }
+
+    fn pending_bodies_since_us(&self) -> Option<u64> {
+        Self::pending_bodies_since_us(self)
+    }
+
+    fn on_rollback_detected(&self) {
+        Self::on_rollback_detected(self)
+    }
+
+    fn on_no_rollback(&self, site: SiteId) {
+        Self::on_no_rollback(self, site)
+    }
+
+    fn end_rollback_wait(&self) {
+        Self::end_rollback_wait(self)
+    }
+}

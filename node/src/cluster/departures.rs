@@ -1,0 +1,117 @@
+//! The buckets that this node is handing over, and the notices that tell their sessions to move.
+//!
+//! New sessions and deliveries wait here until a handover has finished, and then go to the new owner.
+
+use std::collections::BTreeSet;
+use std::convert::Infallible;
+use std::time::{Duration, Instant};
+
+use model::AccountId;
+use tokio::sync::{mpsc, watch};
+
+use crate::time;
+
+/// A session whose client has not finished sending its command by this time ends with BYE.
+pub(crate) const CLIENTS_WAIT: Duration = Duration::from_millis(1200);
+/// Maximum concurrent handovers.
+pub(crate) const CONCURRENT_MAX: usize = 64;
+
+/// Whether a handover moved the bucket.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum HandoverOutcome {
+    Left,
+    Stays,
+}
+
+/// Notifies a session that its account is being handed over.
+#[derive(Clone, Debug)]
+pub struct HandoverNotice {
+    /// The handover waits until every session has dropped this sender at the end of its command.
+    pub(crate) _busy: Option<mpsc::Sender<Infallible>>,
+    pub(crate) outcome: watch::Receiver<Option<HandoverOutcome>>,
+    pub(crate) clients_until: Instant,
+}
+
+impl HandoverNotice {
+    /// A notice for an account that has already moved. Nothing waits for the session.
+    pub fn already_moved() -> Self {
+        let (_, outcome) = watch::channel(Some(HandoverOutcome::Left));
+        Self { _busy: None, outcome, clients_until: time::now() + CLIENTS_WAIT }
+    }
+
+    /// The deadline for the client to finish sending its command.
+    pub fn clients_until(&self) -> Instant {
+        self.clients_until
+    }
+
+    /// Whether the handover has been cancelled.
+    pub fn is_cancelled(&self) -> bool {
+        *self.outcome.borrow() == Some(HandoverOutcome::Stays)
+    }
+
+    /// Signals that the session is at a command boundary, and waits for the outcome.
+    pub async fn wait_for_outcome(self) -> HandoverOutcome {
+        let Self { _busy, mut outcome, .. } = self;
+        drop(_busy);
+        let known = outcome.wait_for(Option::is_some).await.map(|outcome| *outcome);
+        // A closed channel means that the handover task is gone, which ends the attempt.
+        known.ok().flatten().unwrap_or(HandoverOutcome::Stays)
+    }
+}
+
+/// The buckets that are being handed over. Check this before starting work for an account.
+pub struct Departures {
+    pub(crate) leaving: watch::Sender<BTreeSet<u16>>,
+    /// True during shutdown, when a request for a bucket triggers its handover.
+    pub(crate) all: watch::Sender<bool>,
+}
+
+impl Default for Departures {
+    fn default() -> Self {
+        Self { leaving: watch::Sender::default(), all: watch::Sender::new(false) }
+    }
+}
+
+impl Departures {
+    pub fn is_leaving(&self, bucket: u16) -> bool {
+        self.leaving.borrow().contains(&bucket)
+    }
+
+    /// Waits until the bucket is not being handed over. The bucket map then shows its owner.
+    pub async fn wait_for_handover(&self, bucket: u16) {
+        // This cannot fail, because `self` holds the sender.
+        let _ = self.leaving.subscribe().wait_for(|leaving| !leaving.contains(&bucket)).await;
+    }
+
+    pub(crate) fn begin(&self, bucket: u16) -> bool {
+        let has_room = |leaving: &BTreeSet<u16>| leaving.len() < CONCURRENT_MAX;
+        self.leaving.send_if_modified(|leaving| has_room(leaving) && leaving.insert(bucket))
+    }
+
+    /// Marks idle buckets as leaving and returns those that were not already marked. They have no work to
+    /// wait for, so the concurrency limit does not apply.
+    pub(crate) fn begin_unused(&self, buckets: &[u16]) -> BTreeSet<u16> {
+        let mut begun = BTreeSet::new();
+        self.leaving.send_modify(|leaving| {
+            begun.extend(buckets.iter().copied().filter(|bucket| leaving.insert(*bucket)));
+        });
+        begun
+    }
+
+    pub(crate) fn end_unused(&self, buckets: &BTreeSet<u16>) {
+        self.leaving.send_modify(|leaving| leaving.retain(|bucket| !buckets.contains(bucket)));
+    }
+
+    pub(crate) fn end(&self, bucket: u16) {
+        self.leaving.send_modify(|leaving| {
+            leaving.remove(&bucket);
+        });
+    }
+}
+
+/// An arbitrary account id in `bucket`, for ownership lookups. All accounts in a bucket have the same owner.
+pub fn any_account(bucket: u16) -> AccountId {
+    let mut bytes = [0; AccountId::BYTES];
+    bytes[..2].copy_from_slice(&bucket.to_be_bytes());
+    AccountId::from_bytes(bytes)
+}

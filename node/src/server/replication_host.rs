@@ -1,0 +1,138 @@
+//! Connects the replication engine to this node's users, accounts, volume and coordination service.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use auth::{Authenticator, UserName, UserRecord};
+use locking::LeaseState;
+use model::ownership::OwnerNode;
+use model::{AccountId, Epoch};
+use replication::host::{AccountLifecycle, Deletion, Host, Replica, SiteOwnership};
+use replication::standby::Standby;
+use rpc::replication::{AccountChange, Receipt};
+use store::volume_io::VolumeIo;
+use tokio::sync::watch;
+
+use super::NodeContext;
+use crate::account_admin::deletion;
+use crate::account_admin::rename::Rename;
+use crate::accounts::{Account, witness};
+use crate::cluster::router::AccountRoute;
+use crate::time;
+
+#[async_trait]
+impl Host for NodeContext {
+    fn auth(&self) -> &Authenticator {
+        &self.services.auth
+    }
+
+    fn volume(&self) -> &(dyn VolumeIo + 'static) {
+        &*self.services
+    }
+
+    fn standby(&self) -> &Arc<Standby> {
+        &self.services.standby
+    }
+
+    fn accounts(&self) -> Vec<Arc<dyn Replica>> {
+        self.services.registry.accounts().iter().map(Account::replica).collect()
+    }
+
+    async fn has_home(&self, user: &UserRecord) -> Result<bool, String> {
+        let home = self.services.homes.home(user).map_err(|error| error.to_string())?;
+        let fs = Arc::clone(&self.fs);
+        let exists = self.services.threads.run_command(move || fs.exists(&home)).await;
+        exists.map_err(|why| why.to_string())?.map_err(|error| error.to_string())
+    }
+
+    async fn open(&self, user: &UserRecord) -> Result<Arc<dyn Replica>, String> {
+        Ok(self.services.open_replica(user).await?)
+    }
+
+    fn disconnect_all(&self, reason: &'static str) {
+        self.services.live.kick_all(reason);
+    }
+}
+
+#[async_trait]
+impl SiteOwnership for NodeContext {
+    fn owner(&self, account: AccountId) -> OwnerNode {
+        self.services.router.owner(account)
+    }
+
+    async fn require_owner(&self, account: AccountId, wait: Duration) -> Result<(), Receipt> {
+        self.services.departures.wait_for_handover(account.bucket()).await;
+        match self.services.router.wait_for_owner(account, time::now() + wait).await {
+            Ok(AccountRoute::Here) => Ok(()),
+            Ok(AccountRoute::Node(node)) => Err(match self.peer_address(node) {
+                Some(address) => Receipt::Elsewhere { node, address },
+                None => Receipt::Unavailable(format!("node {node} has no address")),
+            }),
+            Err(why) => Err(Receipt::NotYet(why.to_string())),
+        }
+    }
+
+    fn is_serving(&self, account: AccountId) -> bool {
+        !self.services.is_moving_or_remote(account) && self.services.router.lease_state() == LeaseState::Held
+    }
+
+    fn ownership_version(&self) -> watch::Receiver<u64> {
+        self.services.router.version()
+    }
+
+    fn epoch(&self, bucket: u16) -> Option<Epoch> {
+        self.locking.held(bucket)
+    }
+
+    fn last_change(&self, account: AccountId) -> u64 {
+        witness::last_change(&self.locking, account)
+    }
+
+    fn last_record(&self, account: AccountId) -> u64 {
+        witness::last_record(&self.locking, account)
+    }
+}
+
+#[async_trait]
+impl AccountLifecycle for NodeContext {
+    async fn delete(&self, user: &UserRecord, deletion: Deletion) -> Result<(), String> {
+        deletion::delete(&self.services, user, deletion).await
+    }
+
+    async fn rename(&self, user: UserRecord, to: UserName, successor: UserName) -> Result<(), String> {
+        Rename::check(&self.services, user, to).await?.apply(&self.services, successor).await
+    }
+
+    async fn deleted_at(&self, account: AccountId) -> Result<u64, String> {
+        deletion::time_of(&self.services, account).await
+    }
+
+    fn deletion_count(&self) -> u64 {
+        self.services.directory.deletions.load(Ordering::Acquire)
+    }
+
+    async fn queue_deletion(&self, site: String, user: UserRecord, at_us: u64) -> Result<(), String> {
+        deletion::queue_for_site(&self.services, site, user, at_us).await
+    }
+
+    async fn queued_deletions(&self, site: &str) -> Result<Vec<(PathBuf, AccountChange)>, String> {
+        deletion::list_unconfirmed(&self.services, site).await
+    }
+
+    async fn confirm_deletion(&self, record: PathBuf) -> Result<(), String> {
+        deletion::mark_confirmed(&self.services, record).await
+    }
+}
+
+impl NodeContext {
+    /// The address that a node of this site has announced, or else its configured one.
+    fn peer_address(&self, node: u8) -> Option<String> {
+        let known =
+            self.locking.nodes().into_iter().find(|known| known.id.0 == node && !known.address.is_empty());
+        let member = self.config.cluster.member.0.iter().find(|member| member.id == node);
+        known.map(|known| known.address).or_else(|| member.map(|member| member.peer.clone()))
+    }
+}

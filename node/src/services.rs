@@ -1,0 +1,132 @@
+//! The handles that all connections share, and the way to open a user's account.
+//!
+//! The layers above add their own methods to [`Services`]. The layers below take only the handles they use.
+
+use std::sync::{Arc, OnceLock};
+
+use async_trait::async_trait;
+use auth::{Authenticator, UserRecord};
+use codec::imap::MailboxNaming;
+use model::ownership::OwnerNode;
+use model::user::account_id;
+use model::{AccountId, MailboxName};
+use replication::standby::Standby;
+use rpc::relay::RelayOpen;
+use store::spool::{Incoming, Spool};
+use store::volume_io::{IoClass, NotRun, VolumeIo};
+use tokio::io::DuplexStream;
+use tokio::sync::mpsc;
+
+use crate::accounts::directory::AccountDirectory;
+use crate::accounts::homes::Homes;
+use crate::accounts::quota::Quotas;
+use crate::accounts::{Account, Registry};
+use crate::cluster::departures::Departures;
+use crate::cluster::router::Router;
+use crate::cluster::sessions::SessionTable;
+use crate::delivery::Filter;
+use crate::telemetry::metrics::Metrics;
+use crate::volume::io_pool::IoPool;
+
+/// Handles shared by all sessions.
+pub struct Services {
+    pub auth: Arc<Authenticator>,
+    pub registry: Arc<Registry>,
+    pub spool: Arc<Spool>,
+    pub threads: Arc<IoPool>,
+    pub homes: Homes,
+    pub directory: Arc<AccountDirectory>,
+    pub live: Arc<SessionTable>,
+    pub sessions_per_user_max: usize,
+    /// Separates user and detail in a recipient address. Empty disables subaddressing.
+    pub recipient_delimiter: String,
+    pub filter: Filter,
+    pub quotas: Quotas,
+    pub metrics: Arc<Metrics>,
+    pub router: Router,
+    /// Buckets that are being handed over to other nodes.
+    pub departures: Departures,
+    pub standby: Arc<Standby>,
+    /// Entry point for shared-mailbox sessions whose target account is on this node.
+    pub near: LocalSharedQueue,
+    /// The namespace prefix of other users' mailboxes. `None` if sharing is disabled.
+    pub sharing: Option<MailboxName>,
+    /// How mailbox names are represented in IMAP.
+    pub names: MailboxNaming,
+}
+
+impl Services {
+    /// Opens a user's account for replication. Unlike [`Self::open`], this gives a new account no mailboxes.
+    pub async fn open_replica(&self, record: &UserRecord) -> Result<Arc<Account>, String> {
+        let account = self.unopened(record).await?;
+        account.ensure_open().await?;
+        self.quotas.apply(&account, record.user.as_str(), &record.extra);
+        Ok(account)
+    }
+
+    /// Whether the account is being handed over or is not owned by this node.
+    pub fn is_moving_or_remote(&self, account: AccountId) -> bool {
+        self.departures.is_leaving(account.bucket()) || self.router.owner(account) != OwnerNode::Here
+    }
+
+    /// Opens a user's account for a session, a delivery or a command.
+    pub async fn open(&self, record: &UserRecord) -> Result<Arc<Account>, String> {
+        let account = self.open_replica(record).await?;
+        account.agree_on_mailboxes().await?;
+        Ok(account)
+    }
+}
+
+pub(crate) const RENAMED: &str = "this account has another name now: log in again";
+
+impl Services {
+    /// Returns the registry entry of a user's account without opening the account.
+    pub async fn unopened(&self, record: &UserRecord) -> Result<Arc<Account>, String> {
+        let place = self.homes.location(record).map_err(|error| error.to_string())?;
+        let (id, user) = (account_id(&record.account), record.user.as_str());
+        if let Some(before) = self.registry.rename(id, user, &place).await {
+            self.live.kick(&before, RENAMED);
+        }
+        self.registry.get(id, user, place)
+    }
+}
+
+/// A shared-mailbox session whose target account is on this node.
+pub struct LocalSharedSession {
+    pub open: RelayOpen,
+    pub account: Arc<Account>,
+    pub user: String,
+    pub stream: DuplexStream,
+}
+
+/// The queue of shared-mailbox sessions for local accounts. Unset until the node is serving.
+#[derive(Default)]
+pub struct LocalSharedQueue(pub(crate) OnceLock<mpsc::UnboundedSender<LocalSharedSession>>);
+
+impl LocalSharedQueue {
+    /// Opens the queue. The caller must serve the sessions from the returned receiver.
+    pub fn open(&self) -> mpsc::UnboundedReceiver<LocalSharedSession> {
+        let (sender, receiver) = mpsc::unbounded_channel();
+        // Only the first call has an effect.
+        let _ = self.0.set(sender);
+        receiver
+    }
+}
+
+#[async_trait]
+impl VolumeIo for Services {
+    fn begin_spool(&self) -> Incoming {
+        self.spool.begin()
+    }
+
+    fn is_full(&self) -> bool {
+        self.registry.is_full()
+    }
+
+    async fn submit(&self, class: IoClass, job: Box<dyn FnOnce() + Send>) -> Result<(), NotRun> {
+        match class {
+            IoClass::Command => self.threads.run_command(job).await,
+            IoClass::Replication => self.threads.run_for_site(job).await,
+        }
+    }
+}

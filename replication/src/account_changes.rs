@@ -1,0 +1,210 @@
+//! Replicates account deletions and renames.
+//!
+//! A deletion stays pending for each peer until that peer confirms it, however long it is unreachable. A
+//! rename requires every peer to be up, because a peer that missed it would create a second account under the
+//! new name.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use auth::{UserName, UserRecord};
+use config::SiteRole;
+use model::user::account_id;
+use rpc::replication::{self, AccountChange, Change, Receipt};
+
+use super::peer::policy::NOT_ACCEPTED;
+use super::receive::ChangeReceiver;
+use super::replicator::{PAUSED, PeerSite, Replicator, lock};
+use crate::host::{Deletion, Host, Replica};
+
+/// The wait before a deletion that failed is sent again.
+const RETRY: Duration = Duration::from_secs(5);
+/// Removing a large account takes time. A call that exceeds this is repeated.
+const ANSWER_WAIT: Duration = Duration::from_secs(60);
+const REDIRECTS_MAX: u32 = 4;
+
+impl Replicator {
+    /// The names of the sites that get this user's changes.
+    pub fn sharing(&self, user: &str) -> Vec<String> {
+        self.others.iter().filter(|other| other.policy.sends(user)).map(|other| other.name.clone()).collect()
+    }
+
+    /// Sends the deletion of this user's account. Returns the sites that have not confirmed it, with the reasons.
+    pub async fn send_deletion(&self, change: &AccountChange) -> Vec<(String, String)> {
+        let mut unconfirmed = Vec::new();
+        for other in self.others.iter().filter(|other| other.policy.sends(&change.user)) {
+            if let Err(why) = other.send_change(change).await {
+                unconfirmed.push((other.name.clone(), why));
+            }
+            other.owed.notify_one();
+        }
+        unconfirmed
+    }
+
+    /// Renames the account at all other sites that have it.
+    pub async fn send_rename(&self, change: &AccountChange) -> Result<(), String> {
+        let others = || self.others.iter().filter(|other| other.policy.sends(&change.user));
+        if let Some(down) = others().find(|other| !*other.up.borrow()) {
+            return Err(format!("site {} does not answer, and a rename needs all sites", down.name));
+        }
+        for other in others() {
+            other.send_change(change).await.map_err(|why| format!("site {}: {why}", other.name))?;
+        }
+        Ok(())
+    }
+}
+
+impl PeerSite {
+    async fn send_change(&self, change: &AccountChange) -> Result<(), String> {
+        let mut up = self.up.subscribe();
+        let mut channel = self.any.borrow().clone();
+        for _ in 0..REDIRECTS_MAX {
+            let receipt = tokio::select! {
+                biased;
+                _ = up.wait_for(|up| !*up) => return Err(lock(&self.trouble).clone()),
+                () = tokio::time::sleep(ANSWER_WAIT) => return Err("it does not answer".to_owned()),
+                receipt = replication::change(channel, change.clone()) => receipt,
+            };
+            match receipt.map_err(|broken| broken.to_string())? {
+                Receipt::Joined(_) => return Ok(()),
+                Receipt::Elsewhere { node, address } => {
+                    self.nodes.set_address(node, address);
+                    channel = self.nodes.to(node).ok_or_else(|| format!("node {node} has no address"))?;
+                }
+                Receipt::NotYet(why) | Receipt::Unavailable(why) => return Err(why),
+                Receipt::Answer(_) => break,
+            }
+        }
+        Err("its nodes do not agree yet on who owns the account".to_owned())
+    }
+}
+
+/// Sends pending deletions whenever the peer comes back or a new deletion is recorded.
+pub(crate) async fn send_deletions_loop(host: &dyn Host, other: &PeerSite) {
+    let (mut up, mut told) = (other.up.subscribe(), None);
+    while up.wait_for(|up| *up).await.is_ok() {
+        let trouble = send_pending(host, other).await.err();
+        if let Some(why) = trouble.as_ref().filter(|_| trouble != told) {
+            tracing::warn!(
+                site = other.name,
+                why,
+                "a site has not confirmed the deletion of an account; it is sent again"
+            );
+        }
+        told = trouble;
+        tokio::select! {
+            () = tokio::time::sleep(RETRY), if told.is_some() => {}
+            () = other.owed.notified() => {}
+            _ = up.changed() => {}
+        }
+    }
+}
+
+async fn send_pending(host: &dyn Host, other: &PeerSite) -> Result<(), String> {
+    let mut outcome = Ok(());
+    for (note, change) in host.queued_deletions(&other.name).await? {
+        match other.send_change(&change).await {
+            Ok(()) => host.confirm_deletion(note).await?,
+            Err(why) => outcome = Err(format!("{}: {why}", change.user)),
+        }
+    }
+    outcome
+}
+
+impl ChangeReceiver {
+    /// Applies a peer's deletion or rename, if this node owns the account.
+    pub(crate) async fn change(
+        &self,
+        sites: &Replicator,
+        from: &PeerSite,
+        change: AccountChange,
+    ) -> Result<(), Receipt> {
+        let name = |text: &str| UserName::parse(text, None).map_err(|error| error.to_string());
+        let (user, account) = (
+            name(&change.user).map_err(Receipt::Unavailable)?,
+            name(&change.account).map_err(Receipt::Unavailable)?,
+        );
+        if from.is_paused() {
+            return Err(Receipt::Unavailable(PAUSED.into()));
+        }
+        // The user may already have been removed locally or mapped to a different account.
+        let found = self.host.auth().lookup_or_removed(user.as_str()).await;
+        let found = found
+            .map_err(|error| Receipt::NotYet(error.to_string()))?
+            .filter(|found| found.account == account);
+        let record = found.unwrap_or_else(|| UserRecord {
+            user,
+            account,
+            home: None,
+            mail: None,
+            extra: Default::default(),
+        });
+        self.require_owner(account_id(&record.account)).await?;
+        match change.change {
+            Change::Delete { at_us } => self.delete(sites, from, &record, at_us).await,
+            Change::Rename { to, successor } => {
+                from.check_may_change(&record).map_err(Receipt::Unavailable)?;
+                let to = name(&to).map_err(Receipt::Unavailable)?;
+                let successor = name(&successor).map_err(Receipt::Unavailable)?;
+                self.host.rename(record, to, successor).await.map_err(Receipt::Unavailable)
+            }
+        }
+    }
+
+    async fn delete(
+        &self,
+        sites: &Replicator,
+        from: &PeerSite,
+        record: &UserRecord,
+        at_us: u64,
+    ) -> Result<(), Receipt> {
+        let known_us = self.host.deleted_at(account_id(&record.account)).await.map_err(Receipt::NotYet)?;
+        if known_us >= at_us {
+            return Ok(());
+        }
+        from.check_may_change(record).map_err(Receipt::Unavailable)?;
+        let mut tell = sites.sharing(record.user.as_str());
+        tell.retain(|site| *site != from.name);
+        let deletion = Deletion { at_us, from: Some(from.name.clone()), tell };
+        self.host.delete(record, deletion).await.map_err(Receipt::NotYet)?;
+        sites.others.iter().for_each(|other| other.owed.notify_one());
+        Ok(())
+    }
+
+    /// Opens the account once both sites agree on its last deletion. `theirs_us` is the peer's deletion time,
+    /// or 0 if there was none.
+    pub(crate) async fn open_after_deletions(
+        &self,
+        (sites, from): (&Replicator, &PeerSite),
+        record: &UserRecord,
+        theirs_us: u64,
+    ) -> Result<Result<Arc<dyn Replica>, String>, Receipt> {
+        let host = &self.host;
+        if theirs_us > 0 {
+            self.delete(sites, from, record, theirs_us).await?;
+        }
+        let deletions = host.deletion_count();
+        let ours_us = host.deleted_at(account_id(&record.account)).await.map_err(Receipt::NotYet)?;
+        if theirs_us < ours_us {
+            host.queue_deletion(from.name.clone(), record.clone(), ours_us).await.map_err(Receipt::NotYet)?;
+            from.owed.notify_one();
+            return Err(Receipt::NotYet(
+                "the account was deleted here, and the other site has not applied that yet".into(),
+            ));
+        }
+        let opened = host.open(record).await;
+        if host.deletion_count() != deletions {
+            return Err(Receipt::NotYet("an account is being deleted here".into()));
+        }
+        Ok(opened)
+    }
+}
+
+impl PeerSite {
+    fn check_may_change(&self, record: &UserRecord) -> Result<(), String> {
+        if self.policy.accepts(record.user.as_str()) && self.policy.may(SiteRole::Originate) {
+            return Ok(());
+        }
+        Err(NOT_ACCEPTED.into())
+    }
+}

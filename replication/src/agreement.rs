@@ -1,0 +1,88 @@
+//! Waits for the peer sites before a new account is used, so that all sites show the same UIDVALIDITY for its
+//! mailboxes.
+//!
+//! A peer that has acknowledged a mailbox never creates it itself. UIDVALIDITY is therefore final once every
+//! peer has acknowledged this site's mailboxes and this site has received everything that each peer had at
+//! that point.
+//!
+//! Invariants:
+//! - The wait skips a peer that is down or refuses the account.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use account::api::replication::{SyncReply, SyncRequest};
+use account::{Reply, Request};
+use futures::future::join_all;
+use model::VersionVector;
+
+use super::replicator::{PEER_POLL, PeerSite, Replicator, lock};
+use super::send::probe_peer;
+use crate::host::Replica;
+
+/// The first delay between polls of a peer. It doubles up to `PAUSE_MAX`.
+const PAUSE_MIN: Duration = Duration::from_millis(5);
+const PAUSE_MAX: Duration = Duration::from_millis(200);
+
+impl Replicator {
+    /// Waits until every peer site has the operations in `offered`, and this site has all that each peer had by then. Returns false
+    /// if there is no peer, or if one has not got that far by `until`.
+    pub async fn agree(
+        self: &Arc<Self>,
+        account: &Arc<dyn Replica>,
+        offered: &VersionVector,
+        until: Instant,
+    ) -> bool {
+        let peers = self.others.iter().filter(|other| other.policy.sends(account.user()));
+        let each = peers.map(|other| async move {
+            tokio::select! {
+                agreed = self.agree_with(other, account, offered) => agreed.is_some(),
+                () = other.wait_until_down() => false,
+                () = tokio::time::sleep_until(until.into()) => false,
+            }
+        });
+        let agreed = join_all(each).await;
+        !agreed.is_empty() && !agreed.contains(&false)
+    }
+
+    async fn agree_with(
+        self: &Arc<Self>,
+        other: &Arc<PeerSite>,
+        account: &Arc<dyn Replica>,
+        offered: &VersionVector,
+    ) -> Option<()> {
+        let mut pause = PAUSE_MIN;
+        let there = loop {
+            match probe_peer(self, other, account, &version(account).await?).await {
+                Ok(looked) if looked.seen.covers_all(offered) => break looked.seen,
+                Ok(_) | Err(_) if *other.up.borrow() && other.refuses(account) => return None,
+                Ok(_) | Err(_) => tokio::time::sleep(pause).await,
+            }
+            pause = PAUSE_MAX.min(pause * 2);
+        };
+        let mut snapshots = account.watch();
+        while other.policy.accepts(account.user()) && !version(account).await?.covers_all(&there) {
+            snapshots.changed().await.ok()?;
+        }
+        Some(())
+    }
+}
+
+impl PeerSite {
+    fn refuses(&self, account: &Arc<dyn Replica>) -> bool {
+        lock(&self.lines).get(&account.id()).is_some_and(|line| line.is_refused())
+    }
+
+    /// Waits until the peer is known to be down.
+    async fn wait_until_down(&self) {
+        while !self.was_called.load(Ordering::Relaxed) || *self.up.borrow() {
+            tokio::time::sleep(PEER_POLL).await;
+        }
+    }
+}
+
+async fn version(account: &Arc<dyn Replica>) -> Option<VersionVector> {
+    let reply = account.request(Request::Exchange(SyncRequest::Seen)).await.ok()?.reply;
+    if let Reply::Exchanged(SyncReply::Joined { version, .. }) = reply { Some(version) } else { None }
+}

@@ -1,0 +1,214 @@
+//! State comparison, for a peer that is too far behind to catch up from the journal.
+//!
+//! The two sites find the ranges in which an account differs, and only those ranges are sent. The whole state
+//! is sent if the peer does not support comparison or has no operations in common with this site.
+//!
+//! Invariants:
+//! - Each side works on a point-in-time copy, on a blocking thread, so the account stays available.
+//! - The receiver commits the state atomically once all of it has arrived. A broken stream restarts the
+//!   comparison.
+
+pub mod plan;
+pub(crate) mod scrub;
+
+use std::sync::Arc;
+
+use account::Request;
+use account::api::Reply;
+use account::api::replication::{SyncReply, SyncRequest};
+use account::owner::replica::outbound::{decode_state, encode_state};
+use bytes::Bytes;
+use dsync::Report;
+use dsync::site_diff::difference;
+use model::state::PartialState;
+use model::state::ranges::{MergePreview, RangeComparison, StateSummary};
+use model::{AccountState, VersionVector};
+use rpc::replication::{Receipt, ReplicationCall, ReplicationFrame, SiteCallError};
+
+use super::replicator::PeerSite;
+use super::send::scheduler::{SendScheduler, TrafficClass};
+use super::send::stream_end::StreamEnd;
+use super::send::{RECEIPT_WAIT, send_pieces};
+use crate::host::Replica;
+use crate::wire;
+
+/// A larger encoded state is rejected.
+pub(crate) const STATE_BYTES_MAX: u64 = 8 << 30;
+
+/// The traffic of one comparison, in both directions.
+pub(crate) struct CompareStats {
+    pub(crate) octets: usize,
+    /// Number of comparison rounds, or `None` if the whole state was sent.
+    pub(crate) questions: Option<u32>,
+}
+
+/// Sends the state that is missing at a peer with version `seen`. The caller ends the batch.
+pub(crate) async fn send(
+    line: &mut ReplicationCall,
+    flow: &SendScheduler,
+    state: AccountState,
+    seen: &VersionVector,
+) -> Result<CompareStats, StreamEnd> {
+    let has_some = state.version().meet(seen).iter().next().is_some();
+    if !line.supports_compare() || !has_some {
+        let octets = compute(move || encode_state(&state)).await??;
+        line.send(ReplicationFrame::State { octets: octets.len() as u64 }).await?;
+        let sent = CompareStats { octets: octets.len(), questions: None };
+        send_pieces(line, (flow, TrafficClass::Compare), octets.into()).await?;
+        return Ok(sent);
+    }
+    let (comparison, questions, said) = find_differences(line, state).await?;
+    let octets = compute(move || encode_state(&comparison.into_parts())).await??;
+    line.send(ReplicationFrame::Parts { octets: octets.len() as u64 }).await?;
+    let sent = CompareStats { octets: said + octets.len(), questions: Some(questions) };
+    send_pieces(line, (flow, TrafficClass::Compare), octets.into()).await?;
+    Ok(sent)
+}
+
+/// Finds the ranges in which the peer differs. Also returns the number of rounds and the bytes exchanged.
+async fn find_differences(
+    line: &mut ReplicationCall,
+    state: AccountState,
+) -> Result<(RangeComparison, u32, usize), StreamEnd> {
+    let (mut questions, mut said) = (0, 0);
+    let (mut comparison, mut question) = compute(move || next_query(RangeComparison::new(state))).await??;
+    while let Some(next) = question {
+        questions += 1;
+        said += next.len();
+        line.send(ReplicationFrame::Question(next)).await?;
+        let answer = receive_answer(line).await?;
+        said += answer.len();
+        (comparison, question) = compute(move || {
+            comparison.handle_reply(&wire::decode_answer(&answer).map_err(refused)?).map_err(refused)?;
+            next_query(comparison)
+        })
+        .await??;
+    }
+    Ok((comparison, questions, said))
+}
+
+/// Reports what a sync would change locally and at the peer, without changing either. `seen` is the peer's
+/// version.
+pub(crate) async fn plan(
+    line: &mut ReplicationCall,
+    other: &PeerSite,
+    state: AccountState,
+    seen: &VersionVector,
+) -> Result<[Report; 2], StreamEnd> {
+    let _comparing = other.flow.acquire_compare().await;
+    let has_some = state.version().meet(seen).iter().next().is_some();
+    let (comparison, said) = if has_some {
+        let (comparison, _, said) = find_differences(line, state).await?;
+        (comparison, said)
+    } else {
+        (compute(|| RangeComparison::new(state)).await?, 0)
+    };
+    let wanted = wire::encode_wanted(&comparison.wanted()).map_err(refused)?;
+    other.numbers.sent(TrafficClass::Compare, (said + wanted.len()) as u64);
+    line.send(ReplicationFrame::Wanted(wanted.into())).await?;
+    let mut shown = Vec::new();
+    loop {
+        let piece = receive_answer(line).await?;
+        if piece.is_empty() {
+            break;
+        }
+        shown.extend_from_slice(&piece);
+        if shown.len() as u64 > STATE_BYTES_MAX {
+            return Err(refused(format!(
+                "cannot compare an account whose state exceeds {STATE_BYTES_MAX} bytes"
+            )));
+        }
+    }
+    let plan = move || {
+        let MergePreview { here, there, merged } =
+            comparison.preview(&decode_state(&shown)?).map_err(refused)?;
+        Ok([difference(&here, &there, &merged), difference(&there, &here, &merged)])
+    };
+    compute(plan).await?
+}
+
+/// Encodes the next range query, if there is one.
+fn next_query(comparison: RangeComparison) -> Result<(RangeComparison, Option<Bytes>), StreamEnd> {
+    let question = comparison.next_query().map(|question| wire::encode_question(&question));
+    let question = question.transpose().map_err(refused)?;
+    Ok((comparison, question.map(Bytes::from)))
+}
+
+async fn receive_answer(line: &mut ReplicationCall) -> Result<Bytes, StreamEnd> {
+    let receipt = tokio::time::timeout(RECEIPT_WAIT, line.receipt()).await;
+    match receipt
+        .map_err(|_| StreamEnd::Broken("timed out waiting for the peer's comparison reply".into()))??
+    {
+        Receipt::Answer(answer) => Ok(answer),
+        Receipt::NotYet(why) => Err(StreamEnd::NotYet(why)),
+        Receipt::Unavailable(why) => Err(StreamEnd::Refused(why)),
+        Receipt::Joined(_) | Receipt::Elsewhere { .. } => {
+            Err(StreamEnd::Refused("unexpected reply from the peer site".into()))
+        }
+    }
+}
+
+fn refused(error: impl std::fmt::Display) -> StreamEnd {
+    StreamEnd::Refused(error.to_string())
+}
+
+async fn compute<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, SiteCallError> {
+    tokio::task::spawn_blocking(work).await.map_err(|died| SiteCallError(died.to_string()))
+}
+
+/// Returns a copy of the account's current state.
+pub(crate) async fn state(account: &Arc<dyn Replica>) -> Result<Box<AccountState>, String> {
+    let state =
+        account.request(Request::Exchange(SyncRequest::State)).await.map_err(|error| error.to_string())?;
+    let Reply::Exchanged(SyncReply::State(state)) = state.reply else {
+        return Err("unexpected reply from the account".into());
+    };
+    Ok(state)
+}
+
+/// Computes the state's digest and returns both.
+pub(crate) async fn digest(state: Box<AccountState>) -> Result<(Box<AccountState>, Bytes), String> {
+    let digest = move || {
+        let digest = Bytes::copy_from_slice(&state.digest());
+        (state, digest)
+    };
+    compute(digest).await.map_err(|died| died.0)
+}
+
+/// Builds the summary from which a peer's range queries are answered.
+pub(crate) async fn summary(account: &Arc<dyn Replica>) -> Result<Arc<StateSummary>, String> {
+    let state = state(account).await?;
+    compute(move || Arc::new(StateSummary::of(&state))).await.map_err(|died| died.0)
+}
+
+pub(crate) async fn answer(summary: Arc<StateSummary>, question: Bytes) -> Result<Bytes, String> {
+    let answer = move || {
+        let question = wire::decode_question(&question).map_err(|error| error.to_string())?;
+        let answer = summary.answer(&question).map_err(|garbled| garbled.to_string())?;
+        wire::encode_answer(&answer).map(Bytes::from).map_err(|error| error.to_string())
+    };
+    compute(answer).await.map_err(|died| died.0)?
+}
+
+/// Encodes the ranges of the account's state that a peer requested.
+pub(crate) async fn encode_ranges(account: &Arc<dyn Replica>, wanted: Bytes) -> Result<Bytes, String> {
+    let state = state(account).await?;
+    let show = move || {
+        let wanted = wire::decode_wanted(&wanted).map_err(|error| error.to_string())?;
+        encode_state(&wanted.extract(*state)).map(Bytes::from).map_err(|error| error.to_string())
+    };
+    compute(show).await.map_err(|died| died.0)?
+}
+
+/// Decodes the state that [`send`] sent.
+pub(crate) async fn read(octets: Vec<u8>, is_whole: bool) -> Result<Box<PartialState>, String> {
+    let read = move || {
+        if is_whole {
+            decode_state::<AccountState>(&octets).map(PartialState::from)
+        } else {
+            decode_state(&octets)
+        }
+    };
+    let parts = compute(read).await.map_err(|died| died.0)?;
+    parts.map(Box::new).map_err(|error| error.to_string())
+}

@@ -1,0 +1,135 @@
+//! Reports how an account differs between this site and a peer, for `roost dsync --with SITE`.
+
+use std::sync::Arc;
+
+use account::Request;
+use account::api::Reply;
+use account::api::replication::{BlockedRemoval, SyncReply, SyncRequest};
+use dsync::Report;
+use model::VersionVector;
+use serde::Serialize;
+
+use crate::host::Replica;
+use crate::replicator::{Replicator, lock};
+use crate::send::stream_end::StreamEnd;
+use crate::send::{PeerProbe, probe_peer};
+use crate::{AUDIT, compare, time};
+
+/// The operations and message bodies that two sites have yet to exchange.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct SyncBacklog {
+    /// Number of local operations that the peer lacks.
+    pub to_send: u64,
+    pub to_receive: u64,
+    /// Number of messages whose bodies are pending at the peer. This and `awaited_here` are capped at the
+    /// size of one request for bodies.
+    pub awaited_there: usize,
+    pub awaited_here: usize,
+    /// The peer's version, which shows whether it is making progress.
+    #[serde(skip)]
+    pub seen_there: VersionVector,
+}
+
+/// What a sync would change at a site.
+#[derive(Debug, Serialize)]
+pub struct SitePlan {
+    /// Why the site currently refuses the changes, if it does.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub refused: Option<String>,
+    #[serde(flatten)]
+    pub report: Report,
+}
+
+/// The cost of querying the peer.
+#[derive(Clone, Copy, Debug, Serialize)]
+pub struct ProbeCost {
+    pub round_trips: u32,
+    pub took_us: u64,
+}
+
+impl SyncBacklog {
+    /// The total number of operations and bodies that are unsent or in flight.
+    pub fn missing(&self) -> u64 {
+        self.to_send + self.to_receive + (self.awaited_there + self.awaited_here) as u64
+    }
+}
+
+impl Replicator {
+    /// Returns the removals in the peer's state that the removal guard blocked (R-L3G). With `believe`, they
+    /// are accepted the next time that state arrives.
+    pub async fn guarded_removals(
+        &self,
+        account: &Arc<dyn Replica>,
+        site: &str,
+        believe: bool,
+    ) -> Result<Vec<BlockedRemoval>, String> {
+        let site = self.slot_of(site).ok_or_else(|| format!("there is no site {site}"))?;
+        let asked = Request::Exchange(SyncRequest::Doubted { site, believe });
+        let told = account.request(asked).await.map_err(|refused| refused.to_string())?;
+        let Reply::Exchanged(SyncReply::Doubted(doubted)) = told.reply else {
+            return Err("unexpected reply from the account".into());
+        };
+        if believe && !doubted.is_empty() {
+            let (user, site) = (account.user(), self.site_name(site));
+            tracing::warn!(target: AUDIT, user, site, "an operator overrode the removal guard; messages that the peer site lacks will also \
+             be removed here");
+        }
+        Ok(doubted)
+    }
+
+    /// Queries a peer for the account's backlog in both directions. The error is a message for the operator.
+    pub async fn backlog(
+        self: &Arc<Self>,
+        account: &Arc<dyn Replica>,
+        site: &str,
+    ) -> Result<(SyncBacklog, ProbeCost), String> {
+        let began = time::now();
+        let other = self.others.iter().find(|other| other.name == site);
+        let other = other.ok_or_else(|| format!("there is no site {site}"))?;
+        let told = account
+            .request(Request::Exchange(SyncRequest::Seen))
+            .await
+            .map_err(|refused| refused.to_string())?;
+        let Reply::Exchanged(SyncReply::Joined { version: here, awaited }) = told.reply else {
+            return Err("unexpected reply from the account".into());
+        };
+        let PeerProbe { seen: there, awaited: awaited_there, round_trips, .. } =
+            probe_peer(self, other, account, &here).await?;
+        let took_us = u64::try_from(began.elapsed().as_micros()).unwrap_or(u64::MAX);
+        let level = SyncBacklog {
+            to_send: ops_ahead(&here, &there),
+            to_receive: ops_ahead(&there, &here),
+            awaited_there: awaited_there.len(),
+            awaited_here: awaited.len(),
+            seen_there: there,
+        };
+        Ok((level, ProbeCost { round_trips, took_us }))
+    }
+
+    /// Reports what a sync would change for users, first locally and then at the peer. The error is a message
+    /// for the operator.
+    pub async fn plan(
+        self: &Arc<Self>,
+        account: &Arc<dyn Replica>,
+        site: &str,
+    ) -> Result<[SitePlan; 2], String> {
+        let other = self.others.iter().find(|other| other.name == site);
+        let other = other.ok_or_else(|| format!("there is no site {site}"))?;
+        let state = compare::state(account).await?;
+        let mut there = probe_peer(self, other, account, state.version()).await?;
+        let reports = compare::plan(&mut there.line, other, *state, &there.seen).await;
+        let [here, there] = reports.map_err(StreamEnd::into_message)?;
+        let refused_here = other.policy.user_refusal(account.user()).map(str::to_owned);
+        let line = lock(&other.lines).get(&account.id()).cloned();
+        let refused_there = line.and_then(|line| line.lag(time::unix_us() / 1000)?.trouble);
+        Ok([
+            SitePlan { refused: refused_here, report: here },
+            SitePlan { refused: refused_there, report: there },
+        ])
+    }
+}
+
+/// The number of operations that are in `one` but not in `other`.
+pub(crate) fn ops_ahead(one: &VersionVector, other: &VersionVector) -> u64 {
+    one.iter().map(|(replica, head)| head.seq.saturating_sub(other.seq(replica))).sum()
+}

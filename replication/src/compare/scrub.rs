@@ -1,0 +1,104 @@
+//! Schedules the daily scrub, in which two sites with the same version of an account compare its digest.
+//!
+//! Invariants:
+//! - Each account is assigned an hour of the day, which spreads the load.
+//! - A comparison that is interrupted by a change or a broken stream stays due for up to [`ATTEMPTS`]
+//!   attempts.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::Mutex;
+
+use model::AccountId;
+
+use crate::replicator::lock;
+
+const HOUR_MS: u64 = 3_600_000;
+const HOURS: u64 = 24;
+/// Attempts are limited because each hashes the whole account, and sites that replicate in one direction may
+/// never reach the same version.
+const ATTEMPTS: u8 = 5;
+
+/// The scrub schedule for one peer site.
+#[derive(Default)]
+pub(crate) struct ScrubSchedule(Mutex<ScrubState>);
+
+#[derive(Default)]
+struct ScrubState {
+    hour: u64,
+    done: HashSet<AccountId>,
+    /// Accounts that are due regardless of the hour, with their remaining attempts.
+    wanted: HashMap<AccountId, u8>,
+}
+
+impl ScrubSchedule {
+    /// Whether the account is to be compared now. If so, this uses up one attempt.
+    pub(crate) fn begin_attempt(&self, account: AccountId, unix_ms: u64) -> bool {
+        let hour = unix_ms / HOUR_MS;
+        let mut checked = lock(&self.0);
+        if checked.hour != hour {
+            (checked.hour, checked.done) = (hour, HashSet::new());
+        }
+        if is_its_hour(account, hour) && checked.done.insert(account) {
+            checked.wanted.insert(account, ATTEMPTS);
+        }
+        let Some(attempts) = checked.wanted.remove(&account) else { return false };
+        if attempts > 1 {
+            checked.wanted.insert(account, attempts - 1);
+        }
+        true
+    }
+
+    /// Records that both sites' digests of the account were compared.
+    pub(crate) fn conclude(&self, account: AccountId) {
+        lock(&self.0).wanted.remove(&account);
+    }
+
+    /// Whether the account is due. Does not use up an attempt.
+    pub(crate) fn is_due(&self, account: AccountId, unix_ms: u64) -> bool {
+        let (hour, checked) = (unix_ms / HOUR_MS, lock(&self.0));
+        let is_done = checked.hour == hour && checked.done.contains(&account);
+        checked.wanted.contains_key(&account) || (is_its_hour(account, hour) && !is_done)
+    }
+
+    /// Makes the account due regardless of the hour.
+    pub(crate) fn request(&self, account: AccountId) {
+        lock(&self.0).wanted.insert(account, ATTEMPTS);
+    }
+}
+
+fn is_its_hour(account: AccountId, hour: u64) -> bool {
+    (u64::from(account.bucket()) + hour).is_multiple_of(HOURS)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_account_is_compared_daily_and_on_request() {
+        let checks = ScrubSchedule::default();
+        let [one, other] = [1, 2].map(|byte| AccountId::from_bytes([byte; 16]));
+        let looks = |account| {
+            let minutes = (0..3 * 24 * 60).filter(|minute| checks.begin_attempt(account, minute * 60_000));
+            minutes.inspect(|_| checks.conclude(account)).map(|minute| minute / 60).collect::<Vec<_>>()
+        };
+        let hours = looks(one);
+        assert_eq!((hours.len(), hours[1] - hours[0], hours[2] - hours[1]), (3, 24, 24));
+        assert_ne!(looks(other), hours);
+        let idle_ms = (hours[0] + 1) * HOUR_MS;
+        assert!(!checks.begin_attempt(one, idle_ms));
+        checks.request(one);
+        assert!(checks.begin_attempt(one, idle_ms));
+        checks.conclude(one);
+        assert!(!checks.begin_attempt(one, idle_ms));
+    }
+
+    #[test]
+    fn an_interrupted_comparison_is_repeated_a_few_times() {
+        let (checks, account) = (ScrubSchedule::default(), AccountId::from_bytes([1; 16]));
+        let attempts = |hour| (0..100).filter(|_| checks.begin_attempt(account, hour * HOUR_MS)).count();
+        assert_eq!((0..HOURS).map(attempts).sum::<usize>(), usize::from(ATTEMPTS));
+        checks.request(account);
+        assert_eq!(attempts(HOURS), usize::from(ATTEMPTS));
+    }
+}

@@ -1,0 +1,106 @@
+//! An account owner's view of the peer sites that share its account.
+//!
+//! Invariants:
+//! - A peer without a direct connection is considered reachable while a reachable peer is in contact with it
+//!   (R-U3). Requests are relayed through that peer.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use account::owner::setup;
+use config::SiteRole;
+use model::{AccountId, SiteId};
+
+use crate::replicator::{PEER_TIMEOUT, PeerSite, Replicator, lock};
+use crate::time;
+
+/// The sites that share the account of one user.
+pub struct AccountPeers {
+    sites: Arc<Replicator>,
+    user: String,
+}
+
+impl Replicator {
+    pub fn peers_of(self: &Arc<Self>, user: &str) -> Arc<AccountPeers> {
+        Arc::new(AccountPeers { sites: Arc::clone(self), user: user.to_owned() })
+    }
+
+    /// Whether the peer may be the home of a mailbox and assign its UIDs.
+    pub fn may_be_home(&self, site: SiteId) -> bool {
+        self.others.iter().any(|other| other.slot == site && other.policy.may(SiteRole::Home))
+    }
+
+    /// The peers with a recent heartbeat, one bit per slot.
+    pub(crate) fn reachable_mask(&self) -> u16 {
+        let now_ms = self.now_ms();
+        let heard = self.others.iter().filter(|other| other.is_reachable(now_ms));
+        heard.fold(0, |heard, other| heard | 1 << other.slot.slot())
+    }
+}
+
+impl PeerSite {
+    fn is_reachable(&self, now_ms: u64) -> bool {
+        let silence = u64::try_from(PEER_TIMEOUT.as_millis()).unwrap_or(u64::MAX);
+        let heard_ms = self.heard_ms.load(Ordering::Relaxed);
+        heard_ms > 0 && now_ms.saturating_sub(heard_ms) < silence
+    }
+
+    /// Whether this account's stream is making progress. It can stall even if the peer is healthy.
+    pub(crate) fn is_progressing(&self, account: AccountId) -> bool {
+        lock(&self.lines).get(&account).is_none_or(|line| line.is_progressing(time::unix_us() / 1000))
+    }
+}
+
+impl AccountPeers {
+    fn peer(&self, site: SiteId) -> Option<&Arc<PeerSite>> {
+        self.sites.others.iter().find(|other| other.slot == site)
+    }
+
+    fn peer_matches(&self, site: SiteId, may: impl FnOnce(&PeerSite) -> bool) -> bool {
+        self.peer(site).is_some_and(|other| may(other))
+    }
+}
+
+impl setup::PeerTopology for AccountPeers {
+    fn count(&self) -> usize {
+        self.sites.others.iter().filter(|other| other.policy.sends(&self.user)).count()
+    }
+
+    fn has(&self, site: SiteId) -> bool {
+        self.peer_matches(site, |other| other.policy.sends(&self.user) || other.policy.accepts(&self.user))
+    }
+
+    fn is_responsive(&self, site: SiteId, account: AccountId) -> bool {
+        let now_ms = self.sites.now_ms();
+        let serves = |other: &PeerSite| {
+            let shares = other.policy.sends(&self.user) && other.policy.accepts(&self.user);
+            shares && other.is_reachable(now_ms) && other.is_progressing(account)
+        };
+        let relays = |other: &Arc<PeerSite>| other.hears.load(Ordering::Relaxed) & 1 << site.slot() != 0;
+        match self.peer(site) {
+            Some(other) if other.is_reachable(now_ms) => serves(other),
+            Some(_) => self.sites.others.iter().any(|other| relays(other) && serves(other)),
+            None => false,
+        }
+    }
+
+    fn sends_to(&self, site: SiteId) -> bool {
+        self.peer_matches(site, |other| other.policy.sends(&self.user))
+    }
+
+    fn receives_from(&self, site: SiteId) -> bool {
+        self.peer_matches(site, |other| other.policy.accepts(&self.user))
+    }
+
+    fn may_be_home(&self, site: SiteId) -> bool {
+        self.sites.may_be_home(site)
+    }
+
+    fn is_standby(&self) -> bool {
+        self.sites.host.get().is_some_and(|host| host.standby().reason().is_some())
+    }
+
+    fn time_at(&self, site: SiteId) -> Option<u64> {
+        self.peer(site)?.clock.unix_ms(self.sites.now_ms())
+    }
+}

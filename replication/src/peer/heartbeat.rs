@@ -1,0 +1,171 @@
+//! Heartbeats, which detect when a peer site goes down or comes back.
+//!
+//! TCP retransmission backs off during an outage, so an old connection can stay silent after the network
+//! recovers. While a heartbeat is unanswered, further heartbeats therefore use new connections.
+//!
+//! Invariants:
+//! - A peer that becomes reachable is detected within [`HEARTBEAT_INTERVAL`], however long the outage was. It is
+//!   detected at once if it calls this node.
+//! - A connection is replaced if its heartbeat stays unanswered while one on a new connection succeeds.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use futures::stream::{FuturesUnordered, StreamExt as _};
+use rpc::peer::Channel;
+use rpc::replication::{self, SiteCallError, SiteHeartbeat};
+use tokio::time::MissedTickBehavior;
+
+use crate::replicator::{PAUSED, PeerSite, Replicator, lock};
+use crate::time;
+
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
+const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(2);
+/// A connection is replaced if it is silent for this long while a new one gets a reply.
+const REPLACE_AFTER: Duration = Duration::from_millis(1400);
+/// A warning is logged if a peer's clock is further ahead than this.
+const SKEW_WARNING_MS: u64 = 5_000;
+
+/// The result of one heartbeat.
+struct HeartbeatResult {
+    answer: Result<SiteHeartbeat, SiteCallError>,
+    /// The new connection that was used, or `None` for the connection that carries the streams.
+    anew: Option<Channel>,
+    took: Duration,
+}
+
+pub(crate) async fn heartbeat_loop(sites: &Replicator, other: &PeerSite) {
+    let mut ticks = tokio::time::interval(HEARTBEAT_INTERVAL);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let greet = async |anew: Option<Channel>| {
+        let channel = anew.clone().unwrap_or_else(|| other.any.borrow().clone());
+        let began = time::now();
+        let answer = replication::send_heartbeat(channel, &sites.heartbeat(), HEARTBEAT_TIMEOUT).await;
+        HeartbeatResult { answer, anew, took: time::now().duration_since(began) }
+    };
+    let mut under_way = FuturesUnordered::new();
+    let mut begun = time::now();
+    // A new connection that got a reply while the current one is still waiting.
+    let mut better = None;
+    loop {
+        let greeted = tokio::select! {
+            _ = ticks.tick() => None,
+            () = other.called.notified() => None,
+            Some(greeted) = under_way.next() => Some(greeted),
+        };
+        let up = *other.up.borrow();
+        let Some(HeartbeatResult { answer, anew, took }) = greeted else {
+            other.update_lag();
+            sites.prune();
+            if other.is_paused() {
+                under_way.clear();
+                other.mark_down(PAUSED.to_owned());
+                continue;
+            }
+            if time::now().duration_since(begun) >= REPLACE_AFTER
+                && let Some(channel) = better.take()
+            {
+                other.switch_channel(channel);
+                under_way.clear();
+            }
+            let is_first = under_way.is_empty();
+            if is_first {
+                (begun, better) = (time::now(), None);
+            }
+            under_way.push(greet((!up || !is_first).then(|| (other.dial)())));
+            continue;
+        };
+        // Ignore the reply to a heartbeat that was sent before the pause.
+        if other.is_paused() {
+            continue;
+        }
+        // Do not measure the round trip on a new connection, where it includes the handshake.
+        let learn =
+            |greeting| other.record_heartbeat(sites.now_ms(), greeting, anew.is_none().then_some(took));
+        let has_gone_on = answer.as_ref().is_ok_and(learn);
+        if up && !has_gone_on && answer.as_ref().is_ok_and(|greeting| greeting.run != 0) {
+            // Either the peer was restored from a backup too quickly to be marked down, or a different node
+            // is answering for the first time.
+            other.reached.clear();
+        }
+        let found = answer.map_err(|broken| broken.0).and_then(|found| other.check_identity(&found));
+        match (found, anew) {
+            (Ok(()), Some(channel)) if up => {
+                other.heard_ms.store(sites.now_ms().max(1), Ordering::Relaxed);
+                better = Some(channel);
+            }
+            (Ok(()), anew) => {
+                other.heard_ms.store(sites.now_ms().max(1), Ordering::Relaxed);
+                if let Some(channel) = anew {
+                    other.switch_channel(channel);
+                }
+                under_way.clear();
+                if !up {
+                    sites.on_peer_up(other, has_gone_on);
+                }
+                other.mark_up();
+            }
+            (Err(_), Some(_)) if up => {}
+            (Err(why), anew) => match better.take().filter(|_| anew.is_none()) {
+                Some(channel) => {
+                    other.switch_channel(channel);
+                    under_way.clear();
+                }
+                None => other.mark_down(why),
+            },
+        }
+    }
+}
+
+impl PeerSite {
+    /// Updates the link and clock state from a heartbeat reply. Returns whether the peer node has run
+    /// continuously since its previous reply.
+    fn record_heartbeat(&self, at_ms: u64, greeting: &SiteHeartbeat, round_trip: Option<Duration>) -> bool {
+        let has_gone_on = lock(&self.running).observe(greeting.run, greeting.up_ms, at_ms);
+        self.hears.store(greeting.hears, Ordering::Relaxed);
+        if let Some(took) = round_trip {
+            self.numbers.round_trip.set(took.as_secs_f64());
+        }
+        let Some(theirs_ms) = greeting.unix_ms else { return has_gone_on };
+        self.clock.observe(theirs_ms, at_ms);
+        let ahead_ms = lock(&self.ahead).observe(at_ms, theirs_ms, time::unix_us() / 1000);
+        self.numbers.clock_ahead.set(ahead_ms as f64 / 1000.0);
+        let is_ahead = ahead_ms > SKEW_WARNING_MS;
+        if self.is_ahead.swap(is_ahead, Ordering::Relaxed) == is_ahead {
+            return has_gone_on;
+        }
+        let (site, ahead_s) = (&self.name, ahead_ms as f64 / 1000.0);
+        if is_ahead {
+            tracing::warn!(
+                site,
+                ahead_s,
+                "another site's clock is ahead of this node's: the earlier of two conflicting \
+                 changes may win, and changes stamped more than a day ahead are refused until the \
+                 clock is corrected. Synchronize the clocks at both sites, for example with chrony"
+            );
+        } else {
+            tracing::info!(site, "another site's clock is not ahead any more");
+        }
+        has_gone_on
+    }
+
+    fn mark_up(&self) {
+        self.was_called.store(true, Ordering::Relaxed);
+        if !self.up.send_replace(true) {
+            tracing::info!(site = self.name, "another site answers");
+        }
+    }
+
+    fn mark_down(&self, why: String) {
+        self.was_called.store(true, Ordering::Relaxed);
+        if self.up.send_replace(false) {
+            tracing::warn!(site = self.name, why, "another site does not answer");
+        }
+        *lock(&self.trouble) = why;
+    }
+
+    fn switch_channel(&self, channel: Channel) {
+        self.nodes.reconnect_all();
+        self.any.send_replace(channel);
+    }
+}

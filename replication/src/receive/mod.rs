@@ -1,0 +1,729 @@
+//! Receives and applies changes from peer sites.
+//!
+//! Invariants:
+//! - A peer is trusted for its own operations and for those it relays (R-JR3), but only for accounts of this
+//!   site's users.
+//! - No body is written while the volume is too full for local delivery. Operations are still applied,
+//!   because a later removal can free space. The refused bodies arrive once there is space.
+//! - A batch's message files are synced together at its end, to avoid one disk wait per file.
+//! - Batches are committed and acknowledged in the order of arrival.
+//! - If a stream breaks, the items that arrived completely are committed. A partial large body is kept for
+//!   the next stream to resume.
+
+pub mod missing_bodies;
+pub mod partial_bodies;
+pub(crate) mod removal_guard;
+
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
+
+use account::Request;
+use account::api::Reply;
+use account::api::replication::{ReceivedRecord, SyncReply, SyncRequest};
+use account::snapshot::{Snapshot, VisibleVersion};
+use auth::UserRecord;
+use bytes::Bytes;
+use config::SiteRole;
+use futures::future::{try_join_all, try_join4};
+use model::state::PartialState;
+use model::state::ranges::StateSummary;
+use model::user::account_id;
+use model::{AccountId, EntryId, ModSeq, Op, Record, SiteId};
+use rpc::PeerIdentity;
+use rpc::replication::{
+    AccountChange, BatchAck, FrameReceiver, Handler, InboundCall, PIECE_BYTES_MAX, Receipt, ReceiptSender,
+    ReplicationFrame, SiteHeartbeat, StreamOpening,
+};
+use store::spool::{Incoming, Spooled};
+use store::volume_io::IoClass;
+use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
+
+use super::compare;
+use super::peer::policy::NOT_ACCEPTED;
+use super::replicator::{PAUSED, PeerSite, Replicator, lock};
+use super::send::scheduler::TrafficClass;
+use crate::host::{Host, Replica};
+use crate::receive::partial_bodies::StreamKey;
+use crate::wire;
+
+/// How long to wait for an unowned account to get an owner before telling the peer to retry.
+const OWNER_WAIT: Duration = Duration::from_secs(5);
+/// How long to drain input after a refusal, so that the peer can read it and close the stream.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Sent to a peer whose message bodies were refused for lack of space. Its operations have been applied.
+pub(crate) const FULL: &str = "the mail volume is full: messages are taken when there is room";
+/// The sender matches this prefix and then checks whether it still has the user itself.
+pub(crate) const NO_USER: &str = "there is no user";
+const UNEXPECTED_REPLY: &str = "unexpected reply from the account";
+const RESUMED_ELSEWHERE: &str = "another stream has resumed this message";
+
+/// Maximum number of parallel I/O jobs that write or sync one batch.
+const IO_JOBS_MAX: usize = 16;
+
+/// Node-wide memory limit for the messages of uncommitted batches, in units of [`MEMORY_UNIT_BYTES`].
+static MEMORY: Semaphore = Semaphore::const_new(32 << 10);
+const MEMORY_UNIT_BYTES: u64 = 4 << 10;
+/// Node-wide limit on files that are waiting to be synced. Each holds a file descriptor.
+static FILES: Semaphore = Semaphore::const_new(FILES_MAX);
+const FILES_MAX: usize = 1024;
+
+/// The RPC handler for peer sites. It exists before the node is ready to serve.
+#[derive(Default)]
+pub struct ReplicationHandler(OnceLock<ChangeReceiver>);
+
+/// The handles that a running node needs to receive changes.
+pub struct ChangeReceiver {
+    pub sites: Weak<Replicator>,
+    pub host: Arc<dyn Host>,
+}
+
+impl ReplicationHandler {
+    /// Starts accepting changes.
+    pub fn open(&self, taking: ChangeReceiver) {
+        // A second call has no effect.
+        let _ = self.0.set(taking);
+    }
+}
+
+impl Handler for ReplicationHandler {
+    fn on_heartbeat(&self, from: PeerIdentity, greeting: SiteHeartbeat) -> Result<SiteHeartbeat, String> {
+        let sites = self.0.get().and_then(|taking| taking.sites.upgrade()).ok_or("this node is starting")?;
+        let known = sites.others.iter().find(|other| other.name == from.site);
+        let known =
+            known.ok_or_else(|| format!("site {} is not among [[replication.site]] here", from.site))?;
+        known.check_identity(&greeting)?;
+        if known.is_paused() {
+            return Err(format!("site {} has paused it", sites.own.site));
+        }
+        if !*known.up.borrow() {
+            known.called.notify_one();
+        }
+        Ok(sites.heartbeat())
+    }
+
+    async fn change(&self, from: PeerIdentity, change: AccountChange) -> Receipt {
+        let Some((taking, sites)) = self.0.get().and_then(|taking| Some((taking, taking.sites.upgrade()?)))
+        else {
+            return Receipt::NotYet("this node is starting or stopping".into());
+        };
+        let Some(other) = sites.others.iter().find(|other| other.name == from.site) else {
+            return Receipt::Unavailable(format!("site {} is not known here", from.site));
+        };
+        taking
+            .change(&sites, other, change)
+            .await
+            .err()
+            .unwrap_or_else(|| Receipt::Joined(BatchAck::default()))
+    }
+
+    async fn receive(&self, from: PeerIdentity, opening: StreamOpening, mut arriving: InboundCall) {
+        let Some(taking) = self.0.get() else { return };
+        let ended = match taking.admit(&from, &opening).await {
+            Ok(taking_in) => {
+                let ended = taking_in.run(&opening.seen, &mut arriving.parcels, &arriving.receipts).await;
+                let InboundStream { sites, .. } = &taking_in;
+                lock(&sites.begun).abandon(taking_in.key(), sites.now_ms());
+                ended
+            }
+            Err(receipt) => Err(receipt),
+        };
+        if let Err(receipt) = ended {
+            let _ = arriving.receipts.answer(receipt).await;
+            // Drain the input. Otherwise a peer that is still sending would see a closed stream instead of
+            // the reason.
+            let hangs_up = async { while arriving.parcels.next().await.is_some() {} };
+            let _ = tokio::time::timeout(DRAIN_TIMEOUT, hangs_up).await;
+        }
+    }
+}
+
+impl ChangeReceiver {
+    /// Checks the sending peer and opens the account, which this node must own.
+    async fn admit(
+        &self,
+        from: &PeerIdentity,
+        opening: &StreamOpening,
+    ) -> Result<InboundStream<'_>, Receipt> {
+        let refused = |why: String| Receipt::Unavailable(why);
+        let sites = self.sites.upgrade().ok_or_else(|| Receipt::NotYet("this node is stopping".into()))?;
+        let other = sites.others.iter().find(|other| other.name == from.site);
+        let other = other.ok_or_else(|| refused(format!("site {} is not known here", from.site)))?;
+        if other.is_paused() {
+            return Err(refused(PAUSED.into()));
+        }
+        if other.slot.slot() != opening.slot {
+            return Err(refused(format!("site {} has another slot here", from.site)));
+        }
+        if !other.policy.accepts(&opening.user) {
+            return Err(refused(NOT_ACCEPTED.into()));
+        }
+        let record = self.record(&opening.user).await.map_err(refused)?;
+        let id = account_id(&record.account);
+        if !opening.account.is_empty() && opening.account != id.as_bytes()[..] {
+            let why = format!(
+                "{} has a different account here: set the same userdb_account at both sites, or none",
+                opening.user
+            );
+            return Err(refused(why));
+        }
+        self.require_owner(id).await?;
+        let passes = || !self.host.is_serving(id);
+        let account = self.open_after_deletions((&sites, other), &record, opening.deleted_us).await?;
+        let account = account.map_err(|why| if passes() { Receipt::NotYet(why) } else { refused(why) })?;
+        let from = Arc::clone(other);
+        Ok(InboundStream { taking: self, sites, account, from })
+    }
+
+    /// Succeeds if this node owns the account.
+    pub(crate) async fn require_owner(&self, id: AccountId) -> Result<(), Receipt> {
+        self.host.require_owner(id, OWNER_WAIT).await
+    }
+
+    async fn record(&self, user: &str) -> Result<UserRecord, String> {
+        let found = self.host.auth().lookup(user).await.map_err(|error| error.to_string())?;
+        found.ok_or_else(|| format!("{NO_USER} {user} here: both sites need the same users"))
+    }
+}
+
+/// One account's incoming stream from a peer.
+struct InboundStream<'a> {
+    taking: &'a ChangeReceiver,
+    sites: Arc<Replicator>,
+    account: Arc<dyn Replica>,
+    from: Arc<PeerSite>,
+}
+
+/// The contents of a batch received so far.
+#[derive(Default)]
+struct InboundBatch {
+    received: Vec<(Record, Option<ReceivedBody>)>,
+    bodies: Vec<(EntryId, ReceivedBody)>,
+    state: Option<Box<PartialState>>,
+    /// The summary from which range queries are answered.
+    summary: Option<Arc<StateSummary>>,
+    /// The state that the peer's clients saw at the end of the batch.
+    shown: Option<VisibleVersion>,
+    /// Messages with a semi-sync waiter. The receipt reports which of their bodies are stored.
+    waited: Vec<EntryId>,
+    /// True if the receipt must include the account's digest.
+    checks: bool,
+    /// The body or state that is currently being received.
+    open: Option<PartialItem>,
+    /// True if a pending body was dropped for lack of space.
+    is_refused: bool,
+    /// True if the stream broke during this batch.
+    is_last: bool,
+}
+
+/// A batch's message files, written but not yet synced.
+struct UnsyncedFiles {
+    written: Vec<Arc<Spooled>>,
+    _open: SemaphorePermit<'static>,
+}
+
+/// A completely received body, with its memory permit if it is held in memory.
+type ReceivedBody = (Arc<Spooled>, Option<SemaphorePermit<'static>>);
+
+/// A body or state that has not arrived completely.
+enum PartialItem {
+    Message { of: BodyTarget, octets: u64, left: u64, part: BodyBuffer },
+    State { octets: Vec<u8>, left: u64, is_whole: bool },
+}
+
+/// What a body belongs to: a new operation, or an existing message whose body is pending.
+enum BodyTarget {
+    Operation(Box<Record>),
+    Awaited(EntryId),
+}
+
+/// Where the received part of a body is held.
+enum BodyBuffer {
+    Here(Box<Incoming>),
+    /// Held in [`crate::PartialBodies`] while waiting for more, so that any stream can resume it.
+    Lent(EntryId),
+    /// Discarded, because the volume is full or the peer may not send bodies.
+    Dropped,
+}
+
+impl InboundStream<'_> {
+    /// Runs the stream as a pipeline of four concurrent stages: receive, write, sync and commit.
+    async fn run(
+        &self,
+        there: &[u8],
+        parcels: &mut FrameReceiver,
+        receipts: &ReceiptSender,
+    ) -> Result<(), Receipt> {
+        let nothing = SyncRequest::Join { from: self.from.slot, received: Vec::new(), shown: None };
+        let mut joined = self.apply(nothing).await?;
+        self.compare_versions(there, &joined);
+        let begun = lock(&self.sites.begun).offsets(self.key());
+        joined.begun = begun.into_iter().map(|(entry, octets)| (*entry.as_bytes(), octets)).collect();
+        if !receipts.answer(Receipt::Joined(joined)).await {
+            return Ok(());
+        }
+        let (whole, mut unwritten) = mpsc::channel(1);
+        let (written, mut unsynced) = mpsc::channel(1);
+        let (synced, mut stable) = mpsc::channel(2);
+        let read = async move {
+            while let Some(batch) = self.read(parcels, receipts).await? {
+                let is_last = batch.is_last;
+                if whole.send(batch).await.is_err() || is_last {
+                    break;
+                }
+            }
+            Ok(())
+        };
+        // When a stage stops, its closed channel also stops the stages before it.
+        let write = async move {
+            while let Some(mut batch) = unwritten.recv().await {
+                // Reserve a slot in the commit queue before opening files, so that a slow owner cannot tie up
+                // file permits that other accounts need.
+                let Ok(place) = synced.clone().reserve_owned().await else { break };
+                let files = self.write_files(&mut batch).await.map_err(Receipt::Unavailable)?;
+                if written.send((batch, files, place)).await.is_err() {
+                    break;
+                }
+            }
+            Ok(())
+        };
+        let sync = async move {
+            while let Some((batch, files, place)) = unsynced.recv().await {
+                self.sync_files(files).await.map_err(Receipt::Unavailable)?;
+                place.send(batch);
+            }
+            Ok(())
+        };
+        let count = async move {
+            while let Some(batch) = stable.recv().await {
+                if !receipts.answer(Receipt::Joined(self.commit(batch).await?)).await {
+                    break;
+                }
+            }
+            Ok(())
+        };
+        try_join4(read, write, sync, count).await.map(|_| ())
+    }
+
+    /// Clears the removal guard if this site has all of the peer's operations, and starts sending if the peer
+    /// is behind. A peer that was restored from a backup gets its own lost operations back this way.
+    fn compare_versions(&self, there: &[u8], joined: &BatchAck) {
+        let (Ok(there), Ok(here)) = (wire::decode_version(there), wire::decode_version(&joined.seen)) else {
+            return;
+        };
+        if here.covers_all(&there) {
+            self.from.guards.release(&self.account, &self.from.name);
+        }
+        if !there.covers_all(&here) {
+            self.sites.notify_changed(&self.account);
+        }
+    }
+
+    fn accepts_bodies(&self) -> bool {
+        self.from.policy.may(SiteRole::Bodies)
+    }
+
+    /// Truncates the batch at the first operation that the peer may not send. The rest is sent again once
+    /// that operation has arrived from its origin.
+    async fn enforce_policy(&self, batch: &mut InboundBatch) -> Result<(), Receipt> {
+        let policy = &self.from.policy;
+        if policy.allows_any_origin() {
+            return Ok(());
+        }
+        let (SyncReply::Joined { version, .. }, _) = self.exchange(SyncRequest::Seen).await? else {
+            return Err(Receipt::Unavailable(UNEXPECTED_REPLY.into()));
+        };
+        let refusal_of = |(record, _): &(Record, _)| {
+            if version.covers(record.dot) { None } else { policy.origin_refusal(record.dot.rid().site()) }
+        };
+        let refused = batch.received.iter().enumerate().find_map(|(at, one)| Some((at, refusal_of(one)?)));
+        match refused {
+            Some((0, refusal)) => return Err(refusal),
+            Some((at, _)) => batch.received.truncate(at),
+            None => {}
+        }
+        let lacks = |site: &SiteId| {
+            batch.state.as_ref().is_some_and(|state| version.lacks_some_of(*site, state.version()))
+        };
+        // A state can also alter data that both sites have, so the peer must be allowed to originate changes.
+        let theirs = batch.state.as_ref().map(|_| self.from.slot);
+        let lacking = theirs.into_iter().chain((0..).map_while(SiteId::new).filter(lacks));
+        lacking.filter_map(|site| policy.origin_refusal(site)).next().map_or(Ok(()), Err)
+    }
+
+    fn key(&self) -> StreamKey {
+        (self.from.slot, self.account.id())
+    }
+
+    /// Reads the next batch. Returns `None` once the peer has closed the stream.
+    async fn read(
+        &self,
+        parcels: &mut FrameReceiver,
+        receipts: &ReceiptSender,
+    ) -> Result<Option<InboundBatch>, Receipt> {
+        let mut batch = InboundBatch::default();
+        while let Some(parcel) = self.next(&mut batch, parcels).await? {
+            if let ReplicationFrame::BatchEnd { shown, waited, checks } = parcel {
+                batch.checks = checks;
+                batch.shown = shown.map(decode_shown).transpose().map_err(Receipt::Unavailable)?;
+                batch.waited = waited.into_iter().map(EntryId::from_bytes).collect();
+                return Ok(Some(batch));
+            }
+            if let ReplicationFrame::Question(question) = parcel {
+                let answer = self.answer(&mut batch, question).await.map_err(Receipt::Unavailable)?;
+                if !receipts.answer(Receipt::Answer(answer)).await {
+                    break;
+                }
+                continue;
+            }
+            if let ReplicationFrame::Wanted(wanted) = parcel {
+                if !self.send_ranges(wanted, receipts).await.map_err(Receipt::Unavailable)? {
+                    break;
+                }
+                continue;
+            }
+            self.add_parcel(&mut batch, parcel).await.map_err(Receipt::Unavailable)?;
+        }
+        batch.is_last = true;
+        let is_empty = batch.received.is_empty() && batch.bodies.is_empty() && batch.state.is_none();
+        Ok((!is_empty).then_some(batch))
+    }
+
+    /// Waits for the next parcel. The stream may be dead, so a partial large body is made available to other
+    /// streams during the wait.
+    async fn next(
+        &self,
+        batch: &mut InboundBatch,
+        parcels: &mut FrameReceiver,
+    ) -> Result<Option<ReplicationFrame>, Receipt> {
+        let Some(PartialItem::Message { of, octets, left, part }) = &mut batch.open else {
+            return Ok(parcels.next().await);
+        };
+        if let (BodyBuffer::Here(incoming), Some(entry)) = (&*part, of.entry())
+            && incoming.is_on_volume()
+            && let BodyBuffer::Here(incoming) = std::mem::replace(part, BodyBuffer::Lent(entry))
+        {
+            let came = incoming.size();
+            lock(&self.sites.begun).insert(self.key(), entry, incoming, came);
+        }
+        let parcel = parcels.next().await;
+        if let (BodyBuffer::Lent(entry), Some(_)) = (&*part, &parcel) {
+            let incoming = lock(&self.sites.begun).take(self.key(), *entry, *octets - *left);
+            *part = BodyBuffer::Here(incoming.ok_or_else(|| Receipt::NotYet(RESUMED_ELSEWHERE.into()))?);
+        }
+        Ok(parcel)
+    }
+
+    /// Answers a range query. All queries in a batch use the account's state at the first query.
+    async fn answer(&self, batch: &mut InboundBatch, question: Bytes) -> Result<Bytes, String> {
+        let summary = match &batch.summary {
+            Some(summary) => Arc::clone(summary),
+            None => Arc::clone(batch.summary.insert(compare::summary(&self.account).await?)),
+        };
+        compare::answer(summary, question).await
+    }
+
+    /// Sends the requested ranges of the account's state. Returns `false` if the peer has disconnected.
+    async fn send_ranges(&self, wanted: Bytes, receipts: &ReceiptSender) -> Result<bool, String> {
+        if !self.from.policy.sends(self.account.user()) {
+            return Err(
+                "this account is not replicated to the requesting site (replication.site.users, direction)"
+                    .into(),
+            );
+        }
+        let mut shown = compare::encode_ranges(&self.account, wanted).await?;
+        while !shown.is_empty() {
+            let piece = shown.split_to(shown.len().min(PIECE_BYTES_MAX));
+            self.from.flow.throttle(TrafficClass::Compare, piece.len()).await;
+            self.from.numbers.sent(TrafficClass::Compare, piece.len() as u64);
+            if !receipts.answer(Receipt::Answer(piece)).await {
+                return Ok(false);
+            }
+        }
+        Ok(receipts.answer(Receipt::Answer(Bytes::new())).await)
+    }
+
+    async fn add_parcel(&self, batch: &mut InboundBatch, parcel: ReplicationFrame) -> Result<(), String> {
+        match parcel {
+            ReplicationFrame::Operation { record, octets, offset } => {
+                let record = Box::new(wire::decode_record(&record).map_err(|error| error.to_string())?);
+                match octets {
+                    Some(octets) => {
+                        batch.open = Some(self.begin(BodyTarget::Operation(record), octets, offset)?)
+                    }
+                    None => batch.received.push((*record, None)),
+                }
+            }
+            ReplicationFrame::Body { entry, octets, offset } => {
+                let of = BodyTarget::Awaited(EntryId::from_bytes(entry));
+                batch.open = Some(self.begin(of, octets, offset)?);
+            }
+            ReplicationFrame::State { octets } | ReplicationFrame::Parts { octets }
+                if octets > compare::STATE_BYTES_MAX =>
+            {
+                return Err(format!("an account state of {octets} bytes is too large to accept"));
+            }
+            ReplicationFrame::State { octets: left } => {
+                batch.open = Some(PartialItem::State { octets: Vec::new(), left, is_whole: true });
+            }
+            ReplicationFrame::Parts { octets: left } => {
+                batch.open = Some(PartialItem::State { octets: Vec::new(), left, is_whole: false });
+            }
+            ReplicationFrame::Piece(octets) => self.add_chunk(batch, octets).await?,
+            ReplicationFrame::BatchEnd { .. }
+            | ReplicationFrame::Question(_)
+            | ReplicationFrame::Wanted(_) => {}
+        }
+        // An empty message has no pieces.
+        if batch.open.as_ref().is_some_and(PartialItem::is_complete) {
+            self.finish(batch).await?;
+        }
+        Ok(())
+    }
+
+    /// Starts receiving a body. The peer omits the first `offset` bytes, which this node reported having.
+    fn begin(&self, of: BodyTarget, octets: u64, offset: u64) -> Result<PartialItem, String> {
+        let left = octets.checked_sub(offset).ok_or("the resume offset is beyond the end of the message")?;
+        let begun = of.entry().and_then(|entry| lock(&self.sites.begun).take(self.key(), entry, offset));
+        let part = match begun {
+            _ if self.taking.host.volume().is_full() || !self.accepts_bodies() => BodyBuffer::Dropped,
+            Some(incoming) => BodyBuffer::Here(incoming),
+            None if offset == 0 => BodyBuffer::Here(Box::new(self.taking.host.volume().begin_spool())),
+            None => return Err("the partial message is no longer available; it will be resent".into()),
+        };
+        Ok(PartialItem::Message { of, octets, left, part })
+    }
+
+    async fn add_chunk(&self, batch: &mut InboundBatch, piece: Bytes) -> Result<(), String> {
+        let open = batch.open.take().ok_or("received data outside a message or state")?;
+        let length = piece.len() as u64;
+        let rest = |left: u64| left.checked_sub(length).ok_or("received more bytes than were announced");
+        batch.open = Some(match open {
+            PartialItem::Message { of, octets, left, part } => {
+                let left_then = rest(left)?;
+                PartialItem::Message {
+                    of,
+                    octets,
+                    left: left_then,
+                    part: self.write(part, octets - left, piece).await?,
+                }
+            }
+            PartialItem::State { mut octets, left, is_whole } => {
+                octets.extend_from_slice(&piece);
+                PartialItem::State { octets, left: rest(left)?, is_whole }
+            }
+        });
+        Ok(())
+    }
+
+    /// Writes a chunk that starts at offset `after`. Skips bytes that an earlier stream already delivered.
+    async fn write(&self, part: BodyBuffer, after: u64, mut piece: Bytes) -> Result<BodyBuffer, String> {
+        let BodyBuffer::Here(mut incoming) = part else { return Ok(part) };
+        let known = incoming.size().saturating_sub(after).min(piece.len() as u64);
+        let piece = piece.split_off(usize::try_from(known).unwrap_or(usize::MAX));
+        if !incoming.would_block(piece.len()) {
+            incoming.write(&piece).map_err(|error| error.to_string())?;
+            return Ok(BodyBuffer::Here(incoming));
+        }
+        if self.taking.host.volume().is_full() {
+            return Ok(BodyBuffer::Dropped);
+        }
+        self.on_volume(move || incoming.write(&piece).map(|()| BodyBuffer::Here(incoming))).await
+    }
+
+    async fn finish(&self, batch: &mut InboundBatch) -> Result<(), String> {
+        match batch.open.take() {
+            Some(PartialItem::Message { of, part, .. }) => {
+                let written = match part {
+                    BodyBuffer::Here(incoming) => Some(self.complete_body(*incoming).await?),
+                    BodyBuffer::Lent(_) | BodyBuffer::Dropped => None,
+                };
+                match (of, written) {
+                    (BodyTarget::Operation(record), written) => batch.received.push((*record, written)),
+                    (BodyTarget::Awaited(entry), Some(written)) => batch.bodies.push((entry, written)),
+                    (BodyTarget::Awaited(_), None) => batch.is_refused = true,
+                }
+            }
+            Some(PartialItem::State { octets, is_whole, .. }) => {
+                batch.state = Some(compare::read(octets, is_whole).await?);
+            }
+            None => {}
+        }
+        Ok(())
+    }
+
+    /// Completes a received body. If it cannot stay in memory, it is synced at once.
+    async fn complete_body(&self, incoming: Incoming) -> Result<ReceivedBody, String> {
+        let pieces = u32::try_from(incoming.size() / MEMORY_UNIT_BYTES + 1).unwrap_or(u32::MAX);
+        match MEMORY.try_acquire_many(pieces) {
+            Ok(permit) if !incoming.is_on_volume() => {
+                Ok((Arc::new(incoming.complete().map_err(|error| error.to_string())?), Some(permit)))
+            }
+            _ => Ok((Arc::new(self.on_volume(move || incoming.finish()).await?), None)),
+        }
+    }
+
+    /// Writes the batch's messages to files, if the store links files. Writing all of them before the first
+    /// sync lets the disk combine the work.
+    async fn write_files(&self, batch: &mut InboundBatch) -> Result<Option<UnsyncedFiles>, String> {
+        if !self.account.links_files() {
+            return Ok(None);
+        }
+        let new = batch.received.iter().filter_map(|(_, written)| written.as_ref());
+        let files = new.chain(batch.bodies.iter().map(|(_, written)| written));
+        let files: Vec<_> = files.map(|(message, _)| Arc::clone(message)).collect();
+        let open = u32::try_from(files.len().min(FILES_MAX)).unwrap_or(u32::MAX);
+        let open = FILES.acquire_many(open).await.map_err(|error| error.to_string())?;
+        let write = |message: Arc<Spooled>| message.write().map(|()| message);
+        let written = self.map_parallel(files, write).await?;
+        // The bodies are no longer in memory, so release their permits.
+        let new = batch.received.iter_mut().filter_map(|(_, written)| written.as_mut());
+        new.chain(batch.bodies.iter_mut().map(|(_, written)| written)).for_each(|(_, room)| *room = None);
+        Ok(Some(UnsyncedFiles { written, _open: open }))
+    }
+
+    async fn sync_files(&self, files: Option<UnsyncedFiles>) -> Result<(), String> {
+        let Some(UnsyncedFiles { written, _open }) = files else { return Ok(()) };
+        self.map_parallel(written, |message| message.durable_path().map(drop)).await?;
+        Ok(())
+    }
+
+    /// Applies `act` to every item, spread over the I/O threads.
+    async fn map_parallel<T: Send + 'static, U: Send + 'static>(
+        &self,
+        all: Vec<T>,
+        act: impl Fn(T) -> nfs_compat::Result<U> + Copy + Send + 'static,
+    ) -> Result<Vec<U>, String> {
+        let share = all.len().div_ceil(IO_JOBS_MAX).max(1);
+        let (mut all, mut shares) = (all.into_iter(), Vec::new());
+        while all.len() > 0 {
+            let some: Vec<T> = all.by_ref().take(share).collect();
+            shares.push(
+                self.on_volume(move || some.into_iter().map(act).collect::<nfs_compat::Result<Vec<U>>>()),
+            );
+        }
+        Ok(try_join_all(shares).await?.into_iter().flatten().collect())
+    }
+
+    async fn on_volume<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> nfs_compat::Result<T> + Send + 'static,
+    ) -> Result<T, String> {
+        let done = self.taking.host.volume().run(IoClass::Replication, work).await;
+        done.map_err(|why| why.to_string())?.map_err(|error| error.to_string())
+    }
+
+    async fn exchange(&self, ask: SyncRequest) -> Result<(SyncReply, Arc<Snapshot>), Receipt> {
+        let done = self.account.request(Request::Exchange(ask)).await.map_err(|error| {
+            let why = error.to_string();
+            if error.is_retryable() { Receipt::NotYet(why) } else { Receipt::Unavailable(why) }
+        })?;
+        let Reply::Exchanged(told) = done.reply else {
+            return Err(Receipt::Unavailable(UNEXPECTED_REPLY.into()));
+        };
+        Ok((told, done.snapshot))
+    }
+
+    async fn apply(&self, ask: SyncRequest) -> Result<BatchAck, Receipt> {
+        let (SyncReply::Joined { version, awaited }, snapshot) = self.exchange(ask).await? else {
+            return Err(Receipt::Unavailable(UNEXPECTED_REPLY.into()));
+        };
+        let shown = snapshot.shown.as_ref().filter(|shown| shown.seen == version);
+        let told = shown.map(|shown| shown.modseq.0);
+        let seen = wire::encode_version(&version).map_err(|error| Receipt::Unavailable(error.to_string()))?;
+        let awaited = awaited.iter().map(|entry| *entry.as_bytes()).collect();
+        let (full, bodiless) = (self.taking.host.volume().is_full(), !self.accepts_bodies());
+        Ok(BatchAck { seen: seen.into(), awaited, told, full, bodiless, ..BatchAck::default() })
+    }
+
+    /// The account's digest at version `seen`. Empty if the account has changed since.
+    async fn digest(&self, seen: &[u8]) -> Result<Bytes, String> {
+        let (state, digest) = compare::digest(compare::state(&self.account).await?).await?;
+        let is_that = wire::decode_version(seen).is_ok_and(|seen| seen == *state.version());
+        Ok(if is_that { digest } else { Bytes::new() })
+    }
+
+    /// Returns those of the messages whose bodies are stored locally.
+    async fn stored_bodies(&self, waited: Vec<EntryId>) -> Result<Vec<[u8; 16]>, Receipt> {
+        if waited.is_empty() {
+            return Ok(Vec::new());
+        }
+        let (SyncReply::Located(held), _) = self.exchange(SyncRequest::Locate(waited)).await? else {
+            return Err(Receipt::Unavailable(UNEXPECTED_REPLY.into()));
+        };
+        Ok(held.iter().map(|held| *held.entry.as_bytes()).collect())
+    }
+
+    /// Commits a batch and builds its receipt.
+    async fn commit(&self, mut batch: InboundBatch) -> Result<BatchAck, Receipt> {
+        if self.from.is_paused() {
+            return Err(Receipt::Unavailable(PAUSED.into()));
+        }
+        self.enforce_policy(&mut batch).await?;
+        let InboundBatch { received, bodies, state, shown, waited, checks, is_refused, .. } = batch;
+        let mut permits = Vec::new();
+        let mut message = |(message, permit)| {
+            permits.push(permit);
+            message
+        };
+        let received: Vec<_> = received
+            .into_iter()
+            .map(|(record, written)| ReceivedRecord { record, body: written.map(&mut message) })
+            .collect();
+        let bodies: Vec<_> = bodies.into_iter().map(|(entry, written)| (entry, message(written))).collect();
+        let tells_of_bytes =
+            |one: &ReceivedRecord| matches!(&one.record.op, Op::Filled { entries } if !entries.is_empty());
+        let may_lack_bytes = received.iter().any(tells_of_bytes);
+        let mut requests = Vec::new();
+        requests.extend(state.map(SyncRequest::Merge));
+        if !bodies.is_empty() {
+            requests.push(SyncRequest::Fill(bodies));
+        }
+        if !received.is_empty() || shown.is_some() || requests.is_empty() {
+            requests.push(SyncRequest::Join { from: self.from.slot, received, shown });
+        }
+        let mut joined = BatchAck::default();
+        for request in requests {
+            let is_state = matches!(request, SyncRequest::Merge(_));
+            joined = self.apply(request).await?;
+            if is_state {
+                self.from.guards.release(&self.account, &self.from.name);
+                // The peer may also lack data that only this site has, so schedule a digest comparison.
+                self.from.checks.request(self.account.id());
+            }
+        }
+        if may_lack_bytes && let Some(sites) = self.taking.sites.upgrade() {
+            sites.request_body_check(&self.from, &self.account);
+        }
+        if is_refused {
+            return Err(Receipt::Unavailable(FULL.into()));
+        }
+        joined.whole = self.stored_bodies(waited).await?;
+        if checks {
+            joined.digest = self.digest(&joined.seen).await.map_err(Receipt::Unavailable)?;
+        }
+        Ok(joined)
+    }
+}
+
+fn decode_shown(shown: rpc::replication::ClientVisible) -> Result<VisibleVersion, String> {
+    let seen = wire::decode_version(&shown.seen).map_err(|error| error.to_string())?;
+    Ok(VisibleVersion { modseq: ModSeq(shown.told), seen })
+}
+
+impl PartialItem {
+    fn is_complete(&self) -> bool {
+        match self {
+            Self::Message { left, .. } | Self::State { left, .. } => *left == 0,
+        }
+    }
+}
+
+impl BodyTarget {
+    fn entry(&self) -> Option<EntryId> {
+        match self {
+            Self::Operation(record) => record.op.added().map(|append| append.entry),
+            Self::Awaited(entry) => Some(*entry),
+        }
+    }
+}

@@ -1,0 +1,94 @@
+//! Tracks the accounts for which the removal guard has rejected a peer's state (R-L3G).
+//!
+//! Merging that state would remove many messages that have no recorded removal. Only an operator who knows
+//! what happened at the peer can decide which state is correct.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex};
+
+use account::owner::replica::inbound::BlockedMerge;
+use model::AccountId;
+use prometheus_client::metrics::gauge::Gauge;
+
+use crate::AUDIT;
+use crate::host::Replica;
+use crate::replicator::{Replicator, lock};
+
+/// The guarded accounts for one peer site.
+pub(crate) struct GuardedAccounts {
+    accounts: Mutex<BTreeSet<AccountId>>,
+    count: Gauge,
+}
+
+impl GuardedAccounts {
+    pub(crate) fn new(count: Gauge) -> Self {
+        Self { accounts: Mutex::default(), count }
+    }
+
+    /// Returns `true` if the account was not already guarded.
+    fn add(&self, account: AccountId) -> bool {
+        let is_new = lock(&self.accounts).insert(account);
+        self.count.inc_by(i64::from(is_new));
+        is_new
+    }
+
+    /// Returns `true` if the account was guarded.
+    fn remove(&self, account: AccountId) -> bool {
+        let was_there = lock(&self.accounts).remove(&account);
+        self.count.dec_by(i64::from(was_there));
+        was_there
+    }
+
+    /// Drops accounts that have moved to another node, which counts them instead.
+    pub(crate) fn retain(&self, is_here: impl Fn(AccountId) -> bool) {
+        let mut accounts = lock(&self.accounts);
+        accounts.retain(|account| is_here(*account));
+        self.count.set(i64::try_from(accounts.len()).unwrap_or(i64::MAX));
+    }
+
+    /// Clears the account's guard because the peer's state has been merged.
+    pub(crate) fn release(&self, account: &Arc<dyn Replica>, site: &str) {
+        if self.remove(account.id()) {
+            let user = account.user();
+            tracing::info!(target: AUDIT, user, site, "removal guard cleared; the peer site's state is merged again");
+        }
+    }
+}
+
+impl Replicator {
+    /// Records that the removal guard rejected a peer's state, and logs the first occurrence.
+    pub fn record_guarded(&self, account: &dyn Replica, guarded: BlockedMerge) {
+        let Some(other) = self.others.iter().find(|other| other.slot == guarded.site) else { return };
+        if other.guards.add(account.id()) {
+            let (user, site, removals) = (account.user(), &other.name, guarded.removals);
+            tracing::warn!(
+                target: AUDIT,
+                user,
+                site,
+                removals,
+                "a peer site's state was not merged because it would remove local messages that \
+                 have no recorded removal. Review them with `roost dsync plan USER --with SITE`, \
+                 and confirm with `roost dsync sync USER --with SITE --yes`. If the peer has lost \
+                 them, reset it as docs/when-a-site-is-lost.md describes, and it will receive \
+                 everything from this site"
+            );
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_guarded_account_is_counted_once() {
+        let guards = GuardedAccounts::new(Gauge::default());
+        let [one, other] = [1, 2].map(|byte| AccountId::from_bytes([byte; 16]));
+        assert_eq!([one, one, other].map(|account| guards.add(account)), [true, false, true]);
+        assert_eq!(guards.count.get(), 2);
+        assert_eq!([one, one].map(|account| guards.remove(account)), [true, false]);
+        assert_eq!(guards.count.get(), 1);
+        guards.retain(|account| account == one);
+        assert_eq!(guards.count.get(), 0, "it is another node's");
+    }
+}

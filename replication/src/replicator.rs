@@ -1,0 +1,553 @@
+//! The replicator, which tracks peer sites and the replication streams to them.
+//!
+//! Each account's owner sends the changes that peers lack and applies the changes that they send. Requests
+//! wait for a peer if semi-synchronous replication is configured for new messages ([`Replicator::wait_for_ack`]).
+//! They also wait for the rollback check when an account is first used after the node starts.
+//!
+//! Invariants:
+//! - Every committed operation is offered to each peer site until that peer acknowledges it.
+//! - An operation that a peer already has is not sent to it.
+//! - An account that is fully replicated costs nothing.
+//! - Each account has its own stream and backoff, so a failing account does not delay the others.
+
+use std::collections::HashMap;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::{Duration, Instant};
+
+use account::Reply;
+use account::api::AccountResponse;
+use anyhow::{Context, Result};
+use config::{Config, ReplicationMode, ReplicationSite};
+use futures::future::select_all;
+use model::ownership::OwnerNode;
+use model::{AccountId, SiteId};
+use nfs_compat::{Fs, publish};
+use prometheus_client::metrics::counter::Counter;
+use rpc::peer::{Channel, Channels};
+use rpc::replication::SiteHeartbeat;
+use rpc::tls::NodeTls;
+use store::spool::Incoming;
+use tokio::sync::{Notify, mpsc, watch};
+
+use crate::compare::scrub::ScrubSchedule;
+use crate::host::{Host, Replica};
+use crate::metrics::{PeerMetrics, ReplicationMetrics};
+use crate::peer::ack_mode::{AckModes, is_semi_sync};
+use crate::peer::clock::PeerClock;
+use crate::peer::policy::PeerPolicy;
+use crate::peer::restart_check::RestartCheck;
+use crate::receive::removal_guard::GuardedAccounts;
+use crate::send::acked::AckedPositions;
+use crate::send::catch_up::CatchUpProgress;
+use crate::send::scheduler::SendScheduler;
+use crate::send::semi_sync::PeerAcks;
+use crate::send::stream::ReplicationStream;
+use crate::status::by_level;
+use crate::{AUDIT, PartialBodies, SkewEstimator};
+
+/// After this long without a heartbeat, a peer is no longer relied on to assign UIDs (R-U3).
+pub(crate) const PEER_TIMEOUT: Duration = Duration::from_secs(5);
+/// The interval between checks while waiting for peers to be marked down.
+pub(crate) const PEER_POLL: Duration = Duration::from_millis(20);
+/// In `semi-prefer` mode, a new message is acknowledged without a peer's confirmation after this long.
+const PREFERRED_WAIT: Duration = Duration::from_secs(2);
+/// In `semi-require` mode, the outcome is reported as unknown if no peer confirms within this time.
+const REQUIRED_WAIT: Duration = Duration::from_secs(20);
+/// A warning is logged when a peer's lag exceeds this. Recovery is logged when the lag falls to
+/// `CAUGHT_UP_MS`.
+const LATE_MS: u64 = 60_000;
+const DAY_MS: u64 = 86_400_000;
+const CAUGHT_UP_MS: u64 = 5_000;
+/// How long a peer's report of a full volume remains valid.
+const FULL_FOR_MS: u64 = 60_000;
+pub(crate) const PAUSED: &str = "it was paused by `roost replication pause`";
+/// Prefix of a marker file on the mail volume, followed by a peer's name. While the file exists, nodes start
+/// with that peer paused.
+const PAUSED_FILE: &str = "paused-";
+const PAUSED_CONTENTS: &[u8] =
+    b"`roost replication pause` made this file: nothing goes to that site or is taken from it.\n";
+
+/// This node's replication state for all peer sites.
+pub struct Replicator {
+    pub(crate) own: SiteHeartbeat,
+    pub(crate) slot: SiteId,
+    pub(crate) others: Vec<Arc<PeerSite>>,
+    pub(crate) modes: AckModes,
+    /// `replication.strict_uids`.
+    pub has_strict_uids: bool,
+    /// Queue of changed accounts. `None` if there are no peers.
+    pub(crate) news: Option<mpsc::UnboundedSender<Arc<dyn Replica>>>,
+    pub(crate) coming: Mutex<Option<mpsc::UnboundedReceiver<Arc<dyn Replica>>>>,
+    pub(crate) host: OnceLock<Arc<dyn Host>>,
+    /// Counts the messages that no peer confirmed in time.
+    pub(crate) unconfirmed: Counter,
+    pub(crate) fs: Arc<dyn Fs>,
+    /// The directory for marker files, which all nodes of this site share.
+    pub(crate) directory: PathBuf,
+    pub(crate) began: Instant,
+    pub(crate) progress: Mutex<CatchUpProgress>,
+    /// Partially received message bodies.
+    pub(crate) begun: Mutex<PartialBodies<Box<Incoming>>>,
+    /// True if the last semi-synchronous wait ended without a peer's confirmation.
+    pub(crate) is_unconfirmed: AtomicBool,
+    /// Set when a peer comes back up.
+    pub(crate) has_come: AtomicBool,
+    /// Wakes the catch-up scan when a peer comes back or an account that it failed to open has been opened.
+    pub(crate) comes: Notify,
+}
+
+/// The connections and replication state for one peer site.
+pub struct PeerSite {
+    pub name: String,
+    pub slot: SiteId,
+    /// A channel to any node of the peer. Replacing it restarts the streams.
+    pub(crate) any: watch::Sender<Channel>,
+    pub(crate) dial: Box<dyn Fn() -> Channel + Send + Sync>,
+    /// Channels to individual nodes of the peer, for reaching an account's owner.
+    pub(crate) nodes: Channels,
+    /// Time of the last heartbeat reply in milliseconds since this node started, or 0 if there was none.
+    pub(crate) heard_ms: AtomicU64,
+    /// The sites that the peer reaches directly, one bit per slot.
+    pub(crate) hears: AtomicU16,
+    /// Signalled when the peer calls while it is marked down, to trigger a heartbeat at once.
+    pub(crate) called: Notify,
+    /// Signalled when an account deletion is pending for this peer.
+    pub(crate) owed: Notify,
+    pub(crate) clock: PeerClock,
+    /// When the peer last reported a full volume, in milliseconds since this node started. 0 if it has free
+    /// space.
+    pub(crate) full_ms: AtomicU64,
+    pub(crate) up: watch::Sender<bool>,
+    /// True once the first heartbeat has succeeded or failed.
+    pub(crate) was_called: AtomicBool,
+    /// True if an operator has paused replication with this peer in both directions.
+    pub(crate) paused: AtomicBool,
+    pub(crate) mode: ReplicationMode,
+    pub(crate) policy: PeerPolicy,
+    pub(crate) flow: SendScheduler,
+    pub(crate) confirmed: PeerAcks,
+    /// Why the peer is down.
+    pub(crate) trouble: Mutex<String>,
+    /// True from the lag warning until the peer catches up.
+    pub(crate) late: AtomicBool,
+    /// The lag in whole days at the last measurement.
+    pub(crate) late_days: AtomicU64,
+    pub(crate) lines: Mutex<HashMap<AccountId, Arc<ReplicationStream>>>,
+    pub(crate) numbers: PeerMetrics,
+    pub(crate) guards: GuardedAccounts,
+    pub(crate) checks: ScrubSchedule,
+    pub(crate) reached: AckedPositions,
+    pub(crate) running: Mutex<RestartCheck>,
+    pub(crate) ahead: Mutex<SkewEstimator>,
+    /// True from the clock skew warning until the skew is corrected.
+    pub(crate) is_ahead: AtomicBool,
+}
+
+impl Replicator {
+    /// Sets up the peers from the configuration. No peer is contacted before [`Self::start`].
+    pub fn new(
+        config: &Config,
+        fs: &Arc<dyn Fs>,
+        tls: &NodeTls,
+        metrics: &ReplicationMetrics,
+    ) -> Result<Arc<Self>> {
+        let own = SiteHeartbeat {
+            site: config.cluster.site.clone(),
+            slot: config.replication.slot,
+            unix_ms: None,
+            hears: 0,
+            run: rand::random::<u64>().max(1),
+            up_ms: 0,
+        };
+        let mut others = Vec::new();
+        let superblock = store::paths::superblock(&config.mail.root);
+        let directory = superblock.parent().map_or_else(|| config.mail.root.clone(), PathBuf::from);
+        for site in &config.replication.site.0 {
+            let paused = fs.exists(&directory.join(format!("{PAUSED_FILE}{}", site.name)))?;
+            let (to, name, peers) = (tls.clone(), site.name.clone(), site.peers.clone());
+            let dial = move || rpc::peer::site_channel(to.clone(), &name, peers.clone());
+            let numbers = metrics.for_peer(&site.name);
+            let slot = SiteId::new(site.slot).context("replication.site.slot is above 15")?;
+            others.push(Arc::new(PeerSite {
+                name: site.name.clone(),
+                slot,
+                any: watch::Sender::new(dial()),
+                dial: Box::new(dial),
+                nodes: Channels::new(tls.clone(), &site.name, []),
+                heard_ms: AtomicU64::new(0),
+                hears: AtomicU16::new(0),
+                called: Notify::new(),
+                owed: Notify::new(),
+                clock: PeerClock::default(),
+                full_ms: AtomicU64::new(0),
+                up: watch::Sender::new(false),
+                was_called: AtomicBool::new(false),
+                paused: AtomicBool::new(paused),
+                mode: site.mode,
+                policy: PeerPolicy::new(slot, site),
+                flow: SendScheduler::new(),
+                confirmed: PeerAcks::default(),
+                trouble: Mutex::new("it has not answered yet".to_owned()),
+                late: AtomicBool::new(false),
+                late_days: AtomicU64::new(0),
+                lines: Mutex::default(),
+                guards: GuardedAccounts::new(numbers.guarded.clone()),
+                numbers,
+                checks: ScrubSchedule::default(),
+                reached: AckedPositions::default(),
+                running: Mutex::default(),
+                ahead: Mutex::default(),
+                is_ahead: AtomicBool::new(false),
+            }));
+        }
+        let (news, coming) = mpsc::unbounded_channel();
+        let (news, coming) = if others.is_empty() { (None, None) } else { (Some(news), Some(coming)) };
+        let sites = Arc::new(Self {
+            own,
+            slot: SiteId::new(config.replication.slot).context("replication.slot is above 15")?,
+            others,
+            has_strict_uids: config.replication.strict_uids,
+            modes: AckModes::new(&config.replication.accounts.0),
+            news,
+            coming: Mutex::new(coming),
+            host: OnceLock::new(),
+            unconfirmed: metrics.unconfirmed.clone(),
+            fs: Arc::clone(fs),
+            directory,
+            began: crate::time::now(),
+            progress: Mutex::default(),
+            begun: Mutex::default(),
+            is_unconfirmed: AtomicBool::new(false),
+            has_come: AtomicBool::new(false),
+            comes: Notify::new(),
+        });
+        sites.set_bandwidth(&config.replication.site.0);
+        Ok(sites)
+    }
+
+    /// Applies the configured bandwidth limits to each peer.
+    pub fn set_bandwidth(&self, configured: &[ReplicationSite]) {
+        for site in configured {
+            if let Some(other) = self.others.iter().find(|other| other.name == site.name) {
+                other.flow.set_limits(site.bandwidth.0, site.compare_bandwidth.0);
+            }
+        }
+    }
+
+    /// Reports that the account has committed changes that peers may lack. Does not block.
+    pub fn notify_changed(&self, account: &Arc<dyn Replica>) {
+        if let Some(news) = &self.news {
+            // The receiver is gone during shutdown.
+            let _ = news.send(Arc::clone(account));
+        }
+    }
+
+    /// Makes the stream ask the peer which bodies it lacks, even if it has all operations. Called when the
+    /// peer reports that bodies arrived or were lost.
+    pub(crate) fn request_body_check(&self, other: &PeerSite, account: &Arc<dyn Replica>) {
+        if let Some(line) = lock(&other.lines).get(&account.id()) {
+            line.request_body_check();
+        }
+        self.notify_changed(account);
+    }
+
+    /// The effective replication mode for this peer and user.
+    pub(crate) fn mode(&self, other: &PeerSite, user: &str) -> ReplicationMode {
+        if other.policy.sends(user) { self.modes.for_user(user, other.mode) } else { ReplicationMode::Async }
+    }
+
+    /// The reachable peers that are semi-synchronous for this user. Any one of them can confirm a new
+    /// message.
+    fn semi_sync_peers(&self, user: &str) -> impl Iterator<Item = &Arc<PeerSite>> {
+        self.others.iter().filter(move |other| is_semi_sync(self.mode(other, user)) && *other.up.borrow())
+    }
+
+    /// Whether this user's messages must be refused if no peer can store them.
+    fn requires_ack(&self, user: &str) -> bool {
+        self.others.iter().any(|other| self.mode(other, user) == ReplicationMode::SemiRequire)
+    }
+
+    /// Wakes the catch-up scan for a peer that is back. Unless the peer ran continuously, it may have lost
+    /// data, so its acknowledgements are discarded.
+    pub(crate) fn on_peer_up(&self, other: &PeerSite, has_gone_on: bool) {
+        if !has_gone_on {
+            other.reached.clear();
+        }
+        self.has_come.store(true, Ordering::Relaxed);
+        self.comes.notify_one();
+    }
+
+    /// Returns a reason to refuse this user's new messages if a peer must confirm them and none can.
+    pub fn refusal(&self, user: &str) -> Option<String> {
+        let now_ms = self.now_ms();
+        let refuses =
+            self.requires_ack(user) && !self.semi_sync_peers(user).any(|other| other.has_free_space(now_ms));
+        refuses.then(|| {
+            "no other site answers that has room, and the account's replication mode is semi-require"
+                .to_owned()
+        })
+    }
+
+    /// The name of a site, or its slot if it is no longer configured.
+    pub fn site_name(&self, site: SiteId) -> String {
+        if site.slot() == self.own.slot {
+            return self.own.site.clone();
+        }
+        let other = self.others.iter().find(|other| other.slot == site);
+        other.map_or_else(|| format!("in slot {site}"), |other| other.name.clone())
+    }
+
+    /// In the semi-synchronous modes, waits for a peer site to acknowledge the new messages. Returns `false`
+    /// only if the mode is `semi-require` and no peer acknowledged them in time.
+    pub async fn wait_for_ack(&self, account: AccountId, user: &str, done: &AccountResponse) -> bool {
+        let waits = self.others.iter().any(|other| is_semi_sync(self.mode(other, user)));
+        let Some(until) = done.snapshot.last_own.filter(|_| waits) else { return true };
+        let entries = if let Reply::Appended { entries, .. } | Reply::Copied { entries, .. } = &done.reply {
+            entries.as_slice()
+        } else {
+            &[]
+        };
+        let requires = self.requires_ack(user);
+        let there = |other: &Arc<PeerSite>| {
+            let (other, entries) = (Arc::clone(other), entries.to_vec());
+            Box::pin(async move { other.confirmed.wait_for(account, until, entries).await })
+        };
+        // Only `semi-require` waits for a peer whose stream for this account is stalled.
+        let waited_for = self.semi_sync_peers(user).filter(|other| requires || other.is_progressing(account));
+        let one: Vec<_> = waited_for.map(there).collect();
+        let wait = if requires { REQUIRED_WAIT } else { PREFERRED_WAIT };
+        let confirmed = !one.is_empty() && tokio::time::timeout(wait, select_all(one)).await.is_ok();
+        if !confirmed {
+            self.unconfirmed.inc();
+        }
+        self.log_unconfirmed(user, !confirmed);
+        confirmed || !requires
+    }
+
+    /// Logs when confirmations start to fail and when they recover.
+    fn log_unconfirmed(&self, user: &str, is_unconfirmed: bool) {
+        if self.is_unconfirmed.swap(is_unconfirmed, Ordering::Relaxed) == is_unconfirmed {
+            return;
+        }
+        if is_unconfirmed {
+            tracing::warn!(
+                user,
+                "no peer site confirmed a new message; semi-prefer continues without \
+                 confirmation, and semi-require refuses new messages. Run `roost replication \
+                 status` for the cause"
+            );
+        } else {
+            tracing::info!("a peer site is confirming new messages again");
+        }
+    }
+
+    /// Whether this user's changes are sent to any peer.
+    pub fn replicates(&self, user: &str) -> bool {
+        self.others.iter().any(|other| other.policy.sends(user))
+    }
+
+    /// For each peer that receives this user's changes and is not in the slot bitmask `told`, yields whether
+    /// it is up.
+    ///
+    /// A peer that is down is omitted if a reachable peer in `told` is in contact with it and therefore has
+    /// its changes.
+    pub fn unreported_peers(&self, user: &str, told: u16) -> impl Iterator<Item = bool> {
+        let is_among = |sites: u16, other: &PeerSite| sites & 1 << other.slot.slot() != 0;
+        let relays = self.others.iter().filter(|other| is_among(told, other) && *other.up.borrow());
+        let heard = relays.fold(0, |heard, other| heard | other.hears.load(Ordering::Relaxed));
+        let others =
+            self.others.iter().filter(move |other| other.policy.sends(user) && !is_among(told, other));
+        others.filter_map(move |other| {
+            let answers = *other.up.borrow();
+            (answers || !is_among(heard, other)).then_some(answers)
+        })
+    }
+
+    /// Waits until every peer has been tried and is down.
+    pub async fn wait_until_all_down(&self) {
+        let may_answer =
+            |other: &Arc<PeerSite>| !other.was_called.load(Ordering::Relaxed) || *other.up.borrow();
+        while self.others.iter().any(may_answer) {
+            tokio::time::sleep(PEER_POLL).await;
+        }
+    }
+
+    /// Looks up a peer's slot by name.
+    pub fn slot_of(&self, name: &str) -> Option<SiteId> {
+        self.others.iter().find(|other| other.name == name).map(|other| other.slot)
+    }
+
+    /// Retries the account's streams at once, skipping any backoff, and schedules a digest comparison.
+    pub fn retry(&self, account: &Arc<dyn Replica>) {
+        for other in &self.others {
+            other.checks.request(account.id());
+            lock(&other.lines)
+                .values()
+                .filter(|line| line.user == account.user())
+                .for_each(|line| line.retry());
+        }
+        self.notify_changed(account);
+    }
+
+    /// Pauses or resumes replication with a peer in both directions. The setting survives node restarts.
+    /// Returns `false` if there is no such peer. Blocking.
+    pub fn pause(&self, site: &str, pause: bool) -> nfs_compat::Result<bool> {
+        let Some(other) = self.others.iter().find(|other| other.name == site) else { return Ok(false) };
+        let name = format!("{PAUSED_FILE}{site}");
+        if pause {
+            publish::publish(&*self.fs, &self.directory, &name, PAUSED_CONTENTS)?;
+        } else {
+            match self.fs.unlink(&self.directory.join(name)) {
+                Err(error) if !error.is_not_found() => return Err(error),
+                Ok(()) | Err(_) => self.fs.sync_dir(&self.directory)?,
+            }
+        }
+        other.paused.store(pause, Ordering::Relaxed);
+        let done = if pause { "paused" } else { "resumed" };
+        tracing::info!(target: AUDIT, site, "replication with another site is {done}");
+        if pause {
+            *lock(&other.trouble) = PAUSED.to_owned();
+            other.up.send_replace(false);
+        }
+        Ok(true)
+    }
+
+    /// Starts the replication tasks, which run until `ended` is set.
+    pub fn start(self: &Arc<Self>, host: Arc<dyn Host>, ended: &watch::Receiver<bool>) {
+        let Some(mut coming) = lock(&self.coming).take() else { return };
+        // This runs only once, so the cell is empty.
+        let _ = self.host.set(Arc::clone(&host));
+        tokio::spawn(crate::receive::missing_bodies::watch(Arc::clone(&host), ended.clone()));
+        for other in &self.others {
+            let (sites, other, mut ended) = (Arc::clone(self), Arc::clone(other), ended.clone());
+            let host = Arc::clone(&host);
+            tokio::spawn(async move {
+                tokio::select! {
+                    () = crate::peer::heartbeat::heartbeat_loop(&sites, &other) => {}
+                    () = crate::account_changes::send_deletions_loop(&*host, &other) => {}
+                    _ = ended.wait_for(|ended| *ended) => {}
+                }
+            });
+        }
+        let (sites, mut over) = (Arc::clone(self), ended.clone());
+        tokio::spawn(async move {
+            loop {
+                let account = tokio::select! {
+                    account = coming.recv() => account,
+                    _ = over.wait_for(|ended| *ended) => return,
+                };
+                let Some(account) = account else { return };
+                sites.others.iter().for_each(|other| crate::send::wake_stream(&sites, other, &account));
+            }
+        });
+        tokio::spawn(crate::send::catch_up::run(Arc::clone(self), ended.clone()));
+    }
+
+    /// Builds a heartbeat with this site's identity and current time.
+    pub(crate) fn heartbeat(&self) -> SiteHeartbeat {
+        let (unix_ms, up_ms) = (Some(crate::time::unix_us() / 1000), self.now_ms());
+        SiteHeartbeat { unix_ms, hears: self.reachable_mask(), up_ms, ..self.own.clone() }
+    }
+
+    /// Drops abandoned partial bodies, and the guard entries of accounts that this node no longer owns.
+    pub(crate) fn prune(&self) {
+        let Some(host) = self.host.get() else { return };
+        lock(&self.begun).prune(self.now_ms(), host.volume().is_full());
+        let is_here = |account| host.owner(account) == OwnerNode::Here;
+        self.others.iter().for_each(|other| other.guards.retain(is_here));
+    }
+
+    pub(crate) fn now_ms(&self) -> u64 {
+        u64::try_from(crate::time::now().duration_since(self.began).as_millis()).unwrap_or(u64::MAX)
+    }
+}
+
+impl PeerSite {
+    /// Checks that the peer's name and slot match the configuration.
+    pub(crate) fn check_identity(&self, found: &SiteHeartbeat) -> Result<(), String> {
+        if (found.site.as_str(), found.slot) == (self.name.as_str(), self.slot.slot()) {
+            return Ok(());
+        }
+        Err(format!(
+            "it says that it is site {} in slot {}, and [[replication.site]] here says {} in slot {}: write the same at both. Each site needs a replication.slot of its own",
+            found.site, found.slot, self.name, self.slot
+        ))
+    }
+
+    pub(crate) fn record_full(&self, is_full: bool, now_ms: u64) {
+        self.full_ms.store(if is_full { now_ms.max(1) } else { 0 }, Ordering::Relaxed);
+    }
+
+    /// Whether the peer is assumed to have free space. A report of a full volume expires, because no stream
+    /// may have refreshed it.
+    fn has_free_space(&self, now_ms: u64) -> bool {
+        let full_ms = self.full_ms.load(Ordering::Relaxed);
+        full_ms == 0 || now_ms.saturating_sub(full_ms) > FULL_FOR_MS
+    }
+
+    pub(crate) fn is_paused(&self) -> bool {
+        self.paused.load(Ordering::Relaxed)
+    }
+
+    /// Updates the lag metrics and logs any lag warnings.
+    pub(crate) fn update_lag(&self) {
+        let behind: Vec<_> = {
+            let now_ms = crate::time::unix_us() / 1000;
+            lock(&self.lines).values().filter_map(|line| line.lag(now_ms)).collect()
+        };
+        let lag_ms = behind.iter().map(|behind| behind.lag_ms).max().unwrap_or(0);
+        let parked = behind.iter().filter(|behind| behind.is_parked).count();
+        let changes = behind.iter().filter_map(|behind| behind.changes).sum::<u64>();
+        let wide = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
+        self.numbers.lag.set(lag_ms as f64 / 1000.0);
+        self.numbers.accounts_behind.set(wide(behind.len() as u64));
+        self.numbers.changes_behind.set(wide(changes));
+        self.numbers.parked.set(wide(parked as u64));
+        self.numbers.set_levels(&by_level(&behind));
+        self.log_lag(lag_ms, behind.len(), parked);
+    }
+
+    /// Logs when the peer starts to lag and when it has caught up.
+    fn log_lag(&self, lag_ms: u64, accounts: usize, parked: usize) {
+        self.log_lag_days(lag_ms / DAY_MS, accounts);
+        let was_late = self.late.load(Ordering::Relaxed);
+        let is_late = lag_ms > if was_late { CAUGHT_UP_MS } else { LATE_MS };
+        self.late.store(is_late, Ordering::Relaxed);
+        if was_late == is_late {
+            return;
+        }
+        let (site, lag_s) = (&self.name, lag_ms / 1000);
+        if is_late {
+            tracing::warn!(
+                site,
+                lag_s,
+                accounts,
+                parked,
+                "a peer site is more than a minute behind; run `roost replication status` for the \
+                 accounts and the cause"
+            );
+        } else {
+            tracing::info!(site, lag_s, "another site has caught up");
+        }
+    }
+
+    /// Repeats the warning for each day of lag, because records of removals are kept until the peer has
+    /// received them (R-GC1).
+    fn log_lag_days(&self, days: u64, accounts: usize) {
+        if self.late_days.swap(days, Ordering::Relaxed) < days {
+            tracing::warn!(
+                site = self.name,
+                days,
+                accounts,
+                "a peer site is a day or more behind; all data that it needs to catch up is being \
+                 kept. If it is permanently gone, remove it from [[replication.site]]"
+            );
+        }
+    }
+}
+
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,35 @@
+//! Caches how much of each account's journal a peer has acknowledged, so that the catch-up scan need not open
+//! fully replicated accounts.
+//!
+//! Invariants:
+//! - The cache is cleared when the peer comes back, because it may have been restored from a backup. It is
+//!   kept only if the restart check shows that the peer ran continuously.
+//! - Journal positions keep rising across changes of owner, so an entry never covers another node's later
+//!   changes.
+
+use std::collections::HashMap;
+use std::sync::Mutex;
+
+use model::AccountId;
+
+use crate::replicator::lock;
+
+/// The acknowledged journal position of each account.
+#[derive(Default)]
+pub(crate) struct AckedPositions(Mutex<HashMap<AccountId, u64>>);
+
+impl AckedPositions {
+    /// Records that the peer has everything up to `lsn`.
+    pub(crate) fn record(&self, account: AccountId, lsn: u64) {
+        lock(&self.0).insert(account, lsn);
+    }
+
+    pub(crate) fn covers(&self, account: AccountId, lsn: u64) -> bool {
+        lock(&self.0).get(&account).is_some_and(|reached| *reached >= lsn)
+    }
+
+    /// Discards all positions, because the peer may have lost data.
+    pub(crate) fn clear(&self) {
+        *lock(&self.0) = HashMap::new();
+    }
+}

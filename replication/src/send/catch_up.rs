@@ -1,0 +1,448 @@
+//! The catch-up scan, which finds unreplicated changes that have no running stream.
+//!
+//! Such changes remain when a node dies before sending them, or when a peer is added to a site that already
+//! has accounts.
+//!
+//! Invariants:
+//! - All accounts are rescanned soon after a peer returns, because it may have lost everything.
+//! - Newly acquired buckets go first, even during a round. Within them, the most recently changed accounts go
+//!   first, because those are the most likely to have unsent changes.
+//! - A bucket that left and returned has a new epoch and is treated as newly acquired, however briefly it was
+//!   away.
+//! - An account's change time and journal position come from its witness, without opening it. An account that
+//!   the peers are known to have in full is skipped.
+//! - A node reports a complete scan only if it has checked each of its accounts since acquiring it.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use auth::ListedUser;
+use model::ownership::OwnerNode;
+use model::user::{UserName, account_id};
+use model::{AccountId, Epoch};
+use serde::Serialize;
+use tokio::sync::{Semaphore, watch};
+
+use crate::host::Host;
+use crate::replicator::{PeerSite, Replicator, lock};
+use crate::{send, time};
+
+/// Pause after each account, to limit the effect on users.
+const PAUSE: Duration = Duration::from_millis(5);
+/// Accounts checked concurrently, so that one slow open does not block the others.
+const CONCURRENCY: usize = 4;
+/// Delay before ownership is read again, because it changes in bursts.
+const DEBOUNCE: Duration = Duration::from_secs(1);
+/// Interval between rounds if nothing changes.
+const ROUND_INTERVAL: Duration = Duration::from_secs(3600);
+/// Interval between rounds if a peer has returned and may have lost data.
+const ROUND_AFTER_OUTAGE: Duration = Duration::from_secs(300);
+/// How long the user list is cached. Also the first retry delay for accounts that could not be checked.
+const USER_LIST_TTL: Duration = Duration::from_secs(10);
+
+/// The progress of a node's catch-up scan. The replication state of unchecked accounts is unknown.
+#[derive(Clone, Debug, Default, Serialize)]
+pub struct CatchUpStatus {
+    /// True if the node has checked every account that it owns.
+    pub all: bool,
+    pub at: usize,
+    pub of: usize,
+    /// The last error that prevented a check.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub trouble: Option<String>,
+}
+
+/// The scan state from which the status is computed.
+#[derive(Default)]
+pub(crate) struct CatchUpProgress {
+    /// Each bucket that has users, with one of its accounts and its user count. `None` until the users have
+    /// been listed.
+    buckets: Option<Vec<(u16, AccountId, usize)>>,
+    /// Buckets whose accounts have all been checked since this node acquired them.
+    done: BucketEpochs,
+    /// Number of accounts checked since a bucket was last acquired.
+    at: usize,
+    trouble: Option<String>,
+    /// Users whose check failed and must be retried.
+    left: Vec<UserName>,
+    /// Users whose check failed and whose account has not been opened since.
+    unopened: BTreeSet<String>,
+}
+
+impl Replicator {
+    /// Reports that an account was opened. If its check had failed, the scan retries now instead of waiting
+    /// out its backoff.
+    pub fn on_account_opened(&self, user: &str) {
+        if lock(&self.progress).unopened.remove(user) {
+            self.comes.notify_one();
+        }
+    }
+
+    pub(crate) fn catch_up_status(&self) -> CatchUpStatus {
+        let progress = lock(&self.progress);
+        let trouble = progress.trouble.clone();
+        let (Some(host), Some(buckets)) = (self.host.get(), &progress.buckets) else {
+            return CatchUpStatus { trouble, ..CatchUpStatus::default() };
+        };
+        let (mut of, mut done, mut is_any_unowned) = (0, 0, false);
+        for (bucket, account, users) in buckets {
+            match host.owner(*account) {
+                OwnerNode::Here => {
+                    of += users;
+                    done += if progress.done.contains_key(bucket) { *users } else { 0 };
+                }
+                OwnerNode::Node(_) => {}
+                // No node scans an unowned bucket.
+                OwnerNode::Nobody => is_any_unowned = true,
+            }
+        }
+        CatchUpStatus { all: done == of && !is_any_unowned, at: done.max(progress.at.min(of)), of, trouble }
+    }
+}
+
+pub(crate) async fn run(sites: Arc<Replicator>, mut ended: watch::Receiver<bool>) {
+    let Some(host) = sites.host.get().cloned() else { return };
+    let sweep = CatchUpScan { sites, host, at_once: Arc::new(Semaphore::new(CONCURRENCY)) };
+    tokio::select! {
+        () = sweep.scan_loop() => {}
+        _ = ended.wait_for(|ended| *ended) => {}
+    }
+}
+
+struct CatchUpScan {
+    sites: Arc<Replicator>,
+    host: Arc<dyn Host>,
+    at_once: Arc<Semaphore>,
+}
+
+/// The accounts and users of each bucket.
+type UsersByBucket = BTreeMap<u16, Vec<(AccountId, UserName)>>;
+
+/// This node's buckets with their epochs. A standalone node owns all buckets but has epochs only for those it
+/// has used.
+type BucketEpochs = BTreeMap<u16, Option<Epoch>>;
+
+/// Whether this node has owned the bucket continuously since `epoch`.
+fn is_still_owned(held: &BucketEpochs, bucket: u16, epoch: Option<Epoch>) -> bool {
+    held.get(&bucket).is_some_and(|other| other.zip(epoch).is_none_or(|(other, epoch)| other == epoch))
+}
+
+impl CatchUpScan {
+    async fn scan_loop(&self) {
+        let mut version = self.host.ownership_version();
+        let (mut users, mut listed) = (UsersByBucket::new(), None::<Instant>);
+        let (mut queue, mut round, mut again) = (CatchUpQueue::default(), time::now(), USER_LIST_TTL);
+        let mut began = None::<Instant>;
+        // Buckets acquired since the users were listed. They may have users that the list lacks.
+        let mut unsure = Vec::new();
+        loop {
+            version.borrow_and_update();
+            let looked = time::now();
+            if listed.is_none_or(|listed| looked.duration_since(listed) >= USER_LIST_TTL)
+                && let Some(all) = self.users().await
+            {
+                for bucket in std::mem::take(&mut unsure) {
+                    let known = users.get(&bucket).map_or(&[][..], Vec::as_slice);
+                    let new = all.get(&bucket).into_iter().flatten().filter(|one| !known.contains(one));
+                    new.for_each(|(account, user)| queue.add(user.clone(), self.host.last_change(*account)));
+                }
+                (users, listed) = (all, Some(looked));
+            }
+            if self.sites.has_come.swap(false, Ordering::Relaxed) {
+                round = round.min(began.map_or(looked, |began| began + ROUND_AFTER_OUTAGE));
+            }
+            if looked >= round {
+                queue.begin_round();
+                (began, round) = (Some(looked), looked + ROUND_INTERVAL);
+            }
+            let taken = self.queue_acquired(&users, &mut queue);
+            if !taken.is_empty() {
+                again = USER_LIST_TTL;
+            }
+            if listed != Some(looked) {
+                unsure.extend(taken);
+            }
+            while let Some(user) = queue.next() {
+                self.spawn_check(user).await;
+                if version.has_changed().unwrap_or(false) && looked.elapsed() > DEBOUNCE {
+                    break;
+                }
+            }
+            if !queue.is_empty() {
+                continue;
+            }
+            let Some(has_looked) = self.finish_checks(&mut queue, &mut version).await else {
+                // An ownership change must not increase the backoff, because rebalancing can last for
+                // minutes.
+                tokio::time::sleep(DEBOUNCE).await;
+                continue;
+            };
+            let until = if has_looked && listed.is_some() && unsure.is_empty() {
+                lock(&self.sites.progress).done.clone_from(&queue.held);
+                round
+            } else {
+                let next = time::now() + again;
+                // Only a failure backs off. A recently acquired bucket just waits for the next user list.
+                again = if has_looked && listed.is_some() {
+                    USER_LIST_TTL
+                } else {
+                    (again * 2).min(ROUND_INTERVAL)
+                };
+                next.min(round)
+            };
+            if !self.wait(&mut version, until, &users, &queue).await {
+                return;
+            }
+        }
+    }
+
+    /// Waits for the running checks and requeues those that failed. Returns whether all succeeded, or `None`
+    /// if ownership changes first.
+    async fn finish_checks(
+        &self,
+        queue: &mut CatchUpQueue,
+        version: &mut watch::Receiver<u64>,
+    ) -> Option<bool> {
+        tokio::select! {
+            biased;
+            // The semaphore is never closed.
+            _all = self.at_once.acquire_many(CONCURRENCY as u32) => {}
+            Ok(()) = version.changed() => return None,
+        }
+        let mut progress = lock(&self.sites.progress);
+        let left = std::mem::take(&mut progress.left);
+        let is_done = left.is_empty();
+        if is_done {
+            progress.trouble = None;
+        }
+        left.into_iter().for_each(|user| queue.add(user, 0));
+        Some(is_done)
+    }
+
+    /// Waits until this node's buckets change, `until` passes or the scan is woken. Returns `false` on
+    /// shutdown.
+    async fn wait(
+        &self,
+        version: &mut watch::Receiver<u64>,
+        until: Instant,
+        users: &UsersByBucket,
+        queue: &CatchUpQueue,
+    ) -> bool {
+        loop {
+            tokio::select! {
+                changed = version.changed() => {
+                    tokio::time::sleep(DEBOUNCE).await;
+                    if changed.is_err() {
+                        return false;
+                    }
+                    if self.owned_buckets(users) != queue.held {
+                        return true;
+                    }
+                }
+                () = tokio::time::sleep_until(until.into()) => return true,
+                () = self.sites.comes.notified() => return true,
+            }
+        }
+    }
+
+    /// Lists the users by bucket. Returns `None` if the user database fails.
+    async fn users(&self) -> Option<UsersByBucket> {
+        let all = match self.host.auth().users().await {
+            Ok(all) => all,
+            Err(why) => {
+                tracing::warn!(%why, "cannot list users; unreplicated changes are found only as accounts are used");
+                lock(&self.sites.progress).trouble = Some(why.to_string());
+                return None;
+            }
+        };
+        let mut users = UsersByBucket::new();
+        for ListedUser { user, account } in all {
+            let account = account_id(&account);
+            users.entry(account.bucket()).or_default().push((account, user));
+        }
+        let one =
+            |(bucket, of): (&u16, &Vec<(AccountId, UserName)>)| Some((*bucket, of.first()?.0, of.len()));
+        lock(&self.sites.progress).buckets = Some(users.iter().filter_map(one).collect());
+        Some(users)
+    }
+
+    /// This node's buckets that have users.
+    fn owned_buckets(&self, users: &UsersByBucket) -> BucketEpochs {
+        let is_here = |of: &[(AccountId, UserName)]| {
+            of.first().is_some_and(|(account, _)| self.host.owner(*account) == OwnerNode::Here)
+        };
+        let here = users.iter().filter(|(_, of)| is_here(of));
+        here.map(|(bucket, _)| (*bucket, self.host.epoch(*bucket))).collect()
+    }
+
+    /// Queues the accounts of newly acquired buckets and returns those buckets.
+    fn queue_acquired(&self, users: &UsersByBucket, queue: &mut CatchUpQueue) -> Vec<u16> {
+        let held = self.owned_buckets(users);
+        {
+            let mut progress = lock(&self.sites.progress);
+            progress.done.retain(|bucket, epoch| is_still_owned(&held, *bucket, *epoch));
+        }
+        let taken = queue.set_owned(held);
+        if !taken.is_empty() {
+            lock(&self.sites.progress).at = 0;
+        }
+        for (account, user) in taken.iter().filter_map(|bucket| users.get(bucket)).flatten() {
+            queue.add(user.clone(), self.host.last_change(*account));
+        }
+        taken
+    }
+
+    async fn spawn_check(&self, user: UserName) {
+        // The semaphore is never closed.
+        let Ok(permit) = Arc::clone(&self.at_once).acquire_owned().await else { return };
+        let (sites, host) = (Arc::clone(&self.sites), Arc::clone(&self.host));
+        tokio::spawn(async move {
+            let looked = check_account(&sites, &*host, &user).await;
+            let mut progress = lock(&sites.progress);
+            match looked {
+                Ok(()) => progress.at += 1,
+                Err(why) => {
+                    tracing::debug!(%user, why, "catch-up check failed; it will be retried");
+                    progress.trouble = Some(format!("{user}: {why}"));
+                    progress.unopened.insert(user.as_str().to_owned());
+                    progress.left.push(user);
+                }
+            }
+            drop(permit);
+        });
+        tokio::time::sleep(PAUSE).await;
+    }
+}
+
+/// Starts the account's streams if this node still owns it and a peer may be behind. After an error the check
+/// must be repeated.
+async fn check_account(sites: &Arc<Replicator>, host: &dyn Host, user: &UserName) -> Result<(), String> {
+    let record = host.auth().lookup(user.as_str()).await.map_err(|error| error.to_string())?;
+    let Some(record) = record.filter(|record| host.owner(account_id(&record.account)) == OwnerNode::Here)
+    else {
+        return Ok(());
+    };
+    let (account, name) = (account_id(&record.account), record.user.as_str());
+    let last = host.last_record(account);
+    let unix_ms = time::unix_us() / 1000;
+    let has_it = |other: &Arc<PeerSite>| {
+        !other.policy.sends(name)
+            || (other.reached.covers(account, last) && !other.checks.is_due(account, unix_ms))
+    };
+    if last > 0 && sites.others.iter().all(has_it) {
+        return Ok(());
+    }
+    // A user without a home directory has nothing to replicate.
+    if !host.has_home(&record).await? {
+        return Ok(());
+    }
+    let account = host.open(&record).await?;
+    // Start the streams before the check completes, so that the account shows as behind until the peer
+    // answers.
+    sites.others.iter().for_each(|other| send::wake_stream(sites, other, &account));
+    Ok(())
+}
+
+/// The users that are waiting to be checked.
+#[derive(Default)]
+struct CatchUpQueue {
+    /// The buckets that this node owned at the last ownership check.
+    held: BucketEpochs,
+    /// Ordered by the ownership check that queued the user, then by change time, both newest first.
+    waiting: BTreeSet<(Reverse<u64>, Reverse<u64>, UserName)>,
+    look: u64,
+}
+
+impl CatchUpQueue {
+    /// Starts a full round by treating every bucket as newly acquired.
+    fn begin_round(&mut self) {
+        self.held.clear();
+    }
+
+    /// Replaces the set of owned buckets and returns the newly acquired ones.
+    fn set_owned(&mut self, held: BucketEpochs) -> Vec<u16> {
+        self.look += 1;
+        let taken = held.iter().filter(|(bucket, epoch)| !is_still_owned(&self.held, **bucket, **epoch));
+        let taken = taken.map(|(bucket, _)| *bucket).collect();
+        self.held = held;
+        taken
+    }
+
+    fn add(&mut self, user: UserName, changed: u64) {
+        self.waiting.insert((Reverse(self.look), Reverse(changed), user));
+    }
+
+    fn next(&mut self) -> Option<UserName> {
+        self.waiting.pop_first().map(|(.., user)| user)
+    }
+
+    fn is_empty(&self) -> bool {
+        self.waiting.is_empty()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn epoch(counter: u32) -> Option<Epoch> {
+        Some(Epoch::new(1, counter))
+    }
+
+    fn acquire(queue: &mut CatchUpQueue, held: &[u16], users: &[(u16, &str, u64)]) {
+        let taken = queue.set_owned(held.iter().map(|bucket| (*bucket, epoch(1))).collect());
+        for (_, user, changed) in users.iter().filter(|(bucket, ..)| taken.contains(bucket)) {
+            queue.add(UserName::parse(user, None).unwrap(), *changed);
+        }
+    }
+
+    fn next(queue: &mut CatchUpQueue) -> Option<String> {
+        queue.next().map(|user| user.as_str().to_owned())
+    }
+
+    #[test]
+    fn new_buckets_go_first_and_recently_changed_accounts_first_among_them() {
+        let users =
+            [(1, "old", 5), (1, "new", 9), (2, "dead-old", 1), (2, "dead-new", 3), (2, "dead-none", 0)];
+        let mut queue = CatchUpQueue::default();
+        acquire(&mut queue, &[1], &users);
+        assert_eq!(next(&mut queue).as_deref(), Some("new"));
+        // The owner of bucket 2 dies during the round.
+        acquire(&mut queue, &[1, 2], &users);
+        acquire(&mut queue, &[1, 2], &users);
+        let order: Vec<_> = std::iter::from_fn(|| next(&mut queue)).collect();
+        assert_eq!(order, ["dead-new", "dead-old", "dead-none", "old"]);
+        acquire(&mut queue, &[1, 2], &users);
+        assert!(queue.is_empty(), "nothing has changed");
+    }
+
+    #[test]
+    fn a_reacquired_bucket_is_detected_by_its_epoch() {
+        let mut queue = CatchUpQueue::default();
+        assert_eq!(queue.set_owned(BucketEpochs::from([(1, epoch(1)), (2, epoch(1))])), [1, 2]);
+        assert_eq!(queue.set_owned(BucketEpochs::from([(1, epoch(1)), (2, epoch(3))])), [2]);
+        assert_eq!(queue.set_owned(BucketEpochs::from([(3, None)])), [3]);
+        assert_eq!(
+            queue.set_owned(BucketEpochs::from([(3, epoch(1))])),
+            [0; 0],
+            "a node alone has used it for the first time"
+        );
+    }
+
+    #[test]
+    fn a_reacquired_bucket_is_rescanned_and_a_new_round_rescans_all() {
+        let users = [(1, "one", 0), (2, "two", 0)];
+        let mut queue = CatchUpQueue::default();
+        for (held, wanted) in [(&[1, 2][..], &["one", "two"][..]), (&[1], &[]), (&[1, 2], &["two"])] {
+            acquire(&mut queue, held, &users);
+            let order: Vec<_> = std::iter::from_fn(|| next(&mut queue)).collect();
+            assert_eq!(order, wanted);
+        }
+        queue.begin_round();
+        acquire(&mut queue, &[1, 2], &users);
+        assert_eq!(std::iter::from_fn(|| next(&mut queue)).count(), 2);
+    }
+}

@@ -1,0 +1,815 @@
+//! Sends an account's changes to a peer site. Each stream is a task that ends when it is idle.
+//!
+//! Invariants:
+//! - Bodies with a semi-sync waiter are sent before other pending bodies, in a separate batch.
+//! - The peer's reported state is trusted only while the stream is connected. A peer can lose data and return
+//!   before it is marked down.
+//! - An interrupted message transfer resumes where it stopped.
+
+pub(crate) mod acked;
+pub mod backoff;
+pub(crate) mod catch_up;
+pub(crate) mod in_flight;
+pub mod rate_limit;
+pub(crate) mod relay;
+pub(crate) mod scheduler;
+pub(crate) mod semi_sync;
+pub(crate) mod stream;
+pub(crate) mod stream_end;
+
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use account::Request;
+use account::api::Reply;
+use account::api::replication::{BodyRef, OutgoingRecord, PeerBacklog, SyncReply, SyncRequest};
+use account::snapshot::VisibleVersion;
+use bytes::Bytes;
+use model::ownership::OwnerNode;
+use model::{AccountId, EntryId, ModSeq, ReplicaId, VersionVector};
+use rpc::peer::Channel;
+use rpc::replication::{
+    self as line_protocol, BatchAck, PIECE_BYTES_MAX, Receipt, ReplicationFrame, SiteCallError, StreamOpening,
+};
+use store::body::Body;
+use store::volume_io::IoClass;
+
+use super::compare;
+use super::peer::ack_mode::is_semi_sync;
+use super::receive::{FULL, NO_USER};
+use super::replicator::{PeerSite, Replicator, lock};
+use crate::host::{RETURN_WAIT, Replica};
+use crate::{AUDIT, CatchUp, time, wire};
+use in_flight::{InFlightBatches, ResumeOffsets};
+use relay::RelayBackoff;
+use scheduler::{SendPermit, SendScheduler, TrafficClass};
+use semi_sync::AckedState;
+use stream::ReplicationStream;
+use stream_end::StreamEnd;
+
+/// An idle stream is closed after this long.
+const IDLE: Duration = Duration::from_secs(30);
+/// Maximum number of peer nodes tried while following redirects to the owner.
+const REDIRECTS_MAX: u32 = 4;
+/// Delay before restarting a stream that ended without a refusal.
+const RESTART_DELAY: Duration = Duration::from_millis(100);
+/// Interval between checks that the peer has returned operations lost in a local rollback.
+const ROLLBACK_POLL: Duration = Duration::from_millis(50);
+/// The stream restarts if a batch is not acknowledged within this time.
+pub(crate) const RECEIPT_WAIT: Duration = Duration::from_secs(60);
+/// Maximum batches in flight: enough to fill the peer's receive, write, sync and commit stages.
+const BATCHES_MAX: usize = 5;
+/// A batch of pending bodies ends once it reaches this size.
+const BODIES_BYTES_MAX: u64 = 8 << 20;
+/// Messages read in one I/O job. Most messages are small.
+const READ_AT_ONCE: usize = 32;
+/// Size of one read from a message.
+const READ_BYTES: usize = 1 << 20;
+
+const UNEXPECTED_REPLY: &str = "unexpected reply from the peer site";
+
+/// Wakes the account's stream to this peer, or starts one.
+pub(crate) fn wake_stream(sites: &Arc<Replicator>, other: &Arc<PeerSite>, account: &Arc<dyn Replica>) {
+    if !other.policy.sends(account.user()) {
+        return;
+    }
+    let now_ms = time::unix_us() / 1000;
+    let mut lines = lock(&other.lines);
+    // An account that left this node and returned has a new handle. The old handle's stream ends.
+    if let Some(line) = lines.get(&account.id()).filter(|line| Arc::ptr_eq(&line.account, account)) {
+        return line.notify_changed(now_ms);
+    }
+    let line = Arc::new(ReplicationStream::new(Arc::clone(account)));
+    line.notify_changed(now_ms);
+    lines.insert(account.id(), Arc::clone(&line));
+    tokio::spawn(StreamSender { sites: Arc::clone(sites), other: Arc::clone(other), line }.run());
+}
+
+/// A newly opened stream and the state that the peer reported on it.
+pub(crate) struct PeerProbe {
+    pub(crate) line: line_protocol::ReplicationCall,
+    pub(crate) seen: VersionVector,
+    /// The first of the messages whose bodies the peer lacks.
+    pub(crate) awaited: Vec<EntryId>,
+    pub(crate) round_trips: u32,
+}
+
+/// Asks a peer for its state of an account, without sending changes.
+pub(crate) async fn probe_peer(
+    sites: &Arc<Replicator>,
+    other: &Arc<PeerSite>,
+    account: &Arc<dyn Replica>,
+    seen: &VersionVector,
+) -> Result<PeerProbe, String> {
+    if !other.policy.sends(account.user()) {
+        return Err("this account is not replicated to that site (replication.site.users, direction)".into());
+    }
+    if !*other.up.borrow() {
+        return Err(lock(&other.trouble).clone());
+    }
+    let line = Arc::new(ReplicationStream::new(Arc::clone(account)));
+    let looking = StreamSender { sites: Arc::clone(sites), other: Arc::clone(other), line };
+    let opened = tokio::time::timeout(RECEIPT_WAIT, looking.open(seen)).await;
+    let OpenedStream { line, there, round_trips, .. } =
+        opened.map_err(|_| "it does not answer".to_owned())?.map_err(StreamEnd::into_message)?;
+    Ok(PeerProbe { line, seen: there.has.seen, awaited: there.has.awaited, round_trips })
+}
+
+/// A decoded receipt.
+struct PeerReceipt {
+    has: AckedState,
+    /// The highest mod-sequence that the peer has shown to clients.
+    told: Option<ModSeq>,
+    /// True if the peer's mail volume is full.
+    is_full: bool,
+    /// True if the peer's policy rejects message bodies from this site.
+    is_bodiless: bool,
+    /// The peer's digest of the account. Empty if not requested or not available.
+    digest: Bytes,
+}
+
+/// A stream connected to the account's owner at the peer site.
+struct OpenedStream {
+    line: line_protocol::ReplicationCall,
+    /// The peer's initial state.
+    there: PeerReceipt,
+    begun: ResumeOffsets,
+    round_trips: u32,
+}
+
+/// Decodes the peer's committed state and the offsets of its partial bodies.
+fn decode_receipt(joined: BatchAck) -> Result<(PeerReceipt, ResumeOffsets), StreamEnd> {
+    let BatchAck { seen, awaited, told, whole, begun, full: is_full, bodiless: is_bodiless, digest } = joined;
+    let seen = wire::decode_version(&seen).map_err(|error| StreamEnd::Refused(error.to_string()))?;
+    let entries = |entries: Vec<[u8; 16]>| entries.into_iter().map(EntryId::from_bytes).collect();
+    let has = AckedState { seen, awaited: entries(awaited), whole: entries(whole) };
+    let begun = begun.into_iter().map(|(entry, octets)| (EntryId::from_bytes(entry), octets)).collect();
+    Ok((PeerReceipt { has, told: told.map(ModSeq), is_full, is_bodiless, digest }, begun))
+}
+
+/// A message that is being sent.
+struct OutgoingBody {
+    body: Body,
+    size: u64,
+    /// Number of leading bytes that the peer already has.
+    offset: u64,
+    /// The first chunk after `offset`.
+    first: Bytes,
+}
+
+/// The result of trying to send pending bodies.
+enum BodySendOutcome {
+    Sent,
+    /// The batches in flight must be acknowledged first.
+    Later,
+    /// None of the bodies is available locally.
+    Gone,
+}
+
+struct StreamSender {
+    sites: Arc<Replicator>,
+    other: Arc<PeerSite>,
+    line: Arc<ReplicationStream>,
+}
+
+impl StreamSender {
+    async fn run(self) {
+        let mut up = self.other.up.subscribe();
+        let mut any = self.other.any.subscribe();
+        loop {
+            // The watch senders live as long as the node.
+            if up.wait_for(|up| *up).await.is_err() {
+                return;
+            }
+            any.mark_unchanged();
+            let ended = tokio::select! {
+                ended = self.serve() => ended,
+                _ = any.changed() => StreamEnd::Broken("the connection stopped responding".into()),
+                _ = up.wait_for(|up| !*up) => StreamEnd::Broken("the peer site is unreachable".into()),
+            };
+            self.line.set_catch_up(None);
+            let wait = match if self.has_moved() { StreamEnd::NotOurs } else { ended } {
+                StreamEnd::Idle | StreamEnd::NotOurs => {
+                    if self.try_close() {
+                        return;
+                    }
+                    RESTART_DELAY
+                }
+                StreamEnd::Broken(why) => {
+                    tracing::debug!(
+                        user = self.line.user,
+                        site = self.other.name,
+                        why,
+                        "stream broke; reconnecting"
+                    );
+                    RESTART_DELAY
+                }
+                StreamEnd::NotYet(why) => {
+                    tracing::debug!(
+                        user = self.line.user,
+                        site = self.other.name,
+                        why,
+                        "transient error; retrying"
+                    );
+                    self.line.record_transient(why)
+                }
+                StreamEnd::Refused(why) if why.starts_with(NO_USER) && self.has_no_user().await => {
+                    let (user, site) = (&self.line.user, &self.other.name);
+                    tracing::info!(
+                        user,
+                        site,
+                        "the user no longer exists at either site; unreplicated mail stays here"
+                    );
+                    self.unregister(&mut lock(&self.other.lines));
+                    return;
+                }
+                StreamEnd::Refused(why) => {
+                    let was_parked = self.line.is_parked();
+                    let wait = self.line.record_refusal(why.clone());
+                    // Log only once: thousands of accounts can be parked, each retrying every minute.
+                    if self.line.is_parked() && !was_parked {
+                        let (user, site) = (&self.line.user, &self.other.name);
+                        tracing::warn!(
+                            target: AUDIT,
+                            user,
+                            site,
+                            why,
+                            "an account is parked: a peer site refuses its changes; other \
+                             accounts are unaffected. Fix the cause, then wait a minute or run \
+                             `roost replication retry USER`"
+                        );
+                    }
+                    wait
+                }
+            };
+            tokio::select! {
+                () = tokio::time::sleep(wait) => {}
+                () = self.line.again.notified() => {}
+                // The refusal may no longer apply when the peer comes back.
+                _ = up.wait_for(|up| !*up) => {}
+            }
+        }
+    }
+
+    fn log_if_unparked(&self, was_parked: bool) {
+        if was_parked {
+            let (user, site) = (&self.line.user, &self.other.name);
+            tracing::info!(target: AUDIT, user, site, "an account that was parked is replicated again");
+        }
+    }
+
+    /// Whether the account was handed over or taken over. Its new owner sends the remaining changes.
+    fn has_moved(&self) -> bool {
+        let account = &self.line.account;
+        let owner = self.sites.host.get().map(|host| host.owner(account.id()));
+        account.has_moved() || matches!(owner, Some(OwnerNode::Node(_)))
+    }
+
+    /// Unregisters the stream. Returns `false` instead if it has new changes to send.
+    fn try_close(&self) -> bool {
+        let mut lines = lock(&self.other.lines);
+        if self.line.has_changes() && !self.has_moved() {
+            return false;
+        }
+        self.unregister(&mut lines);
+        true
+    }
+
+    fn unregister(&self, lines: &mut HashMap<AccountId, Arc<ReplicationStream>>) {
+        let account = self.line.account.id();
+        if lines.get(&account).is_some_and(|line| Arc::ptr_eq(line, &self.line)) {
+            lines.remove(&account);
+            self.other.confirmed.forget(account);
+        }
+    }
+
+    /// Whether the user is also unknown locally. If the user is added again, the catch-up scan resumes
+    /// replication.
+    async fn has_no_user(&self) -> bool {
+        let Some(host) = self.sites.host.get() else { return false };
+        matches!(host.auth().lookup(&self.line.user).await, Ok(None))
+    }
+
+    async fn serve(&self) -> StreamEnd {
+        match self.try_serve().await {
+            Ok(ended) | Err(ended) => ended,
+        }
+    }
+
+    async fn try_serve(&self) -> Result<StreamEnd, StreamEnd> {
+        let had = self.local_version().await?;
+        let OpenedStream { mut line, mut there, begun, .. } = self.open(&had).await?;
+        self.record_state(&there.has);
+        self.line.set_catch_up(Some(CatchUp::Incremental));
+        let mut had = Some(self.await_lost_ops(had, &there.has.seen).await?);
+        let (mut under_way, mut relaying) = (InFlightBatches::new(begun), RelayBackoff::default());
+        // An inconclusive comparison is repeated only after the next change.
+        let mut has_checked = false;
+        loop {
+            // Holds the comparison permit until the peer acknowledges the state.
+            let _comparing;
+            self.line.clear_changed();
+            let lsn = self.line.account.snapshot().map_or(0, |snapshot| snapshot.lsn);
+            match self.missing(&mut there, &under_way, had.take()).await? {
+                PeerBacklog::Records(mut records) if !records.is_empty() => {
+                    if there.is_full || there.is_bodiless {
+                        records.iter_mut().for_each(|outgoing| outgoing.bytes = None);
+                    }
+                    if !self.is_semi_sync() {
+                        relaying
+                            .hold_back(&mut records, &there.has.seen, |replica| self.peer_reaches(replica));
+                    }
+                    if records.is_empty() {
+                        if under_way.batches.is_empty() {
+                            self.wait_for_origin(relaying.wait()).await;
+                            self.end_batch(&line, self.shown(), false).await?;
+                            there = self.receipt(&mut line).await?;
+                            continue;
+                        }
+                        self.await_ack(&mut line, &mut there, &mut under_way).await?;
+                        continue;
+                    }
+                    let bytes = records.iter().filter_map(|outgoing| outgoing.bytes.as_ref());
+                    let octets = bytes.map(|held| held.size).sum();
+                    // A client may be waiting for this batch, so skip the queue.
+                    let is_awaited = self.is_semi_sync() && self.line.is_streaming();
+                    let turn = if is_awaited {
+                        Some(SendPermit::FRESH)
+                    } else {
+                        self.permit(octets, &under_way).await
+                    };
+                    if let Some(turn) = turn {
+                        let class = turn.class;
+                        under_way.add(&records, turn);
+                        under_way
+                            .oldest()
+                            .into_iter()
+                            .for_each(|oldest| self.line.set_oldest_unacked(oldest));
+                        self.send_records(&line, records, &mut under_way, class).await?;
+                        self.end_batch(&line, self.shown(), false).await?;
+                        if under_way.batches.len() < BATCHES_MAX {
+                            continue;
+                        }
+                    }
+                }
+                PeerBacklog::Records(_) if self.fill(&line, &there, &mut under_way).await? => {
+                    if under_way.batches.len() < BATCHES_MAX {
+                        continue;
+                    }
+                }
+                PeerBacklog::Records(_) | PeerBacklog::State(_) | PeerBacklog::Unsure
+                    if !under_way.batches.is_empty() => {}
+                PeerBacklog::Records(_) => {
+                    if under_way.finish_round(&there.has, &self.urgent()) {
+                        continue;
+                    }
+                    relaying.reset();
+                    self.log_if_unparked(self.line.mark_caught_up());
+                    if there.has.awaited.is_empty() {
+                        self.other.reached.record(self.line.account.id(), lsn);
+                    }
+                    if !std::mem::take(&mut has_checked)
+                        && self.other.checks.begin_attempt(self.line.account.id(), time::unix_us() / 1000)
+                    {
+                        has_checked = true;
+                        there = self.scrub(&mut line).await?;
+                        continue;
+                    }
+                    tokio::select! {
+                        () = self.line.news.notified() => {}
+                        () = tokio::time::sleep(IDLE) => return Ok(StreamEnd::Idle),
+                        // No batch is in flight, so this detects the end of the stream.
+                        heard = self.receipt(&mut line) => there = heard?,
+                    }
+                    if self.line.take_body_check() {
+                        self.end_batch(&line, self.shown(), false).await?;
+                        there = self.receipt(&mut line).await?;
+                    }
+                    continue;
+                }
+                PeerBacklog::State(state) => {
+                    self.line.set_catch_up(Some(CatchUp::Compare));
+                    _comparing = self.other.flow.acquire_compare().await;
+                    self.report(compare::send(&mut line, &self.other.flow, *state, &there.has.seen).await?);
+                    self.end_batch(&line, self.shown(), false).await?;
+                }
+                PeerBacklog::Unsure => {
+                    had = Some(self.local_version().await?);
+                    self.end_batch(&line, self.shown(), false).await?;
+                    there = self.receipt(&mut line).await?;
+                    continue;
+                }
+            }
+            self.await_ack(&mut line, &mut there, &mut under_way).await?;
+        }
+    }
+
+    /// Whether `replica` belongs to a third site that the peer reaches directly.
+    fn peer_reaches(&self, replica: ReplicaId) -> bool {
+        let site = replica.site();
+        site != self.sites.slot && self.other.hears.load(Ordering::Relaxed) & 1 << site.slot() != 0
+    }
+
+    /// Gives the peer time to receive operations from their origin. Semi-sync streams do not wait.
+    async fn wait_for_origin(&self, wait: Duration) {
+        let awaited = async {
+            while !self.is_semi_sync() {
+                self.line.news.notified().await;
+            }
+        };
+        let _ = tokio::time::timeout(wait, awaited).await;
+    }
+
+    /// Acquires a permit for `octets` bytes. `None` means that batches in flight must be acknowledged first.
+    async fn permit(&self, octets: u64, under_way: &InFlightBatches) -> Option<SendPermit> {
+        self.other.flow.acquire(octets, !under_way.batches.is_empty()).await
+    }
+
+    /// Returns the local version after a bounded wait for any operations that this site issued but lost in a
+    /// rollback. The peer sends those back unprompted.
+    async fn await_lost_ops(
+        &self,
+        mut had: VersionVector,
+        there: &VersionVector,
+    ) -> Result<VersionVector, StreamEnd> {
+        let until = time::now() + RETURN_WAIT;
+        while had.lacks_some_of(self.sites.slot, there) {
+            if time::now() >= until {
+                self.line.account.end_rollback_wait();
+                return Ok(had);
+            }
+            self.line.account.on_rollback_detected();
+            tokio::time::sleep(ROLLBACK_POLL).await;
+            had = self.local_version().await?;
+        }
+        self.line.account.on_no_rollback(self.other.slot);
+        Ok(had)
+    }
+
+    async fn local_version(&self) -> Result<VersionVector, StreamEnd> {
+        let SyncReply::Joined { version, .. } = self.exchange(SyncRequest::Seen).await? else {
+            return Err(StreamEnd::Refused("unexpected reply from the account".into()));
+        };
+        Ok(version)
+    }
+
+    /// Asks the owner what the peer lacks. `had` is the local version from before the peer was last queried.
+    async fn missing(
+        &self,
+        there: &mut PeerReceipt,
+        under_way: &InFlightBatches,
+        had: Option<VersionVector>,
+    ) -> Result<PeerBacklog, StreamEnd> {
+        let (site, seen, told) = (self.other.slot, there.has.seen.clone(), there.told.take());
+        let asked = SyncRequest::Missing { site, seen, told, had, under_way: under_way.sent() };
+        let SyncReply::Missing(missing) = self.exchange(asked).await? else {
+            return Err(StreamEnd::Refused("unexpected reply from the account".into()));
+        };
+        Ok(missing)
+    }
+
+    /// Processes the receipt for the oldest batch in flight.
+    async fn await_ack(
+        &self,
+        line: &mut line_protocol::ReplicationCall,
+        there: &mut PeerReceipt,
+        under_way: &mut InFlightBatches,
+    ) -> Result<(), StreamEnd> {
+        let before = std::mem::replace(there, self.receipt(line).await?);
+        let is_in = under_way.batches.pop_front().map(|batch| batch.sent.is_covered_by(&there.has.seen));
+        if is_in == Some(false) {
+            // Later batches do not follow on from what the peer applied, so they are sent again.
+            under_way.bodies.clear();
+            while under_way.batches.pop_front().is_some() {
+                *there = self.receipt(line).await?;
+            }
+        }
+        let has = |there: &PeerReceipt| (there.has.seen.clone(), there.has.awaited.clone());
+        if is_in != Some(true) && has(there) == has(&before) {
+            return Err(StreamEnd::Refused("the peer site applied none of the changes".into()));
+        }
+        // A full peer accepts operations but not their bodies, which is not progress.
+        if !there.is_full {
+            self.log_if_unparked(self.line.record_ack(time::unix_us() / 1000));
+        }
+        under_way.oldest().into_iter().for_each(|oldest| self.line.set_oldest_unacked(oldest));
+        Ok(())
+    }
+
+    /// Sends bodies that the peer lacks. Returns `false` if nothing can be sent now.
+    async fn fill(
+        &self,
+        line: &line_protocol::ReplicationCall,
+        there: &PeerReceipt,
+        under_way: &mut InFlightBatches,
+    ) -> Result<bool, StreamEnd> {
+        loop {
+            let unsent = under_way.unsent(&there.has, &self.urgent());
+            let waits = there.is_full && !under_way.batches.is_empty();
+            if unsent.is_empty() || waits || there.is_bodiless {
+                return Ok(false);
+            }
+            if there.is_full {
+                return Err(StreamEnd::Refused(FULL.into()));
+            }
+            match self.send_bodies(line, &unsent, under_way).await? {
+                BodySendOutcome::Sent => return Ok(true),
+                BodySendOutcome::Later => return Ok(false),
+                BodySendOutcome::Gone => {}
+            }
+        }
+    }
+
+    /// Compares digests with a peer that has caught up. If they differ, the two states are merged.
+    async fn scrub(&self, line: &mut line_protocol::ReplicationCall) -> Result<PeerReceipt, StreamEnd> {
+        let state = compare::state(&self.line.account).await.map_err(StreamEnd::Refused)?;
+        let (state, here) = compare::digest(state).await.map_err(StreamEnd::Refused)?;
+        self.end_batch(line, self.shown(), true).await?;
+        let there = self.receipt(line).await?;
+        if there.digest.is_empty() || there.has.seen != *state.version() {
+            // The account changed meanwhile, or the peer runs the previous release.
+            return Ok(there);
+        }
+        self.other.checks.conclude(self.line.account.id());
+        self.other.numbers.checked.inc();
+        if there.digest == here {
+            return Ok(there);
+        }
+        self.other.numbers.differing.inc();
+        let (user, site) = (&self.line.user, &self.other.name);
+        tracing::error!(
+            target: AUDIT,
+            user,
+            site,
+            "ALARM: an account differs from the peer site's copy at the same version, so one site \
+             has lost data. The copies are being merged. Please report this, with the logs of \
+             both sites"
+        );
+        let _comparing = self.other.flow.acquire_compare().await;
+        self.report(compare::send(line, &self.other.flow, *state, &there.has.seen).await?);
+        self.end_batch(line, self.shown(), false).await?;
+        self.receipt(line).await
+    }
+
+    /// Logs and counts a state transfer, which is rare and can be large.
+    fn report(&self, compare::CompareStats { octets, questions }: compare::CompareStats) {
+        let (user, site) = (&self.line.user, &self.other.name);
+        self.other.numbers.compared.inc();
+        self.other.numbers.sent(TrafficClass::Compare, octets as u64);
+        match questions {
+            None => tracing::info!(user, site, octets, "the whole account is sent"),
+            Some(questions) => {
+                tracing::info!(user, site, octets, questions, "what differs of an account is sent");
+            }
+        }
+    }
+
+    async fn exchange(&self, ask: SyncRequest) -> Result<SyncReply, StreamEnd> {
+        let reply = self.line.account.request(Request::Exchange(ask)).await?.reply;
+        let Reply::Exchanged(told) = reply else {
+            return Err(StreamEnd::Refused("unexpected reply from the account".into()));
+        };
+        Ok(told)
+    }
+
+    async fn open(&self, seen: &VersionVector) -> Result<OpenedStream, StreamEnd> {
+        let seen = wire::encode_version(seen).map_err(|error| StreamEnd::Refused(error.to_string()))?;
+        let (user, slot) = (self.line.user.clone(), self.sites.own.slot);
+        let account = Bytes::copy_from_slice(self.line.account.id().as_bytes());
+        let host = self.sites.host.get().ok_or(StreamEnd::NotOurs)?;
+        let deleted_us = host.deleted_at(self.line.account.id()).await.map_err(StreamEnd::NotYet)?;
+        let opening = StreamOpening { user, slot, seen: seen.into(), account, deleted_us };
+        let mut channel: Channel = self.other.any.borrow().clone();
+        for round_trips in 1..=REDIRECTS_MAX {
+            let mut line = line_protocol::ReplicationCall::open(channel, &opening).await?;
+            match line.receipt().await? {
+                Receipt::Joined(joined) => {
+                    let (there, begun) = decode_receipt(joined)?;
+                    self.other.record_full(there.is_full, self.sites.now_ms());
+                    return Ok(OpenedStream { line, there, begun, round_trips });
+                }
+                Receipt::Elsewhere { node, address } => {
+                    self.other.nodes.set_address(node, address);
+                    let no_such = || StreamEnd::Refused(format!("node {node} has no address"));
+                    channel = self.other.nodes.to(node).ok_or_else(no_such)?;
+                }
+                Receipt::NotYet(why) => return Err(StreamEnd::NotYet(why)),
+                Receipt::Unavailable(why) => return Err(StreamEnd::Refused(why)),
+                Receipt::Answer(_) => return Err(StreamEnd::Refused(UNEXPECTED_REPLY.into())),
+            }
+        }
+        Err(StreamEnd::NotYet("its nodes do not agree yet on who owns the account".into()))
+    }
+
+    /// Records the peer's state and wakes semi-sync waiters.
+    fn record_state(&self, has: &AckedState) {
+        self.line.set_peer_version(&has.seen);
+        if self.is_semi_sync() {
+            self.other.confirmed.record(self.line.account.id(), has);
+        }
+    }
+
+    fn is_semi_sync(&self) -> bool {
+        is_semi_sync(self.sites.modes.for_user(&self.line.user, self.other.mode))
+    }
+
+    /// Messages that have a semi-sync waiter.
+    fn urgent(&self) -> Vec<EntryId> {
+        if self.is_semi_sync() {
+            self.other.confirmed.waiting_entries(self.line.account.id())
+        } else {
+            Vec::new()
+        }
+    }
+
+    async fn end_batch(
+        &self,
+        line: &line_protocol::ReplicationCall,
+        shown: Option<line_protocol::ClientVisible>,
+        checks: bool,
+    ) -> Result<(), SiteCallError> {
+        let waited = self.urgent().iter().map(|entry| *entry.as_bytes()).collect();
+        line.send(ReplicationFrame::BatchEnd { shown, waited, checks }).await
+    }
+
+    async fn receipt(&self, line: &mut line_protocol::ReplicationCall) -> Result<PeerReceipt, StreamEnd> {
+        let receipt = tokio::time::timeout(RECEIPT_WAIT, line.receipt()).await;
+        match receipt.map_err(|_| StreamEnd::Broken("timed out waiting for a receipt".into()))?? {
+            Receipt::Joined(joined) => {
+                let (there, _) = decode_receipt(joined)?;
+                self.other.record_full(there.is_full, self.sites.now_ms());
+                self.record_state(&there.has);
+                Ok(there)
+            }
+            Receipt::Elsewhere { .. } => {
+                Err(StreamEnd::Broken("the account has moved to another node there".into()))
+            }
+            Receipt::NotYet(why) => Err(StreamEnd::NotYet(why)),
+            Receipt::Unavailable(why) => Err(StreamEnd::Refused(why)),
+            Receipt::Answer(_) => Err(StreamEnd::Refused(UNEXPECTED_REPLY.into())),
+        }
+    }
+
+    /// The version and mod-sequence that local clients currently see.
+    fn shown(&self) -> Option<line_protocol::ClientVisible> {
+        let snapshot = self.line.account.snapshot()?;
+        let VisibleVersion { modseq, seen } = snapshot.shown.as_ref()?;
+        let seen = wire::encode_version(seen).ok()?.into();
+        Some(line_protocol::ClientVisible { seen, told: modseq.0 })
+    }
+
+    async fn send_records(
+        &self,
+        line: &line_protocol::ReplicationCall,
+        records: Vec<OutgoingRecord>,
+        under_way: &mut InFlightBatches,
+        class: TrafficClass,
+    ) -> Result<(), StreamEnd> {
+        for records in records.chunks(READ_AT_ONCE) {
+            let held = records.iter().filter_map(|outgoing| outgoing.bytes.clone()).collect();
+            let mut bodies = self.read(held, under_way).await?.into_iter();
+            for OutgoingRecord { record, bytes } in records {
+                let record =
+                    wire::encode_record(record).map_err(|error| StreamEnd::Refused(error.to_string()))?;
+                let reading = bytes.as_ref().and_then(|held| Some((held.entry, bodies.next().flatten()?)));
+                let octets = reading.as_ref().map(|(_, reading)| reading.size);
+                let offset = reading.as_ref().map_or(0, |(_, reading)| reading.offset);
+                self.other.numbers.sent_operations.inc();
+                self.other.numbers.sent(class, record.len() as u64);
+                self.other.flow.throttle(class, record.len()).await;
+                line.send(ReplicationFrame::Operation { record: record.into(), octets, offset }).await?;
+                if let Some((entry, reading)) = reading {
+                    under_way.bodies.insert(entry);
+                    self.send_body(line, reading, class).await?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Sends a batch of pending bodies and records which were sent or are unavailable.
+    async fn send_bodies(
+        &self,
+        line: &line_protocol::ReplicationCall,
+        awaited: &[EntryId],
+        under_way: &mut InFlightBatches,
+    ) -> Result<BodySendOutcome, StreamEnd> {
+        let SyncReply::Located(mut located) = self.exchange(SyncRequest::Locate(awaited.to_vec())).await?
+        else {
+            return Err(StreamEnd::Refused("unexpected reply from the account".into()));
+        };
+        let here: HashSet<EntryId> = located.iter().map(|held| held.entry).collect();
+        under_way.bodies.extend(awaited.iter().filter(|entry| !here.contains(entry)));
+        let mut octets = 0;
+        located.retain(|held| {
+            let fits = octets < BODIES_BYTES_MAX;
+            octets += if fits { held.size } else { 0 };
+            fits
+        });
+        // Bodies with a semi-sync waiter skip the queue.
+        let is_waited_for = self.urgent().iter().any(|entry| awaited.contains(entry));
+        let turn = if is_waited_for { Some(SendPermit::FRESH) } else { self.permit(octets, under_way).await };
+        let Some(turn) = turn else { return Ok(BodySendOutcome::Later) };
+        let mut any = false;
+        for held in located.chunks(READ_AT_ONCE) {
+            for (held, reading) in held.iter().zip(self.read(held.to_vec(), under_way).await?) {
+                under_way.bodies.insert(held.entry);
+                let Some(reading) = reading else { continue };
+                let (entry, offset) = (*held.entry.as_bytes(), reading.offset);
+                line.send(ReplicationFrame::Body { entry, octets: reading.size, offset }).await?;
+                self.send_body(line, reading, turn.class).await?;
+                any = true;
+            }
+        }
+        if !any {
+            return Ok(BodySendOutcome::Gone);
+        }
+        self.end_batch(line, None, false).await?;
+        under_way.add(&[], turn);
+        Ok(BodySendOutcome::Sent)
+    }
+
+    /// Opens each message and reads the first chunk that the peer lacks. Yields `None` for a message that is
+    /// unreadable or has the wrong size.
+    async fn read(
+        &self,
+        held: Vec<BodyRef>,
+        under_way: &mut InFlightBatches,
+    ) -> Result<Vec<Option<OutgoingBody>>, StreamEnd> {
+        if held.is_empty() {
+            return Ok(Vec::new());
+        }
+        let Some(reader) = self.line.account.reader() else {
+            return Err(StreamEnd::Broken("the account was closed".into()));
+        };
+        // Use each offset once. If the peer's partial body is wrong, the retry sends the whole message.
+        let offset = |held: BodyRef| {
+            let begun = under_way.begun.remove(&held.entry).filter(|octets| *octets < held.size);
+            (held, begun.unwrap_or(0))
+        };
+        let held: Vec<_> = held.into_iter().map(offset).collect();
+        let read = move |(held, offset): &(BodyRef, u64)| {
+            let (size, offset) = (held.size, *offset);
+            let body = reader.open_body_ref(held).ok()?;
+            let first = body.read_stored(offset, READ_BYTES).ok()?;
+            let is_whole =
+                body.size().ok()? == size && first.len() as u64 == (size - offset).min(READ_BYTES as u64);
+            is_whole.then(|| OutgoingBody { body, size, offset, first: first.into() })
+        };
+        self.on_volume(move || held.iter().map(read).collect()).await
+    }
+
+    async fn send_body(
+        &self,
+        line: &line_protocol::ReplicationCall,
+        reading: OutgoingBody,
+        class: TrafficClass,
+    ) -> Result<(), StreamEnd> {
+        let flow = &self.other.flow;
+        let OutgoingBody { mut body, size, offset, first } = reading;
+        self.other.numbers.sent(class, size - offset);
+        let mut sent = offset + first.len() as u64;
+        send_pieces(line, (flow, class), first).await?;
+        while sent < size {
+            let (back, next) = self
+                .on_volume(move || {
+                    let next = body.read_stored(sent, READ_BYTES);
+                    (body, next)
+                })
+                .await?;
+            body = back;
+            let next = next.map_err(|error| StreamEnd::Broken(error.to_string()))?;
+            if next.is_empty() {
+                return Err(StreamEnd::Broken("a message became shorter while it was sent".into()));
+            }
+            sent += next.len() as u64;
+            send_pieces(line, (flow, class), next.into()).await?;
+        }
+        Ok(())
+    }
+
+    async fn on_volume<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, StreamEnd> {
+        let Some(host) = self.sites.host.get() else {
+            return Err(StreamEnd::Broken("not started".into()));
+        };
+        host.volume().run(IoClass::Replication, work).await.map_err(|why| StreamEnd::Broken(why.to_string()))
+    }
+}
+
+pub(crate) async fn send_pieces(
+    line: &line_protocol::ReplicationCall,
+    (flow, class): (&SendScheduler, TrafficClass),
+    mut octets: Bytes,
+) -> Result<(), SiteCallError> {
+    while !octets.is_empty() {
+        let piece = octets.split_to(octets.len().min(PIECE_BYTES_MAX));
+        flow.throttle(class, piece.len()).await;
+        line.send(ReplicationFrame::Piece(piece)).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,165 @@
+//! The shared state of one account's replication stream to one peer site.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use model::{ModSeq, VersionVector};
+use tokio::sync::Notify;
+
+use crate::compare::plan::ops_ahead;
+use crate::host::Replica;
+use crate::replicator::lock;
+use crate::status::SiteVersions;
+use crate::{CatchUp, StreamProgress};
+
+pub(crate) struct ReplicationStream {
+    pub(crate) user: String,
+    pub(crate) account: Arc<dyn Replica>,
+    /// Signalled when the account has changed.
+    pub(crate) news: Notify,
+    /// Signalled when an operator requests an immediate retry.
+    pub(crate) again: Notify,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    pace: StreamProgress,
+    /// True if the account changed after the sender last checked it. The stream must not end while this is
+    /// set.
+    fresh: bool,
+    /// True if the peer may have lost message bodies since its last receipt.
+    lacks_bytes: bool,
+    /// How changes are being sent, or `None` if the stream is not connected.
+    catch_up: Option<CatchUp>,
+    /// The local version at the last change, if known. `there` is the version that the peer last reported.
+    here: Option<VersionVector>,
+    there: Option<VersionVector>,
+}
+
+/// A peer's replication lag for one account.
+pub(crate) struct AccountLag {
+    pub(crate) lag_ms: u64,
+    /// Number of unacknowledged operations, if the peer has reported its version.
+    pub(crate) changes: Option<u64>,
+    pub(crate) catch_up: Option<CatchUp>,
+    pub(crate) is_parked: bool,
+    /// The error that is blocking the stream.
+    pub(crate) trouble: Option<String>,
+}
+
+impl ReplicationStream {
+    pub(crate) fn new(account: Arc<dyn Replica>) -> Self {
+        Self {
+            user: account.user().to_owned(),
+            account,
+            news: Notify::new(),
+            again: Notify::new(),
+            state: Mutex::default(),
+        }
+    }
+
+    pub(crate) fn notify_changed(&self, now_ms: u64) {
+        let shown = self.account.snapshot().and_then(|snapshot| snapshot.shown.clone());
+        let mut state = lock(&self.state);
+        state.pace.record_change(now_ms, shown.as_ref().map(|shown| shown.modseq));
+        state.here = shown.map(|shown| shown.seen);
+        state.fresh = true;
+        drop(state);
+        self.news.notify_one();
+    }
+
+    pub(crate) fn retry(&self) {
+        self.again.notify_one();
+    }
+
+    /// Clears the change marker. The sender calls this just before it checks for changes.
+    pub(crate) fn clear_changed(&self) {
+        lock(&self.state).fresh = false;
+    }
+
+    /// Marks the peer as caught up, unless the account has changed meanwhile. Returns `true` if this unparks
+    /// the account.
+    pub(crate) fn mark_caught_up(&self) -> bool {
+        let mut state = lock(&self.state);
+        state.catch_up = Some(CatchUp::Stream);
+        !state.fresh && state.pace.mark_caught_up()
+    }
+
+    /// Records how changes are being sent. `None` means that the stream is not connected.
+    pub(crate) fn set_catch_up(&self, catch_up: Option<CatchUp>) {
+        lock(&self.state).catch_up = catch_up;
+    }
+
+    /// Whether the peer has caught up and now receives changes as they are committed.
+    pub(crate) fn is_streaming(&self) -> bool {
+        lock(&self.state).catch_up == Some(CatchUp::Stream)
+    }
+
+    pub(crate) fn set_peer_version(&self, seen: &VersionVector) {
+        lock(&self.state).there = Some(seen.clone());
+    }
+
+    /// Records the oldest change that the peer has not acknowledged.
+    pub(crate) fn set_oldest_unacked(&self, oldest: ModSeq) {
+        lock(&self.state).pace.set_oldest_unacked(oldest);
+    }
+
+    pub(crate) fn request_body_check(&self) {
+        lock(&self.state).lacks_bytes = true;
+    }
+
+    /// Returns whether the peer should be asked which bodies it lacks, and clears the request.
+    pub(crate) fn take_body_check(&self) -> bool {
+        std::mem::take(&mut lock(&self.state).lacks_bytes)
+    }
+
+    /// Records an acknowledgement. Returns `true` if this unparks the account.
+    pub(crate) fn record_ack(&self, now_ms: u64) -> bool {
+        lock(&self.state).pace.record_ack(now_ms)
+    }
+
+    pub(crate) fn record_transient(&self, why: String) -> Duration {
+        lock(&self.state).pace.record_transient(why)
+    }
+
+    pub(crate) fn record_refusal(&self, why: String) -> Duration {
+        lock(&self.state).pace.record_refusal(why)
+    }
+
+    pub(crate) fn has_changes(&self) -> bool {
+        lock(&self.state).fresh
+    }
+
+    /// The local and peer versions. Returns `None` while message bodies are pending locally.
+    pub(crate) fn versions(&self) -> Option<SiteVersions> {
+        let snapshot = self.account.snapshot()?;
+        Some(SiteVersions::of(&snapshot.shown.as_ref()?.seen, lock(&self.state).there.as_ref()))
+    }
+
+    /// The peer's lag, or `None` if it is caught up.
+    pub(crate) fn lag(&self, now_ms: u64) -> Option<AccountLag> {
+        let state = lock(&self.state);
+        let State { pace, catch_up, here, there, .. } = &*state;
+        let is_behind = pace.is_behind() || pace.last_error().is_some();
+        is_behind.then(|| AccountLag {
+            lag_ms: pace.lag_ms(now_ms),
+            changes: here.as_ref().zip(there.as_ref()).map(|(here, there)| ops_ahead(here, there)),
+            catch_up: *catch_up,
+            is_parked: pace.parked().is_some(),
+            trouble: pace.last_error().map(str::to_owned),
+        })
+    }
+
+    pub(crate) fn is_progressing(&self, now_ms: u64) -> bool {
+        lock(&self.state).pace.is_progressing(now_ms)
+    }
+
+    pub(crate) fn is_refused(&self) -> bool {
+        lock(&self.state).pace.is_refused()
+    }
+
+    pub(crate) fn is_parked(&self) -> bool {
+        lock(&self.state).pace.parked().is_some()
+    }
+}

@@ -1,0 +1,135 @@
+//! Standby mode: a site receives replication but serves no clients until an operator promotes it.
+//!
+//! `replication.standby` makes a site a standby. The marker file `ROOT/.roost/promoted` overrides that
+//! setting for all of the site's nodes, including those that start later.
+//!
+//! Invariants:
+//! - A node acts as a standby until it has seen the marker file.
+//! - Promotion waits for nothing and changes no account. While its peers are unreachable, a site assigns UIDs
+//!   from its own blocks (R-U3), so the peers may return at any time.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use config::Config;
+use nfs_compat::{Fs, Result, publish};
+use store::volume_io::IoClass;
+use tokio::sync::watch;
+
+use crate::AUDIT;
+use crate::host::Host;
+
+/// Interval between checks of the marker file, which another node may have changed.
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
+const PROMOTED: &str = "promoted";
+const PROMOTED_CONTENTS: &[u8] =
+    b"`roost replication promote` made this file: the site serves though its configuration says standby.\n";
+/// The reason given to sessions that are closed on demotion.
+pub const DEMOTED: &str = "this site is a standby now";
+const PROMOTION: &str = "this site is no standby any more: log in again to change anything";
+
+pub struct Standby {
+    is_configured: bool,
+    /// True if the standby allows read-only IMAP access.
+    shows_mail: bool,
+    directory: PathBuf,
+    fs: Arc<dyn Fs>,
+    promoted: watch::Sender<bool>,
+}
+
+impl Standby {
+    pub fn new(config: &Config, fs: &Arc<dyn Fs>) -> Self {
+        let superblock = store::paths::superblock(&config.mail.root);
+        Self {
+            is_configured: config.replication.standby,
+            shows_mail: config.replication.standby_imap,
+            directory: superblock.parent().map_or_else(|| config.mail.root.clone(), PathBuf::from),
+            fs: Arc::clone(fs),
+            promoted: watch::Sender::new(false),
+        }
+    }
+
+    /// Whether the site can be promoted and demoted at all.
+    pub fn is_configured(&self) -> bool {
+        self.is_configured
+    }
+
+    /// The reason to give clients, if the site is currently a standby.
+    pub fn reason(&self) -> Option<&'static str> {
+        let stands_by = self.is_configured && !*self.promoted.borrow();
+        stands_by
+            .then_some("this site is a standby: use another site, or run `roost replication promote` here")
+    }
+
+    /// Why logins with this protocol are refused, if they are.
+    pub fn refusal(&self, protocol: &str) -> Option<&'static str> {
+        self.reason().filter(|_| !(self.shows_mail && protocol == "imap"))
+    }
+
+    /// Promotes or demotes the site. The change is durable on return. Blocking.
+    pub fn promote(&self, promote: bool) -> Result<()> {
+        if promote {
+            publish::publish(&*self.fs, &self.directory, PROMOTED, PROMOTED_CONTENTS)?;
+        } else {
+            match self.fs.unlink(&self.directory.join(PROMOTED)) {
+                Err(error) if !error.is_not_found() => return Err(error),
+                Ok(()) | Err(_) => self.fs.sync_dir(&self.directory)?,
+            }
+        }
+        self.set_promoted(promote);
+        Ok(())
+    }
+
+    /// Rereads the marker file. Blocking.
+    fn refresh(&self) {
+        let path = self.directory.join(PROMOTED);
+        match self.fs.revalidate(&path).and_then(|()| self.fs.exists(&path)) {
+            Ok(promoted) => self.set_promoted(promoted),
+            Err(error) => {
+                tracing::warn!(%error, "cannot check whether this standby is promoted; its role is unchanged")
+            }
+        }
+    }
+
+    fn set_promoted(&self, promoted: bool) {
+        let changed = self.promoted.send_if_modified(|was| std::mem::replace(was, promoted) != promoted);
+        match (changed, promoted) {
+            (true, true) => {
+                tracing::warn!(target: AUDIT, "this standby site is promoted: it serves users and takes mail")
+            }
+            (true, false) => {
+                tracing::warn!(target: AUDIT, "this site is a standby again and stops serving users")
+            }
+            (false, _) => {}
+        }
+    }
+}
+
+/// Polls the marker file until shutdown, and closes sessions when the site's role changes.
+pub async fn watch_promotion(host: Arc<dyn Host>, mut ended: watch::Receiver<bool>) {
+    if !host.standby().is_configured() {
+        return;
+    }
+    let mut promoted = host.standby().promoted.subscribe();
+    // A session's access mode is fixed at login, so a role change must close it.
+    let mut stood_by = host.standby().reason().is_some();
+    loop {
+        let standby = Arc::clone(host.standby());
+        if let Err(why) = host.volume().run(IoClass::Command, move || standby.refresh()).await {
+            tracing::debug!(%why, "cannot run the standby promotion check; it will be retried");
+        }
+        let stands_by = host.standby().reason().is_some();
+        if stands_by && !(stood_by && host.standby().shows_mail) {
+            host.disconnect_all(DEMOTED);
+        } else if stood_by && !stands_by {
+            host.disconnect_all(PROMOTION);
+        }
+        stood_by = stands_by;
+        tokio::select! {
+            _ = promoted.changed() => {}
+            () = tokio::time::sleep(POLL_INTERVAL) => {}
+            _ = ended.wait_for(|ended| *ended) => return,
+        }
+    }
+}

@@ -1,0 +1,151 @@
+//! The data shown by `roost replication status`.
+
+use model::VersionVector;
+use serde::Serialize;
+
+use super::replicator::{Replicator, lock};
+use super::send::stream::AccountLag;
+use crate::{CatchUp, time};
+
+pub(crate) use crate::send::catch_up::CatchUpStatus;
+
+#[derive(Clone, Debug, Serialize)]
+pub struct SiteStatus {
+    pub site: String,
+    pub slot: u8,
+    pub up: bool,
+    /// Why the peer is down.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub trouble: Option<String>,
+    /// Age of the oldest change that the peer has not acknowledged.
+    pub lag_seconds: f64,
+    /// Progress of the catch-up scan. Accounts that it has not reached may also be behind.
+    pub looked: CatchUpStatus,
+    /// This node's accounts for which the peer is behind.
+    pub behind: Vec<AccountStatus>,
+    /// Totals of `behind` by catch-up level.
+    pub levels: Vec<LevelStatus>,
+    /// Both sites' versions, if the status is for a single user who has a stream.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub seen: Option<SiteVersions>,
+}
+
+/// An account's version at both sites. Each item is a replica's last operation, as `SLOT.INCARNATION:NUMBER`.
+#[derive(Clone, Debug, Serialize)]
+pub struct SiteVersions {
+    pub here: Vec<String>,
+    /// Absent until the peer reports its version.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub there: Option<Vec<String>>,
+}
+
+impl SiteVersions {
+    pub(crate) fn of(here: &VersionVector, there: Option<&VersionVector>) -> Self {
+        let each = |version: &VersionVector| {
+            version.iter().map(|(replica, head)| format!("{replica}:{}", head.seq)).collect()
+        };
+        Self { here: each(here), there: there.map(each) }
+    }
+}
+
+/// Totals for the accounts at one catch-up level.
+#[derive(Clone, Debug, PartialEq, Serialize)]
+pub struct LevelStatus {
+    /// One of [`LEVELS`].
+    pub level: &'static str,
+    pub accounts: u64,
+    /// Unacknowledged operations in the accounts whose version the peer has reported. Absent if there is no
+    /// such account.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub changes: Option<u64>,
+    pub lag_seconds: f64,
+}
+
+/// The names of the [`CatchUp`] levels, plus `waiting` for streams that are not connected.
+pub(crate) const LEVELS: [&str; CatchUp::ALL.len() + 1] = {
+    let [stream, incremental, compare] = CatchUp::ALL;
+    [stream.as_str(), incremental.as_str(), compare.as_str(), WAITING]
+};
+const WAITING: &str = "waiting";
+
+fn level_of(catch_up: Option<CatchUp>) -> &'static str {
+    catch_up.map_or(WAITING, CatchUp::as_str)
+}
+
+/// Totals the accounts by level, omitting empty levels.
+pub(crate) fn by_level(behind: &[AccountLag]) -> Vec<LevelStatus> {
+    let sum = |level: &'static str| {
+        let mut sum = LevelStatus { level, accounts: 0, changes: None, lag_seconds: 0.0 };
+        for account in behind.iter().filter(|account| level_of(account.catch_up) == level) {
+            sum.accounts += 1;
+            sum.changes = sum.changes.into_iter().chain(account.changes).reduce(u64::saturating_add);
+            sum.lag_seconds = sum.lag_seconds.max(seconds(account.lag_ms));
+        }
+        sum
+    };
+    LEVELS.into_iter().map(sum).filter(|sum| sum.accounts > 0).collect()
+}
+
+#[derive(Clone, Debug, Serialize)]
+pub struct AccountStatus {
+    pub user: String,
+    pub lag_seconds: f64,
+    /// Number of unacknowledged operations. Absent until the peer reports its version.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub changes: Option<u64>,
+    /// The catch-up level: `stream`, `incremental` or `compare`. Absent if the stream is not connected.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub level: Option<&'static str>,
+    /// True if the account was refused repeatedly and needs an operator's attention.
+    pub parked: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub why: Option<String>,
+}
+
+impl Replicator {
+    /// This node's view of each peer, for one user or for all accounts with a stream.
+    pub fn status(&self, user: Option<&str>) -> Vec<SiteStatus> {
+        let now_ms = time::unix_us() / 1000;
+        // Read the scan's progress first. Otherwise it could include accounts whose streams started after the
+        // list below was built.
+        let looked = self.catch_up_status();
+        let each = self.others.iter().map(|other| {
+            let lines = lock(&other.lines);
+            let about = lines.values().filter(|line| user.is_none_or(|user| line.user == user));
+            let (users, behind): (Vec<_>, Vec<_>) =
+                about.filter_map(|line| Some((&line.user, line.lag(now_ms)?))).unzip();
+            let levels = by_level(&behind);
+            let seen = user.and_then(|user| lines.values().find(|line| line.user == user)?.versions());
+            let mut behind: Vec<_> = users
+                .into_iter()
+                .zip(behind)
+                .map(|(user, behind)| AccountStatus {
+                    user: user.clone(),
+                    lag_seconds: seconds(behind.lag_ms),
+                    changes: behind.changes,
+                    level: behind.catch_up.map(CatchUp::as_str),
+                    parked: behind.is_parked,
+                    why: behind.trouble,
+                })
+                .collect();
+            behind.sort_by(|a, b| b.lag_seconds.total_cmp(&a.lag_seconds).then_with(|| a.user.cmp(&b.user)));
+            let up = *other.up.borrow();
+            SiteStatus {
+                site: other.name.clone(),
+                slot: other.slot.slot(),
+                up,
+                trouble: (!up).then(|| lock(&other.trouble).clone()),
+                lag_seconds: behind.first().map_or(0.0, |account| account.lag_seconds),
+                looked: looked.clone(),
+                behind,
+                levels,
+                seen,
+            }
+        });
+        each.collect()
+    }
+}
+
+fn seconds(ms: u64) -> f64 {
+    ms as f64 / 1000.0
+}

@@ -6,6 +6,7 @@ mod cargo;
 mod ci;
 mod dovecot;
 mod exim;
+mod layers;
 mod licences;
 mod packages;
 mod readme;

@@ -17,6 +17,7 @@ pub(crate) fn run(root: &Path) -> Result<()> {
         let Ok(text) = std::fs::read_to_string(root.join(file)) else { continue };
         if file.ends_with(".rs") {
             check_rust(file, &text, &mut complaints);
+            complaints.extend(crate::layers::check(file, &text));
         }
         check_words(file, &text, &mut complaints);
     }

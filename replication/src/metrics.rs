@@ -6,12 +6,23 @@ use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
-use prometheus_client::registry::Registry;
+use prometheus_client::registry::{Metric, Registry};
 
 use super::send::scheduler::TrafficClass;
 use super::status::{LEVELS, LevelStatus};
 
 type Seconds = Gauge<f64, AtomicU64>;
+
+/// Receives the definitions of metrics: the Prometheus registry, or the generator of the metrics reference.
+pub trait MetricSink {
+    fn register(&mut self, name: &str, help: &str, metric: impl Metric);
+}
+
+impl MetricSink for Registry {
+    fn register(&mut self, name: &str, help: &str, metric: impl Metric) {
+        Self::register(self, name, help, metric);
+    }
+}
 
 #[derive(Default)]
 pub struct ReplicationMetrics {
@@ -50,7 +61,7 @@ pub(crate) struct PeerMetrics {
 }
 
 impl ReplicationMetrics {
-    pub fn register(&self, registry: &mut Registry) {
+    pub fn register(&self, registry: &mut impl MetricSink) {
         let help = "Messages that no peer site acknowledged in time (semi-prefer, semi-require)";
         registry.register("replication_unconfirmed", help, self.unconfirmed.clone());
         let help = "Age of the oldest change that the peer site has not acknowledged";

@@ -24,6 +24,8 @@ mod preflight;
 mod progress;
 mod prompt;
 mod query;
+#[cfg(test)]
+mod reference;
 pub(crate) mod select_messages;
 pub(crate) mod select_users;
 mod table;

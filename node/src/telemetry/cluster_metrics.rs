@@ -10,7 +10,7 @@ use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
-use prometheus_client::registry::Registry;
+use replication::metrics::MetricSink;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub struct ByNode {
@@ -71,7 +71,7 @@ pub struct ClusterMetrics {
 }
 
 impl ClusterMetrics {
-    pub(crate) fn register(&self, registry: &mut Registry) {
+    pub(crate) fn register(&self, registry: &mut impl MetricSink) {
         registry.register("node_ready", "1 if this node can acknowledge a change", self.ready.clone());
         registry.register("lease_held", "1 while this node's lease allows changes", self.lease_held.clone());
         let frozen = "1 while existing sessions are served read-only without a lease";
@@ -110,7 +110,7 @@ impl ClusterMetrics {
         self.register_witnesses(registry);
     }
 
-    fn register_witnesses(&self, registry: &mut Registry) {
+    fn register_witnesses(&self, registry: &mut impl MetricSink) {
         for (name, help, counter) in [
             ("witness_committed_batches", "Witness batches committed", &self.committed_batches),
             ("witness_committed_records", "Witnesses committed", &self.committed_records),

@@ -11,7 +11,7 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
-use replication::metrics::ReplicationMetrics;
+use replication::metrics::{MetricSink, ReplicationMetrics};
 
 use crate::telemetry::cluster_metrics::ClusterMetrics;
 
@@ -157,12 +157,13 @@ impl Default for Metrics {
 impl Metrics {
     pub fn new() -> Arc<Self> {
         let mut metrics = Self::default();
-        metrics.register();
+        let mut registry = Registry::with_prefix("roost");
+        metrics.register(&mut registry);
+        metrics.registry = registry;
         Arc::new(metrics)
     }
 
-    fn register(&mut self) {
-        let mut registry = Registry::with_prefix("roost");
+    pub(crate) fn register(&self, registry: &mut impl MetricSink) {
         registry.register("sessions_connections", "Open connections", self.connections.clone());
         registry.register("sessions_accepted", "Connections accepted", self.connections_total.clone());
         registry.register(
@@ -229,13 +230,12 @@ impl Metrics {
         registry.register("volume_suspended", help, self.volume_suspended.clone());
         let help = "Witnesses refused; prefer roost_witness_stale_records_total";
         registry.register("witness_stale_epochs", help, self.stale_epochs.clone());
-        self.register_peers(&mut registry);
-        self.register_balancer(&mut registry);
-        self.site.register(&mut registry);
-        self.registry = registry;
+        self.register_peers(registry);
+        self.register_balancer(registry);
+        self.site.register(registry);
     }
 
-    fn register_peers(&self, registry: &mut Registry) {
+    fn register_peers(&self, registry: &mut impl MetricSink) {
         registry.register(
             "forwarded_sessions",
             "Open sessions proxied to or from another node",
@@ -268,7 +268,7 @@ impl Metrics {
         registry.register("replication_roaming", help, self.replication_roaming.clone());
     }
 
-    fn register_balancer(&self, registry: &mut Registry) {
+    fn register_balancer(&self, registry: &mut impl MetricSink) {
         registry.register(
             "balancer_buckets",
             "Buckets handled by the balancer, by action: assigned, moved, refused, taken_back",

@@ -8,6 +8,7 @@
 
 pub(crate) mod acked;
 pub mod backoff;
+mod bodies;
 pub(crate) mod catch_up;
 pub(crate) mod in_flight;
 pub mod rate_limit;
@@ -17,14 +18,14 @@ pub(crate) mod semi_sync;
 pub(crate) mod stream;
 pub(crate) mod stream_end;
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use account::Request;
 use account::api::Reply;
-use account::api::replication::{BodyRef, OutgoingRecord, PeerBacklog, SyncReply, SyncRequest};
+use account::api::replication::{OutgoingRecord, PeerBacklog, SyncReply, SyncRequest};
 use account::snapshot::VisibleVersion;
 use bytes::Bytes;
 use model::ownership::OwnerNode;
@@ -34,7 +35,6 @@ use rpc::replication::{
     self as line_protocol, BatchAck, PIECE_BYTES_MAX, Receipt, ReplicationFrame, SiteCallError, StreamOpening,
 };
 use store::body::Body;
-use store::volume_io::IoClass;
 
 use super::compare;
 use super::peer::ack_mode::is_semi_sync;
@@ -687,117 +687,6 @@ impl StreamSender {
             }
         }
         Ok(())
-    }
-
-    /// Sends a batch of pending bodies and records which were sent or are unavailable.
-    async fn send_bodies(
-        &self,
-        line: &line_protocol::ReplicationCall,
-        awaited: &[EntryId],
-        under_way: &mut InFlightBatches,
-    ) -> Result<BodySendOutcome, StreamEnd> {
-        let SyncReply::Located(mut located) = self.exchange(SyncRequest::Locate(awaited.to_vec())).await?
-        else {
-            return Err(StreamEnd::Refused("unexpected reply from the account".into()));
-        };
-        let here: HashSet<EntryId> = located.iter().map(|held| held.entry).collect();
-        under_way.bodies.extend(awaited.iter().filter(|entry| !here.contains(entry)));
-        let mut octets = 0;
-        located.retain(|held| {
-            let fits = octets < BODIES_BYTES_MAX;
-            octets += if fits { held.size } else { 0 };
-            fits
-        });
-        // Bodies with a semi-sync waiter skip the queue.
-        let is_waited_for = self.urgent().iter().any(|entry| awaited.contains(entry));
-        let turn = if is_waited_for { Some(SendPermit::FRESH) } else { self.permit(octets, under_way).await };
-        let Some(turn) = turn else { return Ok(BodySendOutcome::Later) };
-        let mut any = false;
-        for held in located.chunks(READ_AT_ONCE) {
-            for (held, reading) in held.iter().zip(self.read(held.to_vec(), under_way).await?) {
-                under_way.bodies.insert(held.entry);
-                let Some(reading) = reading else { continue };
-                let (entry, offset) = (*held.entry.as_bytes(), reading.offset);
-                line.send(ReplicationFrame::Body { entry, octets: reading.size, offset }).await?;
-                self.send_body(line, reading, turn.class).await?;
-                any = true;
-            }
-        }
-        if !any {
-            return Ok(BodySendOutcome::Gone);
-        }
-        self.end_batch(line, None, false).await?;
-        under_way.add(&[], turn);
-        Ok(BodySendOutcome::Sent)
-    }
-
-    /// Opens each message and reads the first chunk that the peer lacks. Yields `None` for a message that is
-    /// unreadable or has the wrong size.
-    async fn read(
-        &self,
-        held: Vec<BodyRef>,
-        under_way: &mut InFlightBatches,
-    ) -> Result<Vec<Option<OutgoingBody>>, StreamEnd> {
-        if held.is_empty() {
-            return Ok(Vec::new());
-        }
-        let Some(reader) = self.line.account.reader() else {
-            return Err(StreamEnd::Broken("the account was closed".into()));
-        };
-        // Use each offset once. If the peer's partial body is wrong, the retry sends the whole message.
-        let offset = |held: BodyRef| {
-            let begun = under_way.begun.remove(&held.entry).filter(|octets| *octets < held.size);
-            (held, begun.unwrap_or(0))
-        };
-        let held: Vec<_> = held.into_iter().map(offset).collect();
-        let read = move |(held, offset): &(BodyRef, u64)| {
-            let (size, offset) = (held.size, *offset);
-            let body = reader.open_body_ref(held).ok()?;
-            let first = body.read_stored(offset, READ_BYTES).ok()?;
-            let is_whole =
-                body.size().ok()? == size && first.len() as u64 == (size - offset).min(READ_BYTES as u64);
-            is_whole.then(|| OutgoingBody { body, size, offset, first: first.into() })
-        };
-        self.on_volume(move || held.iter().map(read).collect()).await
-    }
-
-    async fn send_body(
-        &self,
-        line: &line_protocol::ReplicationCall,
-        reading: OutgoingBody,
-        class: TrafficClass,
-    ) -> Result<(), StreamEnd> {
-        let flow = &self.other.flow;
-        let OutgoingBody { mut body, size, offset, first } = reading;
-        self.other.numbers.sent(class, size - offset);
-        let mut sent = offset + first.len() as u64;
-        send_pieces(line, (flow, class), first).await?;
-        while sent < size {
-            let (back, next) = self
-                .on_volume(move || {
-                    let next = body.read_stored(sent, READ_BYTES);
-                    (body, next)
-                })
-                .await?;
-            body = back;
-            let next = next.map_err(|error| StreamEnd::Broken(error.to_string()))?;
-            if next.is_empty() {
-                return Err(StreamEnd::Broken("a message became shorter while it was sent".into()));
-            }
-            sent += next.len() as u64;
-            send_pieces(line, (flow, class), next.into()).await?;
-        }
-        Ok(())
-    }
-
-    async fn on_volume<T: Send + 'static>(
-        &self,
-        work: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<T, StreamEnd> {
-        let Some(host) = self.sites.host.get() else {
-            return Err(StreamEnd::Broken("not started".into()));
-        };
-        host.volume().run(IoClass::Replication, work).await.map_err(|why| StreamEnd::Broken(why.to_string()))
     }
 }
 

@@ -24,10 +24,10 @@ const TIMED: [&str; 14] = [
     "locking/site::giving::",
     "roost/carry::frozen::",
     "roost/carry::hangs::",
-    "roost/carry::moves::a_planned_move",
+    "roost/carry::moves::the_median_planned_move",
     "roost/carry::stops::",
     "roost/commands::lag::",
-    "roost/commands::pair::a_site_that_is_only_preferred",
+    "roost/commands::pair::semi_prefer_",
 ];
 
 pub(crate) fn run(root: &Path, options: &[&str]) -> Result<()> {

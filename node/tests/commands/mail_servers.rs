@@ -1,4 +1,4 @@
-//! Runs the README's Postfix and Exim configurations with Debian's packages. Only the directories and the
+//! Runs the guide's Postfix and Exim configurations with Debian's packages. Only the directories and the
 //! SMTP port are changed.
 
 use std::io::{BufRead as _, BufReader, Write as _};
@@ -9,20 +9,20 @@ use std::process::Command;
 
 use super::node::{ADA, Node, TIMEOUT, eventually, write_file};
 
-const README: &str = include_str!("../../../README.md");
+const GUIDE: &str = include_str!("../../../docs/first-node.md");
 const MASTER_CF: &str = "/usr/share/postfix/master.cf.dist";
 /// `ada@example.org` and `secret` in base64, first separately and then as one PLAIN response.
 const USER: &str = "YWRhQGV4YW1wbGUub3Jn";
 const PASSWORD: &str = "c2VjcmV0";
 const PLAIN: &str = "AGFkYUBleGFtcGxlLm9yZwBzZWNyZXQ=";
 
-/// The README's code block that begins with this comment.
+/// The guide's code block that begins with this comment.
 fn block(comment: &str) -> &'static str {
-    let from = README.find(&format!("# {comment}\n")).unwrap();
-    README[from..].split("```").next().unwrap()
+    let from = GUIDE.find(&format!("# {comment}\n")).unwrap();
+    GUIDE[from..].split("```").next().unwrap()
 }
 
-/// Restarts the node with the README's `[listen]` lines in place of its LMTP socket.
+/// Restarts the node with the guide's `[listen]` lines in place of its LMTP socket.
 fn listen(node: &mut Node, block: &str) {
     node.restart_with("lmtp = [\"unix:run/lmtp\"]\n", &block.replace("[listen]\n", ""));
 }
@@ -78,7 +78,7 @@ fn check_mta(node: &Node, address: SocketAddr) {
 }
 
 #[test]
-fn the_readmes_postfix_works_in_debians_chroot() {
+fn the_documented_postfix_works_in_debians_chroot() {
     if !nix::unistd::geteuid().is_root() || !Path::new(MASTER_CF).exists() {
         return testkit::skip("Postfix, or root to start it, is missing");
     }
@@ -110,7 +110,7 @@ fn the_readmes_postfix_works_in_debians_chroot() {
 }
 
 #[test]
-fn the_readmes_exim_delivers_and_checks_passwords() {
+fn the_documented_exim_delivers_and_checks_passwords() {
     let unpacked = Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("exim");
     if !nix::unistd::geteuid().is_root() || !unpacked.exists() {
         return testkit::skip("Exim (`cargo xtask packages`), or root to start it, is missing");

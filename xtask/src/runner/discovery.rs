@@ -32,7 +32,7 @@ const LANES: [(&str, Lane); 22] = [
     ("model/", Lane::Compute),
     ("replication/", Lane::Compute),
     ("roost/commands::corpus::", Lane::Compute),
-    ("roost/lib::balancer::tests::", Lane::Compute),
+    ("roost/lib::rebalance::tests::", Lane::Compute),
     ("session/", Lane::Compute),
     ("sieve/", Lane::Compute),
     ("store/", Lane::Compute),

@@ -198,7 +198,7 @@ fn row_40_mail_for_a_user_missing_at_the_peer_is_accepted_and_reported_until_bot
         (behind["user"] == ADA && behind["why"].as_str()?.contains("there is no user")).then_some(())
     });
     // Site b cannot know whether the user was deleted at site a or has not been added there yet
-    // (ARCHITECTURE.md).
+    // (conflict table row 40).
     assert!(b.deliver_to(ADA, "kept, too").starts_with("250 "));
     assert!(b.deliver_to(GRACE, "of another user").starts_with("250 "));
     std::fs::write(a.path("users"), users).unwrap();

@@ -488,17 +488,17 @@ fn limits(config: &Config, reader: &mut Reader<'_>) {
 
 fn quirks(config: &Config, reader: &mut Reader<'_>) {
     if !is_uidl_format(&config.quirks.pop3_uidl_format) {
-        let advice = "write a format of %u (UID) and %v (UIDVALIDITY), such as \"%08Xu%08Xv\" or \"%v-%u\"; \
-                      this version has no %f, %g or %m";
+        let advice = "write a format with %u (UID), %f (file name) or %g (GUID), and optionally %v \
+                      (UIDVALIDITY), such as \"%08Xu%08Xv\" or \"%v-%u\"; %m is not supported";
         reader.complain_at("quirks.pop3_uidl_format", advice);
     }
 }
 
 /// Whether the format yields UIDLs that are printable, at most 70 characters long (RFC 1939 §7), and
-/// different for each UID.
+/// different for each message. The length of a file name or GUID is checked when it is used.
 fn is_uidl_format(format: &str) -> bool {
     let mut length = 0_usize;
-    let mut has_uid = false;
+    let mut is_unique = false;
     let mut rest = format;
     while let Some(c) = rest.chars().next() {
         rest = rest.get(c.len_utf8()..).unwrap_or_default();
@@ -514,14 +514,16 @@ fn is_uidl_format(format: &str) -> bool {
         let after = after.strip_prefix(['X', 'x']).unwrap_or(after);
         let width = if width.is_empty() { 0 } else { width.parse::<usize>().unwrap_or(usize::MAX) };
         match after.chars().next() {
-            Some('u') => has_uid = true,
+            Some('u') => is_unique = true,
+            // Dovecot truncates or converts a name that has a modifier, and Roost would not.
+            Some('f' | 'g') if after.len() == rest.len() => is_unique = true,
             Some('v') => {}
             Some(_) | None => return false,
         }
         length = length.saturating_add(width.max(10));
         rest = after.get(1..).unwrap_or_default();
     }
-    has_uid && length <= 70
+    is_unique && length <= 70
 }
 
 fn check_duration(reader: &mut Reader<'_>, key: &str, value: Duration, least: Duration, most: Duration) {

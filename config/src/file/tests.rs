@@ -311,10 +311,22 @@ fn account_directories_must_be_separate_and_below_the_root() {
 
 #[test]
 fn uidl_formats_must_tell_messages_apart() {
-    for good in ["%08Xu%08Xv", "%u", "%v.%u", "UID%u-%v"] {
+    for good in ["%08Xu%08Xv", "%u", "%v.%u", "UID%u-%v", "%f", "%g", "%v-%f"] {
         loaded(&format!("[quirks]\npop3_uidl_format = \"{good}\"\n"));
     }
-    for bad in ["", "%v", "%", "%08X", "%g", "%u %v", "%99999999999999999999u", "%u%v%u%v%u%v%u%v", "ü%u"] {
+    for bad in [
+        "",
+        "%v",
+        "%",
+        "%08X",
+        "%m",
+        "%8f",
+        "%Xg",
+        "%u %v",
+        "%99999999999999999999u",
+        "%u%v%u%v%u%v%u%v",
+        "ü%u",
+    ] {
         assert_eq!(mistakes(&format!("[quirks]\npop3_uidl_format = \"{bad}\"\n")).len(), 1, "{bad}");
     }
 }

@@ -155,3 +155,15 @@ fn a_root_only_key_is_served_and_a_renewed_key_is_loaded_once_readable() {
     std::fs::set_permissions(node.path("mail.key"), std::fs::Permissions::from_mode(0o644)).unwrap();
     assert!(presents(address, "mail.example.org", &renewed));
 }
+
+#[test]
+fn an_imap_line_up_to_a_raised_limit_is_answered_and_a_longer_one_is_refused() {
+    let limits = "[limits]\nimap_line = \"1MiB\"\n".to_owned();
+    let node = Node::start_with(Path::new("mail"), &[String::new(), String::new(), limits]);
+    let mut client = node.connect("imap");
+    client.request(&format!("a LOGIN {ADA} secret"), "a OK");
+    client.request("b SELECT INBOX", "b OK");
+    let search = |length| format!("SEARCH HEADER {} x", "y".repeat(length));
+    client.request(&format!("c {}", search(300_000)), "c OK");
+    client.request(&format!("d {}", search(3_000_000)), "d BAD");
+}

@@ -620,7 +620,9 @@ impl Session for Imap {
             .as_ref()
             .is_some_and(|running| matches!(running.what, CommandState::Handshake | CommandState::HandOver));
         let not_ours = not_ours || self.leaving && self.is_at_boundary();
-        !self.ended && !self.hung_up && !not_ours && self.framer.buffered_len() < INPUT_HIGH
+        // The buffer must exceed the longest line, or that line would be neither completed nor refused.
+        let buffered_max = INPUT_HIGH.max(self.options.line_bytes_max.saturating_mul(2));
+        !self.ended && !self.hung_up && !not_ours && self.framer.buffered_len() < buffered_max
     }
 
     fn export(&self, now: Instant) -> Option<SessionExport> {

@@ -9,7 +9,7 @@
 //! | a client that is not a node | `rpc/tests/suite/peers.rs` |
 //! | garbage from an authenticated peer | `rpc/tests/suite/garbage.rs` (both services), `locking/tests/site/grpc.rs` |
 //! | a message replayed by another node | `locking/tests/site/replay.rs` |
-//! | a Raft store that was wiped or rolled back | `locking/tests/site/forming.rs`, `locking/tests/site/lives.rs` |
+//! | a Raft store that was wiped or rolled back | `locking/tests/site/forming.rs`, `locking/tests/site/identity.rs` |
 //! | a second process on one `state_dir` | here; on a copy of it: `locking/tests/site/identity.rs` |
 //! | two nodes with the same ID | here, `locking/tests/site/identity.rs` |
 //! | a node configured with another site's mail tree | here |

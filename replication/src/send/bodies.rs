@@ -5,7 +5,6 @@ use std::collections::HashSet;
 use account::api::replication::{BodyRef, SyncReply, SyncRequest};
 use model::EntryId;
 use rpc::replication::{self as line_protocol, ReplicationFrame};
-use store::body::Body;
 use store::volume_io::IoClass;
 
 use crate::send::in_flight::InFlightBatches;

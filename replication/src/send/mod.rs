@@ -331,16 +331,7 @@ impl StreamSender {
                         self.await_ack(&mut line, &mut there, &mut under_way).await?;
                         continue;
                     }
-                    let bytes = records.iter().filter_map(|outgoing| outgoing.bytes.as_ref());
-                    let octets = bytes.map(|held| held.size).sum();
-                    // A client may be waiting for this batch, so skip the queue.
-                    let is_awaited = self.is_semi_sync() && self.line.is_streaming();
-                    let turn = if is_awaited {
-                        Some(SendPermit::FRESH)
-                    } else {
-                        self.permit(octets, &under_way).await
-                    };
-                    if let Some(turn) = turn {
+                    if let Some(turn) = self.permit_for(&records, &under_way).await {
                         let class = turn.class;
                         under_way.add(&records, turn);
                         under_way
@@ -404,6 +395,20 @@ impl StreamSender {
             }
             self.await_ack(&mut line, &mut there, &mut under_way).await?;
         }
+    }
+
+    /// Like [`Self::permit`], for the bodies that travel with `records`.
+    async fn permit_for(
+        &self,
+        records: &[OutgoingRecord],
+        under_way: &InFlightBatches,
+    ) -> Option<SendPermit> {
+        // A client may be waiting for this batch, so skip the queue.
+        if self.is_semi_sync() && self.line.is_streaming() {
+            return Some(SendPermit::FRESH);
+        }
+        let octets = records.iter().filter_map(|record| record.bytes.as_ref()).map(|body| body.size).sum();
+        self.permit(octets, under_way).await
     }
 
     /// Whether `replica` belongs to a third site that the peer reaches directly.

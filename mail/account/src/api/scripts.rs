@@ -2,6 +2,9 @@
 
 use std::sync::Arc;
 
+use model::state::ShownScript;
+
+use super::Refused;
 use crate::snapshot::scripts::{SCRIPT_NAME_BYTES_MAX, ScriptName, ScriptNameError, Scripts};
 
 /// Maximum size of one script, matching the limits of `sieve` and of Pigeonhole.
@@ -53,6 +56,10 @@ pub enum ScriptRefused {
 }
 
 impl Scripts {
+    pub(crate) fn existing(&self, name: &ScriptName) -> Result<&ShownScript, Refused> {
+        self.get(name.as_str()).ok_or(Refused::Script(ScriptRefused::Missing))
+    }
+
     /// Checks that a script of this size may be stored under `name`.
     pub fn check_limits(&self, name: &ScriptName, bytes: u64) -> Result<(), ScriptRefused> {
         if bytes > SCRIPT_BYTES_MAX as u64 {

@@ -5,8 +5,6 @@ use std::sync::Arc;
 use model::AccountState;
 use model::state::ShownScript;
 
-use crate::api::Refused;
-use crate::api::scripts::ScriptRefused;
 use crate::snapshot::sieve_history::SieveHistory;
 
 /// Maximum name length of a new script: 128 characters of four bytes each (RFC 5804 §1.6).
@@ -76,9 +74,5 @@ impl Scripts {
     /// The script that runs at delivery.
     pub fn active(&self) -> Option<&ShownScript> {
         self.all.iter().find(|script| script.active)
-    }
-
-    pub(crate) fn existing(&self, name: &ScriptName) -> Result<&ShownScript, Refused> {
-        self.get(name.as_str()).ok_or(Refused::Script(ScriptRefused::Missing))
     }
 }

@@ -106,6 +106,8 @@ pub fn run(options: &Options) -> anyhow::Result<Report> {
             if let Ok((what, wrong)) = nemeses.join() {
                 done = what;
                 violations.extend(wrong);
+            } else {
+                violations.push("fault injection panicked".to_owned());
             }
             site.fault("healed", &[], Phase::Once);
             let healed = Instant::now();
@@ -135,7 +137,7 @@ pub fn run(options: &Options) -> anyhow::Result<Report> {
             violations.extend(site.arena.check_caches());
         }
         over.store(true, Ordering::Release);
-        violations.extend(supervisor.join().unwrap_or_default());
+        violations.extend(supervisor.join().unwrap_or_else(|_| vec!["the supervisor panicked".to_owned()]));
     });
     violations.extend(site.arena.violations());
     violations.extend(panics(&site));
@@ -234,7 +236,9 @@ fn recover(site: &Site, options: &Options) -> anyhow::Result<Duration> {
                 })
             })
             .collect();
-        each.into_iter().flat_map(|thread| thread.join().unwrap_or_default()).collect()
+        each.into_iter()
+            .flat_map(|thread| thread.join().unwrap_or_else(|_| vec!["a client that panicked".to_owned()]))
+            .collect()
     });
     let after = begun.elapsed();
     anyhow::ensure!(

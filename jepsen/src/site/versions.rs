@@ -124,12 +124,16 @@ impl Site {
                 });
                 std::thread::sleep(Duration::from_secs(side.seconds));
                 over.store(true, Ordering::Release);
-                wrong.extend(nemeses.join().map(|(_, wrong)| wrong).unwrap_or_default());
+                wrong.extend(
+                    nemeses
+                        .join()
+                        .map_or_else(|_| vec!["fault injection panicked".to_owned()], |(_, wrong)| wrong),
+                );
                 self.arena.stop();
                 taken
             });
             ended.store(true, Ordering::Release);
-            wrong.extend(supervisor.join().unwrap_or_default());
+            wrong.extend(supervisor.join().unwrap_or_else(|_| vec!["the supervisor panicked".to_owned()]));
             taken.map(|()| steps.len())
         })
     }

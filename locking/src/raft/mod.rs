@@ -1,7 +1,7 @@
 //! Adapts OpenRaft to our storage and transport. Only this module and `server` use OpenRaft directly.
 //!
-//! The log ([`check_log`], [`store`]) and the snapshot ([`snapshot`]) are authoritative, and are written through
-//! `Fs`. The applied state ([`machine`]) is in memory. Its cache in sled ([`measure_cache`]) only speeds up a restart.
+//! The log ([`log`], [`store`]) and the snapshot ([`snapshot`]) are authoritative, and are written through
+//! `Fs`. The applied state ([`machine`]) is in memory. Its cache in sled ([`sled_cache`]) only speeds up a restart.
 
 pub mod coding;
 pub mod frame;

@@ -28,7 +28,7 @@ use crate::location;
 
 /// Roost's private directory in a home.
 const STATE_DIRECTORY: &str = ".roost";
-/// The location file in Roost's private directory. See [`configured_store`].
+/// The location file in Roost's private directory. See [`location`].
 pub(crate) const LOCATION: &str = "location";
 
 /// Paths of one account.

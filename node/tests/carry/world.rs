@@ -226,7 +226,13 @@ impl InProcessNode {
     }
 
     pub(crate) fn has_metric(&self, line: &str) -> bool {
-        self.node.as_ref().unwrap().running.metrics_text().contains(line)
+        self.node
+            .as_ref()
+            .unwrap()
+            .running
+            .metrics_text()
+            .lines()
+            .any(|found| !found.starts_with('#') && found.contains(line))
     }
 
     /// Stops the node as SIGTERM would.

@@ -252,9 +252,12 @@ fn buckets_are_spread_at_the_start_and_after_a_crash() {
     let metrics = nodes.http_get(1, "/metrics");
     let owned_here = format!("roost_buckets_owned {}", owned[0]);
     assert!(metrics.contains(&owned_here), "{owned_here}\n{metrics}");
-    for name in
-        ["roost_lease_held 1", "roost_node_ready 1", "roost_raft_snapshot_age_entries", "volume=\"state\""]
-    {
+    for name in [
+        "\nroost_lease_held 1",
+        "\nroost_node_ready 1",
+        "roost_raft_snapshot_age_entries",
+        "volume=\"state\"",
+    ] {
         assert!(metrics.contains(name), "{name}\n{metrics}");
     }
     assert!(nodes.http_get(1, "/").contains("owns"), "the status page shows the site");

@@ -63,7 +63,7 @@ fn a_delivery_succeeds_if_only_its_second_copy_exceeds_the_quota() {
     node.roost_with(&["sieve", "put", ADA, "both", "--activate"], script).ok();
     node.roost(&["mailbox", "create", ADA, "Archive"]).ok();
     assert!(node.deliver_to(ADA, "1").starts_with("250 "));
-    assert!(node.log().contains("not in INBOX, too"), "{}", node.log());
+    assert!(node.log().contains("but not in INBOX"), "{}", node.log());
     assert!(node.deliver_to(ADA, "2").starts_with("552 "));
 }
 

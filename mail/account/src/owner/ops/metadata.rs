@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - Entry names are case-insensitive (RFC 5464 §4.1) and are stored in lower case.
-//! - Roost's internal entries ([`RESERVED`]) use the same storage, but clients can neither read nor set them.
+//! - Roost's internal entries (`RESERVED`) use the same storage, but clients can neither read nor set them.
 
 use model::{MailboxId, MailboxName, Op, Stamp};
 

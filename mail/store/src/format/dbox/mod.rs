@@ -15,7 +15,7 @@
 //! - Copies share a body. Its metadata describes the first message.
 //! - A restored message gets a standalone file, because a stale owner may still be purging the original
 //!   ([`Format::restore_body`]). Copies of it do not share its body.
-//! - Files in a Maildir or legacy store are only read, except by [`legacy_message`].
+//! - Files in a Maildir or legacy store are only read, except by [`purge_adopted`].
 
 use std::collections::{BTreeMap, HashSet};
 use std::path::{Path, PathBuf};

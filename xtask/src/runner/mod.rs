@@ -94,7 +94,10 @@ pub(crate) fn run(
             let log =
                 logs.join(format!("{}-{}.log", std::process::id(), STARTED.fetch_add(1, Ordering::Relaxed)));
             let sender = sender.clone();
-            std::thread::spawn(move || sender.send(job.run(&log, limits.timeout)).is_ok());
+            // On a busy machine, low-priority work barely advances until the server tests have ended.
+            let timeout =
+                limits.timeout * if matches!(job.lane, Lane::Cargo | Lane::Compute) { 2 } else { 1 };
+            std::thread::spawn(move || sender.send(job.run(&log, timeout)).is_ok());
         }
         if running.is_empty() {
             return Ok(waiting.len());

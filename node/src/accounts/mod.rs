@@ -221,9 +221,14 @@ impl Registry {
         &self.shared.limits
     }
 
+    /// Whether [`Self::stop`] has been called.
+    pub fn is_stopping(&self) -> bool {
+        self.stopping.load(Ordering::Acquire)
+    }
+
     /// Returns the account's entry, creating it if needed. Does not open the account.
     pub fn get(&self, id: AccountId, user: &str, place: AccountLocation) -> Result<Arc<Account>, String> {
-        if self.stopping.load(Ordering::Acquire) {
+        if self.is_stopping() {
             return Err("this node is stopping".into());
         }
         let mut accounts = lock(&self.open);

@@ -264,6 +264,10 @@ impl ProxyServer {
     }
 
     async fn deliver(&self, edge: &PeerIdentity, envelope: Envelope) -> Result<Vec<Outcome>, String> {
+        // The edge retries a failed call until the next owner is known. It gives up much sooner on `NotOwner`.
+        if self.front.services.registry.is_stopping() {
+            return Err("this node is stopping".into());
+        }
         let mut recipients = Vec::new();
         for recipient in envelope.recipients {
             let found = self.find(&recipient, envelope.known).await;
@@ -341,6 +345,12 @@ impl ProxyServer {
             // Ownership was lost, and the request was not applied.
             Err(DeliveryError::Refused(Refused::Deposed)) => {
                 Outcome::NotOwner(*self.front.services.router.version().borrow())
+            }
+            // The node closed its accounts during this call, and is about to give up their buckets.
+            Err(DeliveryError::Refused(Refused::Unavailable(_)))
+                if self.front.services.registry.is_stopping() =>
+            {
+                Outcome::NotOwner(self.front.services.router.current_version())
             }
             Err(DeliveryError::Refused(Refused::NotStored(why))) => {
                 tracing::error!(

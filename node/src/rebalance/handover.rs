@@ -128,8 +128,8 @@ impl Services {
         if self.router.handover_targets().is_empty() {
             return 0;
         }
-        let away =
-            stream::iter(buckets).for_each_concurrent(CONCURRENT_MAX, |bucket| self.request_handover(bucket));
+        let away = stream::iter(buckets)
+            .for_each_concurrent(CONCURRENT_MAX, |bucket| self.wait_for_handover(any_account(bucket)));
         // Any remaining buckets become free when this node's coordination session closes.
         let _ = tokio::time::timeout(SHUTDOWN_HANDOVER_WAIT, away).await;
         self.registry.buckets().len()

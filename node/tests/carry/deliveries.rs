@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use model::ownership::OwnerNode;
+use roost::cluster::router::NOT_OWNER_MAX;
 
-use crate::world::{ADA, BOB, Client, EVE, InProcessNode, message, world};
+use crate::world::{ADA, BOB, Client, EVE, InProcessNode, eventually, message, world};
 
 /// Opens an LMTP connection and sends LHLO.
 fn mta(node: &InProcessNode) -> Client {
@@ -106,4 +107,23 @@ fn a_delivery_waits_for_the_next_owner() {
     granted.join().unwrap();
     assert!(replies.iter().all(|reply| reply.starts_with("250 ")), "{replies:?}");
     assert_eq!(inbox_count(&world.two, BOB), 1);
+}
+
+#[test]
+fn a_delivery_to_a_stopping_owner_waits_for_the_next_owner() {
+    let world = world();
+    // A stopping node closes the accounts that it could not hand over, and still owns them for a moment.
+    assert!(world.two.block_on(world.two.running().services.registry.stop()));
+    let mut mta = mta(&world.edge);
+    let delivery = std::thread::spawn(move || send(&mut mta, &[ADA], &message("late", 100)));
+    let retries = || -> u32 {
+        let metrics = world.edge.running().metrics_text();
+        let samples = metrics.lines().filter(|line| line.starts_with("roost_router_retries"));
+        samples.map(|line| line.rsplit(' ').next().unwrap().parse::<u32>().unwrap()).sum()
+    };
+    eventually("repeated retries", || delivery.is_finished() || retries() > NOT_OWNER_MAX + 1);
+    world.edge.told.set(ADA, OwnerNode::Node(3));
+    let replies = delivery.join().unwrap();
+    assert!(replies[0].starts_with("250 "), "{replies:?}");
+    assert_eq!(inbox_count(&world.three, ADA), 1);
 }

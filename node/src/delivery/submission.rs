@@ -86,7 +86,7 @@ impl Submission {
         let mut line = opened.unwrap_or_else(|| Err(SubmissionError::Later(silent())))?;
         let taking = async {
             line.send(message).await?;
-            line.read_reply().await
+            line.read_reply(SubmissionError::Unknown).await
         };
         let taken = self.within(DATA_TIMEOUT, until, taking).await;
         taken.unwrap_or_else(|| Err(SubmissionError::Unknown(silent())))?;
@@ -124,7 +124,7 @@ impl Submission {
         let stream = connected.map_err(|error| SubmissionError::Later(format!("{}: {error}", self.to)))?;
         let address = stream.local_addr().map_err(|error| SubmissionError::Later(error.to_string()))?;
         let mut line = SmtpConnection(BufReader::new(stream));
-        line.read_reply().await?;
+        line.read_reply(SubmissionError::Later).await?;
         // The node name means nothing outside the cluster, so use an address literal (RFC 5321 §4.1.3).
         let host = match address.ip() {
             std::net::IpAddr::V4(ip) => format!("[{ip}]"),
@@ -155,11 +155,14 @@ struct SmtpConnection(BufReader<TcpStream>);
 impl SmtpConnection {
     async fn command(&mut self, command: &str) -> Result<MtaReply, SubmissionError> {
         self.0.write_all(format!("{command}\r\n").as_bytes()).await.map_err(connection_lost)?;
-        self.read_reply().await
+        self.read_reply(SubmissionError::Later).await
     }
 
-    /// Reads one reply. Fails unless it is 2xx or 3xx.
-    async fn read_reply(&mut self) -> Result<MtaReply, SubmissionError> {
+    /// Reads one reply. Fails unless it is 2xx or 3xx. `no_reply` makes the error if none can be read.
+    async fn read_reply(
+        &mut self,
+        no_reply: fn(String) -> SubmissionError,
+    ) -> Result<MtaReply, SubmissionError> {
         let mut lines = Vec::new();
         loop {
             let mut octets = Vec::new();
@@ -167,9 +170,9 @@ impl SmtpConnection {
                 .take(LINE_BYTES_MAX)
                 .read_until(b'\n', &mut octets)
                 .await
-                .map_err(connection_lost)?;
+                .map_err(|error| no_reply(format!("cannot read the MTA's reply: {error}")))?;
             if !octets.ends_with(b"\n") || lines.len() >= LINES_MAX {
-                return Err(SubmissionError::Later("the MTA hung up or sent an overlong reply".to_owned()));
+                return Err(no_reply("the MTA hung up or sent an overlong reply".to_owned()));
             }
             let text = String::from_utf8_lossy(&octets).trim_end().to_owned();
             let is_last = text.as_bytes().get(3) != Some(&b'-');

@@ -4,7 +4,7 @@ use account::Request;
 use account::api::scripts::EditScript;
 use account::snapshot::scripts::ScriptName;
 
-use crate::mta::Mta;
+use crate::mta::{Mta, THEN_HANG_UP};
 use crate::world::{ADA, BOB, Client, EVE, InProcessNode, eventually, world};
 
 const REQUIRE: &str = "require [\"fileinto\", \"mailbox\", \"imap4flags\", \"reject\", \"envelope\", \"copy\", \"vacation\", \
@@ -197,6 +197,17 @@ fn vacation_answers_a_sender_once_even_across_a_restart() {
     let node = InProcessNode::alone_again(node.into_directory(), to_mta);
     assert!(deliver(&node, ADA, "Q3", &header).starts_with("250 "));
     assert_eq!(contents(&node, ADA, "INBOX").len(), 3);
+    assert_eq!(mta.sent().len(), 1);
+}
+
+#[test]
+fn vacation_is_not_repeated_if_the_mta_hangs_up_after_the_final_dot() {
+    let (node, mta) = with_mta();
+    activate(&node, ADA, "vacation \"Back on Monday\";");
+    *mta.answer.lock().unwrap() = |_| THEN_HANG_UP;
+    for id in ["Q1", "Q2"] {
+        assert!(deliver(&node, ADA, id, &format!("To: {ADA}\r\nSubject: hello")).starts_with("250 "));
+    }
     assert_eq!(mta.sent().len(), 1);
 }
 

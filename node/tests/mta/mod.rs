@@ -13,6 +13,9 @@ pub(crate) type SubmittedMail = (String, String, String);
 /// Maps a recipient address to its RCPT reply.
 type RcptReplyFn = fn(&str) -> &'static str;
 
+/// After this RCPT reply, the server accepts the message and closes the connection without confirming it.
+pub(crate) const THEN_HANG_UP: &str = "250 2.1.5 OK, but the connection will break";
+
 pub(crate) struct Mta {
     pub(crate) address: SocketAddr,
     sent: Arc<Mutex<Vec<SubmittedMail>>>,
@@ -68,6 +71,7 @@ fn serve(
     let mut lines = BufReader::new(stream).lines().map_while(Result::ok);
     let mut say = |text: &str| stream.write_all(format!("{text}\r\n").as_bytes());
     let (mut from, mut to) = (String::new(), String::new());
+    let mut rcpt_reply = "";
     say("220-mx\r\n220 ready")?;
     while let Some(line) = lines.next() {
         if let Some(sender) = line.strip_prefix("MAIL FROM:") {
@@ -75,11 +79,15 @@ fn serve(
             say("250 OK")?;
         } else if let Some(recipient) = line.strip_prefix("RCPT TO:") {
             to = recipient.to_owned();
-            say(answer(&to))?;
+            rcpt_reply = answer(&to);
+            say(rcpt_reply)?;
         } else if line == "DATA" {
             say("354 go on")?;
             let text: Vec<String> = lines.by_ref().take_while(|line| line != ".").collect();
             sent.lock().unwrap().push((from.clone(), to.clone(), text.join("\n")));
+            if rcpt_reply == THEN_HANG_UP {
+                return Ok(());
+            }
             say("250 2.0.0 queued")?;
         } else if line.starts_with("EHLO [127.0.0.1]") {
             say("250-mx\r\n250-SIZE\r\n250 8BITMIME")?;

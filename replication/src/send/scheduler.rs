@@ -7,7 +7,7 @@
 //!   from the bandwidth available to other traffic.
 
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -54,13 +54,20 @@ impl SendPermit {
 
 pub(crate) struct SendScheduler {
     large: Arc<Semaphore>,
+    /// The limiters count time from here, so that setting the wall clock back cannot stall replication.
+    started: Instant,
     all: Mutex<BandwidthLimiter>,
     compare: Mutex<BandwidthLimiter>,
 }
 
 impl SendScheduler {
     pub(crate) fn new() -> Self {
-        Self { large: Arc::new(Semaphore::new(LARGE_MAX)), all: Mutex::default(), compare: Mutex::default() }
+        Self {
+            large: Arc::new(Semaphore::new(LARGE_MAX)),
+            started: time::now(),
+            all: Mutex::default(),
+            compare: Mutex::default(),
+        }
     }
 
     /// Sets the limits for all traffic and for comparisons, in bytes per second. 0 means unlimited.
@@ -92,7 +99,8 @@ impl SendScheduler {
 
     /// Waits until the rate limits allow `octets` bytes to be sent.
     pub(crate) async fn throttle(&self, class: TrafficClass, octets: usize) {
-        let (now_us, octets) = (time::unix_us(), octets as u64);
+        let elapsed = time::now().saturating_duration_since(self.started);
+        let (now_us, octets) = (elapsed.as_micros().try_into().unwrap_or(u64::MAX), octets as u64);
         let wait = lock(&self.all).spend(now_us, octets);
         let wait = match class {
             TrafficClass::Fresh => return,

@@ -179,7 +179,9 @@ pub struct Authenticator {
     waiting: AtomicUsize,
     waiting_max: usize,
     decoy_secret: [u8; 32],
-    decoy: StoredPassword,
+    /// The hash of the latest successful login, so that an unknown user costs as much as this site's users
+    /// do. A match against it never logs anybody in.
+    decoy: Mutex<StoredPassword>,
     counts: AtomicLoginCounters,
 }
 
@@ -215,7 +217,7 @@ impl Authenticator {
             waiting: AtomicUsize::new(0),
             waiting_max: options.verifications_waiting_max,
             decoy_secret: options.decoy_secret,
-            decoy: StoredPassword::parse(&decoy, Scheme::Crypt).map_err(StartError::Decoy)?,
+            decoy: Mutex::new(StoredPassword::parse(&decoy, Scheme::Crypt).map_err(StartError::Decoy)?),
             default_realm: options.default_realm,
             counts: AtomicLoginCounters::default(),
         })
@@ -346,7 +348,7 @@ impl Authenticator {
         let stored = match admitted.as_ref().map(|found| &found.login.password) {
             Some(Secret::Any) => None,
             Some(Secret::Stored(stored)) => Some(stored.clone()),
-            Some(Secret::Never) | None => Some(self.decoy.clone()),
+            Some(Secret::Never) | None => Some(self.decoy().clone()),
         };
         let right = match stored {
             None => Ok(Ok(true)),
@@ -363,9 +365,18 @@ impl Authenticator {
                 LoginOutcome::BadCredentials
             }
             (Ok(Ok(true)), Some(entry)) if entry.login.nologin => LoginOutcome::Disabled,
-            (Ok(Ok(true)), Some(entry)) => LoginOutcome::Ok(record(entry.owner)),
+            (Ok(Ok(true)), Some(entry)) => {
+                if let Secret::Stored(stored) = entry.login.password {
+                    *self.decoy() = stored;
+                }
+                LoginOutcome::Ok(record(entry.owner))
+            }
             (Ok(Ok(true | false)), _) => LoginOutcome::BadCredentials,
         }
+    }
+
+    fn decoy(&self) -> MutexGuard<'_, StoredPassword> {
+        self.decoy.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     async fn find(&self, user: UserName) -> Result<Option<ResolvedUser>, Unavailable> {

@@ -92,6 +92,17 @@ async fn a_wrong_password_and_a_wrong_user_are_answered_alike() {
 }
 
 #[tokio::test]
+async fn the_decoy_has_the_cost_of_a_real_hash_and_admits_nobody() {
+    let site = fixture();
+    assert!(user_of(login(&site, "ada", "secret").await).is_some());
+    let hash = StoredPassword::parse(USERS.split(':').nth(1).unwrap(), Scheme::Crypt).unwrap();
+    assert!(*site.auth.decoy() == hash);
+    for user in ["nobody", "locked", "near", ""] {
+        assert_eq!(login(&site, user, "secret").await, LoginOutcome::BadCredentials, "{user:?}");
+    }
+}
+
+#[tokio::test]
 async fn nologin_and_allow_nets_are_enforced() {
     let site = fixture();
     assert_eq!(login(&site, "off", "secret").await, LoginOutcome::Disabled);

@@ -198,7 +198,7 @@ fn detect(server: &Path, bug: Bug, seed: u64) -> anyhow::Result<Option<BugDetect
 /// Returns the first output line that starts with one of `signs`.
 fn finding(told: &str, signs: &[&str]) -> Option<String> {
     let is_one = |line: &&str| signs.iter().any(|sign| line.starts_with(sign));
-    let found = told.lines().map(str::trim).find(is_one)?;
+    let found = told.lines().map(|line| line.trim().trim_start_matches("Error: ")).find(is_one)?;
     Some(found.chars().take(SHOWN_MAX).collect())
 }
 
@@ -248,5 +248,6 @@ mod tests {
         let told = "seed=1 ok\nliveness: late\n  uid: account 3: INBOX: UIDNEXT fell\n";
         assert_eq!(finding(told, &[SET, UID]).as_deref(), Some("uid: account 3: INBOX: UIDNEXT fell"));
         assert_eq!(finding(told, &[SET]), None);
+        assert_eq!(finding("Error: a1 shows ada\n", &["a1 shows "]).as_deref(), Some("a1 shows ada"));
     }
 }

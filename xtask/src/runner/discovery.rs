@@ -18,7 +18,7 @@ const LANES: [(&str, Lane); 22] = [
     ("jepsen/suite::load::", Lane::Cluster),
     ("jepsen/suite::nfs::", Lane::Cluster),
     ("jepsen/suite::site::", Lane::Cluster),
-    ("jepsen/suite::versions::the_last_release", Lane::Cluster),
+    ("jepsen/suite::versions::the_last_release", Lane::Alone),
     ("account/", Lane::Compute),
     ("cluster-tests/", Lane::Compute),
     ("codec/", Lane::Compute),

@@ -21,6 +21,9 @@ pub(crate) enum Lane {
     Server,
     /// A Jepsen run on network namespaces or NFS guests.
     Cluster,
+    /// A Jepsen run that allows no temporary failure. An overloaded node rightly defers mail, so nothing runs
+    /// beside it.
+    Alone,
 }
 
 #[derive(Clone, Debug)]
@@ -117,7 +120,7 @@ impl Job {
             // Higher priority than the simulations, which can fill every processor at the end of a run.
             Lane::Cargo => "10",
             Lane::Compute => "19",
-            Lane::Server | Lane::Cluster => "0",
+            Lane::Server | Lane::Cluster | Lane::Alone => "0",
         };
         let mut command = Command::new("nice");
         command.args(["-n", niceness]).arg(&self.program).args(&self.arguments).current_dir(&self.directory);

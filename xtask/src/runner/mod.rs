@@ -55,6 +55,8 @@ impl Limits {
         let server_load = count(Lane::Server) + CLUSTER_LOAD * count(Lane::Cluster);
         match lane {
             _ if self.processors == 0 => running.is_empty(),
+            _ if count(Lane::Alone) > 0 => false,
+            Lane::Alone => running.is_empty(),
             Lane::Cargo => count(Lane::Cargo) == 0,
             Lane::Compute => count(Lane::Compute) < self.processors,
             Lane::Cluster => count(Lane::Cluster) == 0,
@@ -80,7 +82,7 @@ pub(crate) fn run(
     std::fs::create_dir_all(&logs).with_context(|| format!("cannot create {}", logs.display()))?;
     let mut waiting = VecDeque::from(jobs);
     // Cluster runs are long and follow each other, so they start first.
-    waiting.make_contiguous().sort_by_key(|job| job.lane != Lane::Cluster);
+    waiting.make_contiguous().sort_by_key(|job| (job.lane != Lane::Alone, job.lane != Lane::Cluster));
     let mut running: Vec<Lane> = Vec::new();
     let (sender, outcomes) = mpsc::channel();
     loop {
@@ -133,6 +135,15 @@ mod tests {
         assert_eq!(report.counts(), "1 passed, 1 failed, 1 skipped");
         let error = report.conclude().unwrap_err().to_string();
         assert!(error.ends_with("FAILED exit 3\n  repeat: again exit 3"), "{error}");
+    }
+
+    #[test]
+    fn a_job_that_runs_alone_overlaps_with_no_other() {
+        let limits = Limits::gate();
+        assert!(limits.admits(Lane::Alone, &[]));
+        for other in [Lane::Cargo, Lane::Compute, Lane::Server, Lane::Cluster, Lane::Alone] {
+            assert!(!limits.admits(Lane::Alone, &[other]) && !limits.admits(other, &[Lane::Alone]));
+        }
     }
 
     #[test]

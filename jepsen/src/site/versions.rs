@@ -3,6 +3,9 @@
 //!
 //! Mixed versions must keep the guarantees of a single version: no completely sent delivery fails, every node
 //! is ready soon after its restart, and all checkers pass.
+//!
+//! A node of the previous release is drained before it stops, as `docs/upgrades.md` instructs, because 0.1.0
+//! otherwise defers the deliveries that reach it while it exits. This build must manage without draining.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -120,7 +123,12 @@ impl Site {
                 self.arena.spawn(working, side.seed, &options.workloads);
                 let taken = steps.iter().try_for_each(|(node, roost)| {
                     std::thread::sleep(Duration::from_secs(side.seconds));
-                    self.replace_server(*node, roost)
+                    let runs_previous = *roost == this;
+                    if runs_previous {
+                        self.drain_and_replace(*node, roost)
+                    } else {
+                        self.replace_server(*node, roost)
+                    }
                 });
                 std::thread::sleep(Duration::from_secs(side.seconds));
                 over.store(true, Ordering::Release);
@@ -136,6 +144,13 @@ impl Site {
             wrong.extend(supervisor.join().unwrap_or_else(|_| vec!["the supervisor panicked".to_owned()]));
             taken.map(|()| steps.len())
         })
+    }
+
+    fn drain_and_replace(&self, number: HostNumber, roost: &Path) -> anyhow::Result<()> {
+        let id = number.to_string();
+        self.admin_in_site(number, &["cluster", "drain", &id])?;
+        self.replace_server(number, roost)?;
+        self.admin_in_site(number, &["cluster", "undrain", &id]).map(drop)
     }
 
     /// Stops a node, installs a binary, starts the node and waits until it is ready.

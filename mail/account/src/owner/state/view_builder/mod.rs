@@ -644,7 +644,9 @@ impl Draft {
     /// Applies the pending edits to a copy of the view.
     fn finish(&mut self, state: &AccountState, awaited: &PendingMessages) {
         let mailbox = (self.view.id, self.view.uid_validity);
-        let uid_next = uid_next(state, awaited, mailbox, Some(self.view.uid_next));
+        // Replay publishes once, at its end. Clients have also seen the messages that came and went before that.
+        let announced = Uid::new(self.exposed_next.1).unwrap_or(Uid::FIRST).max(self.view.uid_next);
+        let uid_next = uid_next(state, awaited, mailbox, Some(announced));
         let is_same = self.edits.is_empty() && self.vanished.is_empty() && uid_next <= self.view.uid_next;
         if is_same && self.touched <= self.view.highest_modseq {
             return;

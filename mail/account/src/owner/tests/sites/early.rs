@@ -123,3 +123,30 @@ fn a_removal_is_taken_in_though_there_is_no_room_for_the_message_before_it() {
     pair.b.world.sim.clear_faults();
     assert_eq!(pair.agree().texts("INBOX"), [(2, "new")]);
 }
+
+#[test]
+fn uidnext_stays_above_an_expunged_message_after_a_crash_with_a_pending_body() {
+    let mut pair = Pair::new(Volume::Shared);
+    pair.agree();
+    pair.link(false);
+    for (place, text) in [(&mut pair.a, "low"), (&mut pair.b, "high")] {
+        let delivery = place.world.append("INBOX", &[text]);
+        place.done(delivery);
+        place.done(Request::Number);
+    }
+    let high = pair.look()[1].texts("INBOX")[0].0;
+    let inbox = id_of(pair.b.owner(), "INBOX");
+    pair.b.done(Request::Expunge { mailbox: inbox.into(), which: Expunge::Exactly(uids(&[high])) });
+    pair.link(true);
+    pair.b.world.sim.fail_when(ErrorKind::NoSpace, |call| {
+        matches!(call.operation, Operation::Link | Operation::Create)
+            && call.path.to_string_lossy().contains("/tmp/")
+    });
+    bring_news(&mut pair.a, &mut pair.b);
+    pair.b.world.sim.clear_faults();
+    assert_eq!(pair.look()[1].texts("INBOX"), []);
+    pair.b.owner = None;
+    let snapshot = pair.b.owner().snapshot();
+    assert_eq!(snapshot.by_id(inbox).unwrap().1.view.as_ref().unwrap().uid_next.get(), high + 1);
+    assert!(pair.agree().texts("INBOX")[0].0 > high);
+}

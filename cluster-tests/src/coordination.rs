@@ -15,7 +15,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use crate::Mutant;
-use crate::invariants::j1_one_session_an_epoch::Decision;
+use crate::invariants::j1_one_session_per_epoch::Decision;
 use crate::leases::{Activity, Leases};
 use crate::network::{Message, Network, Proposal, Way};
 use crate::process::Gate;

@@ -11,6 +11,7 @@ use account::api::fencing::Volume;
 pub mod client;
 pub mod clock;
 pub mod coordination;
+mod faults;
 pub mod history;
 pub mod invariants;
 pub mod leases;
@@ -21,7 +22,6 @@ pub mod oracle;
 pub mod process;
 pub mod schedule;
 mod serve;
-mod trouble;
 pub mod view;
 pub mod world;
 

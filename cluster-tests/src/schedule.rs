@@ -15,7 +15,7 @@ use rand::{RngExt, SeedableRng};
 
 use crate::coordination::Trouble;
 use crate::history::History;
-use crate::invariants::{j1_one_session_an_epoch, j8_unlinked_after_removal};
+use crate::invariants::{j1_one_session_per_epoch, j8_unlinked_after_removal};
 use crate::oracle::Oracle;
 use crate::process::Gate;
 use crate::world::{Process, World};
@@ -48,7 +48,7 @@ pub fn run(seed: u64, plan: Plan) -> Played {
         sim.quiet();
     }
     let decisions = sim.state().world.service.decisions();
-    sim.judge(j1_one_session_an_epoch::check(&decisions));
+    sim.judge(j1_one_session_per_epoch::check(&decisions));
     let state = &mut *sim.state();
     if state.wrong.is_some() {
         let files = state.world.files();

@@ -15,7 +15,8 @@ use rand::RngExt;
 use crate::Mutant;
 use crate::client::{self, Wish};
 use crate::invariants::{
-    bytes_equal, deposed_acknowledges_nothing, j5_never_behind_the_witness, j7_back_soon, promised_is_shown,
+    bytes_equal, fenced_acknowledges_nothing, j5_never_behind_the_witness, j7_recovery_time,
+    promised_is_shown,
 };
 use crate::oracle::{Fate, Oracle};
 use crate::schedule::Sim;
@@ -270,7 +271,7 @@ impl Sim {
                 1 => owner.close(now),
                 _ => {
                     let answers = owner.commit(now, requests);
-                    self.judge(deposed_acknowledges_nothing::check(lsn, &answers));
+                    self.judge(fenced_acknowledges_nothing::check(lsn, &answers));
                 }
             });
             if owner.is_healthy() && !process.gate.is_dead() {
@@ -369,7 +370,7 @@ impl Sim {
             }
             self.state().world.step_clock(LOOK_EVERY_US);
             let now_us = self.state().world.elapsed_us;
-            self.judge(j7_back_soon::check(calm_since_us, now_us));
+            self.judge(j7_recovery_time::check(calm_since_us, now_us));
             if self.is_over() || now_us > calm_since_us + GIVEN_UP_US {
                 return;
             }

@@ -15,12 +15,12 @@ use crate::oracle::{Oracle, Shown};
 
 mod acked_is_visible;
 pub mod bytes_equal;
-pub mod deposed_acknowledges_nothing;
+pub mod fenced_acknowledges_nothing;
 mod flags_as_asked;
-pub mod j1_one_session_an_epoch;
+pub mod j1_one_session_per_epoch;
 pub mod j5_never_behind_the_witness;
 pub mod j6_no_read_after_the_lease;
-pub mod j7_back_soon;
+pub mod j7_recovery_time;
 pub mod j8_unlinked_after_removal;
 mod mailboxes_stay;
 mod modseq_rises;

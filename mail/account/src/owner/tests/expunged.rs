@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use model::EntryId;
 
-use super::held::{DAY_S, days_pass, files};
-use super::neighbours::look;
+use super::deleted_mailboxes::{DAY_S, days_pass, files};
+use super::external::look;
 use super::sites::{Pair, flagged};
 use super::world::*;
 use crate::api::admin::{ExpungedMail, Restore, Restored};

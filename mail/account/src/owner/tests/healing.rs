@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use store::heal::DamageKind;
 
-use super::neighbours::{look, put};
+use super::external::{look, put};
 use super::sites::{Pair, Place};
 use super::world::*;
 use crate::api::Request;

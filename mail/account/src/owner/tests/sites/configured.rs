@@ -102,7 +102,7 @@ fn a_created_mailbox_is_subscribed_unless_its_user_has_unsubscribed_at_any_site(
 #[test]
 fn a_former_servers_subscriptions_stay_beside_that_of_a_created_mailbox() {
     let mut world = World::new(Volume::Private);
-    crate::owner::tests::neighbours::dovecot_store(&world);
+    crate::owner::tests::external::dovecot_store(&world);
     world.configured = vec![created("Junk", None)];
     assert_eq!(picture(&world.open()).subscriptions, ["Gone", "INBOX", "Junk"]);
 }

@@ -2,7 +2,7 @@
 
 use model::{EntryId, MailboxName};
 
-use super::early::{bring, late_site};
+use super::pending_bodies::{bring, late_site};
 use super::*;
 use crate::api::admin::{ExplainTarget, Explanation, MessageVisibility as Why};
 

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use super::*;
-use crate::owner::tests::neighbours::put;
+use crate::owner::tests::external::put;
 
 const KINDS: [StoreKind; 3] = [StoreKind::Maildir, StoreKind::Mdbox, StoreKind::Sdbox];
 

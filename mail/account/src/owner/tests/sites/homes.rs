@@ -131,7 +131,7 @@ fn a_message_that_was_moved_and_waits_for_its_number_is_not_found_anew_where_it_
         assert_eq!((at_b.texts("INBOX"), at_b.texts("Box")), (vec![], vec![]), "site a numbers it");
         pair.b.owner();
         let Place { world, owner, .. } = &mut pair.b;
-        crate::owner::tests::neighbours::look(world, owner.as_mut().unwrap());
+        crate::owner::tests::external::look(world, owner.as_mut().unwrap());
         let both = pair.agree();
         assert_eq!((both.texts("INBOX"), both.texts("Box")), (vec![], vec![(1, "moved")]));
     }
@@ -146,9 +146,9 @@ fn a_message_of_another_program_that_the_other_site_moves_is_the_same_there_and_
         pair.agree();
         let look = |place: &mut Place| {
             place.owner();
-            crate::owner::tests::neighbours::look(&mut place.world, place.owner.as_mut().unwrap());
+            crate::owner::tests::external::look(&mut place.world, place.owner.as_mut().unwrap());
         };
-        crate::owner::tests::neighbours::put(&pair.a.world, "new/1.other.host", &wire("theirs"));
+        crate::owner::tests::external::put(&pair.a.world, "new/1.other.host", &wire("theirs"));
         look(&mut pair.a);
         let before = pair.agree();
         let inbox = id_of(pair.b.owner(), "INBOX");
@@ -168,9 +168,9 @@ fn nor_is_one_that_has_the_name_of_another_program_found_anew_where_it_went() {
         pair.agree();
         let look = |place: &mut Place| {
             place.owner();
-            crate::owner::tests::neighbours::look(&mut place.world, place.owner.as_mut().unwrap());
+            crate::owner::tests::external::look(&mut place.world, place.owner.as_mut().unwrap());
         };
-        crate::owner::tests::neighbours::put(&pair.b.world, "new/1.other.host", &wire("theirs"));
+        crate::owner::tests::external::put(&pair.b.world, "new/1.other.host", &wire("theirs"));
         look(&mut pair.b);
         pair.agree();
         let before = pair.agree();

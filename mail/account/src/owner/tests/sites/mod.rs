@@ -2,22 +2,22 @@
 //!
 //! `ROOST_SEED=N` sets the first history, and `ROOST_SITES_HISTORIES=N` the number of histories.
 
+mod adoption;
 mod behind;
+mod checkpoints;
 mod clocks;
 mod configured;
-mod doubts;
-mod early;
+mod data_loss;
+mod duplicates;
 mod explained;
 mod first_use;
-mod former;
 mod homes;
 mod hopping;
-mod lost;
-mod runs;
+mod in_flight;
+mod pending_bodies;
+mod removal_guard;
 pub(super) mod three;
-mod twins;
-mod uncounted;
-mod under_way;
+mod uncommitted;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};

@@ -3,7 +3,7 @@
 use super::stores::release;
 use super::*;
 use crate::owner::recovery::accept_loss::LossReport;
-use crate::owner::tests::neighbours::sync_all;
+use crate::owner::tests::external::sync_all;
 
 const BOXES: [StoreKind; 2] = [StoreKind::Mdbox, StoreKind::Sdbox];
 

@@ -7,7 +7,7 @@ use store::dovecot::release::{Mailbox, Message, Release, ReleaseError, ReleaseFo
 use store::dovecot::{self, DecodedMessage, Location};
 
 use super::*;
-use crate::owner::tests::neighbours::sync_all;
+use crate::owner::tests::external::sync_all;
 
 pub(super) fn release(world: &World, owner: &Owner, root: &Path) -> Result<(), ReleaseError> {
     let to = match world.kind {

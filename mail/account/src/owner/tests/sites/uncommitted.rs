@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use super::lost::lose_journal;
-use super::twins::remove_all;
+use super::data_loss::lose_journal;
+use super::duplicates::remove_all;
 use super::*;
 
 /// Octets and record of a delivery are on the volume, and its sender hears nothing. Returns what the witness would have said.

@@ -1,6 +1,6 @@
 //! A large account is in memory only as far as it is used.
 
-mod inherited;
+mod handover;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use nfs_compat::EntryKind;
 
-use super::neighbours::look;
+use super::external::look;
 use super::sites::{Pair, flagged};
 use super::world::*;
 use crate::api::admin::{Restore, Restored, RetainedMailbox};

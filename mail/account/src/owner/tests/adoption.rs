@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use store::dovecot::Guids;
 
-use super::neighbours::{put, sync_all};
+use super::external::{put, sync_all};
 use super::world::*;
 use crate::api::Request;
 use crate::api::fencing::Volume;

@@ -2,7 +2,7 @@
 
 use model::rights::{AclPrincipal, Rights};
 
-use super::neighbours::{dovecot_store, put};
+use super::external::{dovecot_store, put};
 use super::sites::Pair;
 use super::world::*;
 use crate::api::acl::{Grant, GrantRefused, IDENTIFIER_BYTES_MAX, IDENTIFIERS_MAX};

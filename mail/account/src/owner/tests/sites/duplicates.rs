@@ -63,7 +63,7 @@ fn close(pair: &mut Pair) {
 fn look_at_files(pair: &mut Pair) {
     for place in [&mut pair.a, &mut pair.b] {
         place.owner();
-        crate::owner::tests::neighbours::look(&mut place.world, place.owner.as_mut().unwrap());
+        crate::owner::tests::external::look(&mut place.world, place.owner.as_mut().unwrap());
     }
 }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use super::neighbours::look;
+use super::external::look;
 use super::sites::{Pair, Place};
 use super::world::*;
 use crate::api::admin::{Restore, Restored};

@@ -1,7 +1,7 @@
 //! Mail that another server left at sites of which there are several: its clients notice nothing.
 
 use super::*;
-use crate::owner::tests::neighbours::{dovecot_store, put, survives_crashes};
+use crate::owner::tests::external::{dovecot_store, put, survives_crashes};
 
 #[test]
 fn a_store_that_was_there_before_keeps_its_numbers_where_there_is_another_site() {

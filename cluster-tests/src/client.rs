@@ -1,4 +1,4 @@
-//! Clients: what sessions ask for, drawn by seed from what they were shown.
+//! Simulated clients. They generate seeded random requests based on the last snapshot that they saw.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -11,71 +11,77 @@ use rand::RngExt;
 use rand::rngs::StdRng;
 use store::spool::{Spool, Spooled};
 
-use crate::oracle::{Fate, Oracle, Token};
+use crate::oracle::{Oracle, StoreOutcome, TrackedMessage};
 
-/// Names that clients use. Few, so that they meet.
+/// Mailbox names that clients use. The list is short so that requests often hit the same mailbox.
 const NAMES: [&str; 8] = ["INBOX", "INBOX", "INBOX", "Archive", "Work", "Work/2024", "Work/2024/Q1", "Grüße"];
 const KEYWORDS: [&str; 4] = ["work", "later", "$Forwarded", "Work"];
-/// A retry within this time is recognised (L-CM2 says an hour).
+/// Deliveries are retried only within this window. The owner recognises a retry for one hour (L-CM2).
 const RETRY_US: u64 = 50 * 60 * 1_000_000;
 
-/// What a client wants, before its bytes are on the spool.
-pub enum Wish {
-    /// Octets of each message come first.
+/// A client request whose message bodies are not spooled yet.
+pub enum PlannedRequest {
+    /// The request without its messages, the bytes and flags of each message, and the internal date.
     Append(Append, Vec<(Vec<u8>, BTreeSet<Flag>)>, Option<i64>),
     Other(Request),
 }
 
-/// A name by seed.
+/// Picks a random mailbox name.
 pub fn name(rng: &mut StdRng) -> MailboxName {
     MailboxName::new(NAMES[rng.random_range(0..NAMES.len())]).unwrap_or_else(|_| MailboxName::inbox())
 }
 
-/// A client that has seen `oracle.last` decides what to do next.
-pub fn wish(rng: &mut StdRng, oracle: &mut Oracle, now_us: u64, elapsed_us: u64, keyless: bool) -> Wish {
+/// Picks the next request of a client that has seen `oracle.last`.
+pub fn plan_request(
+    rng: &mut StdRng,
+    oracle: &mut Oracle,
+    now_us: u64,
+    elapsed_us: u64,
+    keyless: bool,
+) -> PlannedRequest {
     let snapshot = oracle.last.clone();
     let Some(snapshot) = snapshot else { return deliver(rng, oracle, elapsed_us, keyless) };
     match rng.random_range(0..100) {
         0..22 => deliver(rng, oracle, elapsed_us, keyless),
         22..32 => append(rng, oracle, now_us, elapsed_us),
         32..40 => retry(rng, oracle, elapsed_us, keyless),
-        40..56 => Wish::Other(edit(rng, &snapshot)),
-        56..63 => Wish::Other(expunge(rng, &snapshot)),
+        40..56 => PlannedRequest::Other(edit(rng, &snapshot)),
+        56..63 => PlannedRequest::Other(expunge(rng, &snapshot)),
         63..70 => {
             let (from, uids) = some_messages(rng, &snapshot);
-            Wish::Other(Request::Copy { from: from.into(), uids, to: name(rng) })
+            PlannedRequest::Other(Request::Copy { from: from.into(), uids, to: name(rng) })
         }
         70..78 => {
             let (from, uids) = some_messages(rng, &snapshot);
-            Wish::Other(Request::Move { from: from.into(), uids, to: name(rng) })
+            PlannedRequest::Other(Request::Move { from: from.into(), uids, to: name(rng) })
         }
-        78..83 => Wish::Other(Request::Create { name: name(rng), special_use: None }),
-        83..86 => Wish::Other(Request::Delete { name: name(rng) }),
-        86..89 => Wish::Other(Request::Rename { from: name(rng), to: name(rng) }),
-        89..91 => Wish::Other(Request::Subscribe { name: name(rng), on: rng.random() }),
-        91..97 => Wish::Other(Request::Observe { mailbox: None }),
-        97..99 => Wish::Other(Request::Settle),
-        _ => Wish::Other(Request::RebuildIndex),
+        78..83 => PlannedRequest::Other(Request::Create { name: name(rng), special_use: None }),
+        83..86 => PlannedRequest::Other(Request::Delete { name: name(rng) }),
+        86..89 => PlannedRequest::Other(Request::Rename { from: name(rng), to: name(rng) }),
+        89..91 => PlannedRequest::Other(Request::Subscribe { name: name(rng), on: rng.random() }),
+        91..97 => PlannedRequest::Other(Request::Observe { mailbox: None }),
+        97..99 => PlannedRequest::Other(Request::Settle),
+        _ => PlannedRequest::Other(Request::RebuildIndex),
     }
 }
 
-/// Puts what the wish brings along on the spool.
-pub fn spool(spool: &Spool, wish: &Wish) -> nfs_compat::Result<Vec<Arc<Spooled>>> {
-    let Wish::Append(_, messages, _) = wish else { return Ok(Vec::new()) };
+/// Spools the message bodies of a planned request.
+pub fn spool(spool: &Spool, wish: &PlannedRequest) -> nfs_compat::Result<Vec<Arc<Spooled>>> {
+    let PlannedRequest::Append(_, messages, _) = wish else { return Ok(Vec::new()) };
     let put = |octets: &[u8]| {
         let mut incoming = spool.begin();
         incoming.write(octets)?;
-        // As a node has them: in memory when they come alone.
+        // As in a real node, a single message stays in memory.
         if messages.len() == 1 { incoming.complete() } else { incoming.finish() }.map(Arc::new)
     };
     messages.iter().map(|(octets, _)| put(octets)).collect()
 }
 
-/// The request, once its bytes are on the spool.
-pub fn request(wish: Wish, bodies: Vec<Arc<Spooled>>) -> Request {
+/// Builds the request from its spooled bodies.
+pub fn request(wish: PlannedRequest, bodies: Vec<Arc<Spooled>>) -> Request {
     match wish {
-        Wish::Other(request) => request,
-        Wish::Append(append, messages, internal_date) => {
+        PlannedRequest::Other(request) => request,
+        PlannedRequest::Append(append, messages, internal_date) => {
             let message = |(body, (_, flags)): (Arc<Spooled>, (Vec<u8>, BTreeSet<Flag>))| NewMessage {
                 body,
                 flags: flags.into_iter().collect(),
@@ -87,8 +93,8 @@ pub fn request(wish: Wish, bodies: Vec<Arc<Spooled>>) -> Request {
     }
 }
 
-/// A new message that nobody has sent before; known to the oracle from now on.
-pub fn new_message(rng: &mut StdRng, oracle: &mut Oracle, token: NewToken) -> Vec<u8> {
+/// Generates a unique message and registers it with the oracle.
+pub fn new_message(rng: &mut StdRng, oracle: &mut Oracle, token: MessageSpec) -> Vec<u8> {
     let number = u32::try_from(oracle.tokens.len()).unwrap_or(u32::MAX);
     let line_end = if rng.random_bool(0.3) { "\n" } else { "\r\n" };
     let length = if rng.random_bool(0.1) { rng.random_range(0..6000) } else { rng.random_range(0..200) };
@@ -97,8 +103,8 @@ pub fn new_message(rng: &mut StdRng, oracle: &mut Oracle, token: NewToken) -> Ve
         format!("Subject: {number}{line_end}X-Random: {}{line_end}{line_end}{filler}", rng.random::<u64>());
     let octets = text.into_bytes();
     let wire = to_wire(&octets);
-    let NewToken { flags, internal_date, key, mailbox, by_neighbour, asked_at_us } = token;
-    let token = Token {
+    let MessageSpec { flags, internal_date, key, mailbox, by_neighbour, asked_at_us } = token;
+    let token = TrackedMessage {
         number,
         wire,
         flags,
@@ -106,7 +112,7 @@ pub fn new_message(rng: &mut StdRng, oracle: &mut Oracle, token: NewToken) -> Ve
         key,
         mailbox,
         by_neighbour,
-        fate: if by_neighbour { Fate::Unknown } else { Fate::NotStored },
+        fate: if by_neighbour { StoreOutcome::Unknown } else { StoreOutcome::NotStored },
         asked_at_us,
         messages: BTreeSet::new(),
         entries: BTreeSet::new(),
@@ -118,8 +124,8 @@ pub fn new_message(rng: &mut StdRng, oracle: &mut Oracle, token: NewToken) -> Ve
     octets
 }
 
-/// What is decided about a message before its octets are.
-pub struct NewToken {
+/// Attributes of a message, chosen before its bytes are generated.
+pub struct MessageSpec {
     pub flags: BTreeSet<Flag>,
     pub internal_date: Option<i64>,
     pub key: Option<DeliveryKey>,
@@ -134,10 +140,10 @@ fn to_wire(octets: &[u8]) -> Vec<u8> {
     wire
 }
 
-pub fn deliver(rng: &mut StdRng, oracle: &mut Oracle, elapsed_us: u64, keyless: bool) -> Wish {
+pub fn deliver(rng: &mut StdRng, oracle: &mut Oracle, elapsed_us: u64, keyless: bool) -> PlannedRequest {
     let mailbox = if rng.random_bool(0.8) { MailboxName::inbox() } else { name(rng) };
     let key = DeliveryKey(rng.random());
-    let token = NewToken {
+    let token = MessageSpec {
         flags: BTreeSet::new(),
         internal_date: None,
         key: Some(key),
@@ -148,14 +154,16 @@ pub fn deliver(rng: &mut StdRng, oracle: &mut Oracle, elapsed_us: u64, keyless: 
     let octets = new_message(rng, oracle, token);
     let delivery = (!keyless).then_some(key);
     let append = Append { mailbox, create: rng.random_bool(0.3), messages: Vec::new(), delivery };
-    Wish::Append(append, vec![(octets, BTreeSet::new())], None)
+    PlannedRequest::Append(append, vec![(octets, BTreeSet::new())], None)
 }
 
-/// The MTA has no answer, or lost it: it sends the same message under the same queue id again.
-fn retry(rng: &mut StdRng, oracle: &mut Oracle, elapsed_us: u64, keyless: bool) -> Wish {
-    let due = |token: &&Token| token.key.is_some() && elapsed_us.saturating_sub(token.asked_at_us) < RETRY_US;
+/// Simulates an MTA that got no reply, or lost it, and resends the message with the same queue id.
+fn retry(rng: &mut StdRng, oracle: &mut Oracle, elapsed_us: u64, keyless: bool) -> PlannedRequest {
+    let due = |token: &&TrackedMessage| {
+        token.key.is_some() && elapsed_us.saturating_sub(token.asked_at_us) < RETRY_US
+    };
     let tried: Vec<_> = oracle.tokens.iter().filter(|(_, token)| due(token)).collect();
-    let unsure: Vec<_> = tried.iter().filter(|(_, token)| token.fate != Fate::Acknowledged).collect();
+    let unsure: Vec<_> = tried.iter().filter(|(_, token)| token.fate != StoreOutcome::Acknowledged).collect();
     let picked = match (unsure.is_empty(), tried.is_empty()) {
         (false, _) => *unsure[rng.random_range(0..unsure.len())],
         (true, false) => tried[rng.random_range(0..tried.len())],
@@ -165,17 +173,17 @@ fn retry(rng: &mut StdRng, oracle: &mut Oracle, elapsed_us: u64, keyless: bool) 
     let (mailbox, delivery) = (token.mailbox.clone(), token.key.filter(|_| !keyless));
     let octets = oracle.octets.get(content).cloned().unwrap_or_default();
     let append = Append { mailbox, create: true, messages: Vec::new(), delivery };
-    Wish::Append(append, vec![(octets, BTreeSet::new())], None)
+    PlannedRequest::Append(append, vec![(octets, BTreeSet::new())], None)
 }
 
-fn append(rng: &mut StdRng, oracle: &mut Oracle, now_us: u64, elapsed_us: u64) -> Wish {
+fn append(rng: &mut StdRng, oracle: &mut Oracle, now_us: u64, elapsed_us: u64) -> PlannedRequest {
     let mailbox = name(rng);
     let internal_date = rng.random_bool(0.5).then(|| i64::try_from(now_us / 1_000_000).unwrap_or(0) - 86_400);
     let count = if rng.random_bool(0.2) { 3 } else { 1 };
     let mut messages = Vec::new();
     for _ in 0..count {
         let flags: BTreeSet<_> = some_flags(rng).into_iter().collect();
-        let token = NewToken {
+        let token = MessageSpec {
             flags: flags.clone(),
             internal_date,
             key: None,
@@ -186,7 +194,7 @@ fn append(rng: &mut StdRng, oracle: &mut Oracle, now_us: u64, elapsed_us: u64) -
         messages.push((new_message(rng, oracle, token), flags));
     }
     let append = Append { mailbox, create: false, messages: Vec::new(), delivery: None };
-    Wish::Append(append, messages, internal_date)
+    PlannedRequest::Append(append, messages, internal_date)
 }
 
 fn some_flags(rng: &mut StdRng) -> Vec<Flag> {
@@ -217,7 +225,7 @@ fn some_messages(rng: &mut StdRng, snapshot: &Snapshot) -> (MailboxId, Vec<Uid>)
     let all = rng.random_bool(0.15);
     let mut uids: Vec<_> = view.iter().map(|message| message.uid).collect();
     uids.retain(|_| all || rng.random_bool(0.3));
-    // Somebody else may have expunged it meanwhile.
+    // Sometimes add a UID that another session may have expunged.
     let other = Uid::new(rng.random_range(0..view.uid_next.get()));
     uids.extend(other.filter(|uid| rng.random_bool(0.1) && !uids.contains(uid)));
     (view.id, uids)

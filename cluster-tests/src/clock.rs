@@ -1,23 +1,25 @@
-//! The clock of a node that counts time since its start: it may be wrong by a hundredth, counts while the
-//! process stands still, and stands still itself while the whole machine is suspended by its host.
+//! A node's simulated monotonic clock.
+//!
+//! Its rate may be off by 1%. It keeps running while the process is stopped, but not while the hypervisor has
+//! suspended the whole machine.
 
 use std::time::Duration;
 
-/// The largest error of its rate, in millionths.
+/// Maximum rate error, in parts per million.
 pub const ERROR_PPM: i64 = 10_000;
 const MILLION: i128 = 1_000_000;
 
 #[derive(Clone, Debug)]
 pub struct Clock {
     rate: i128,
-    /// When it last began to run, and what it read then.
+    /// Simulation time at which the clock last started or resumed. `reading_us` was its reading then.
     since_us: u64,
     reading_us: u64,
     stands: bool,
 }
 
 impl Clock {
-    /// A clock that reads so much now, and runs faster than time by so many millionths.
+    /// Creates a clock that reads `reading_us` now and runs fast by `error_ppm`.
     pub fn new(now_us: u64, reading_us: u64, error_ppm: i64) -> Self {
         Self { rate: MILLION + i128::from(error_ppm), since_us: now_us, reading_us, stands: false }
     }
@@ -34,18 +36,18 @@ impl Clock {
         Duration::from_micros(self.read_us(now_us))
     }
 
-    pub fn stand(&mut self, now_us: u64) {
+    pub fn suspend(&mut self, now_us: u64) {
         self.reading_us = self.read_us(now_us);
         self.stands = true;
     }
 
-    pub fn go_on(&mut self, now_us: u64) {
+    pub fn resume(&mut self, now_us: u64) {
         if self.stands {
             (self.stands, self.since_us) = (false, now_us);
         }
     }
 
-    /// When it reads so much; never while it stands.
+    /// Returns the simulation time at which the clock reaches `reading`, or `None` while it is suspended.
     pub fn when(&self, reading: Duration) -> Option<u64> {
         if self.stands {
             return None;
@@ -61,14 +63,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_clock_that_is_slow_reads_less_and_one_that_stands_reads_the_same() {
+    fn a_slow_clock_lags_and_a_suspended_clock_does_not_advance() {
         let mut clock = Clock::new(1_000_000, 500, -10_000);
         assert_eq!(clock.read(2_000_000), Duration::from_micros(500 + 990_000));
         let due = clock.when(Duration::from_micros(500 + 990_000));
         assert_eq!(due, Some(2_000_000));
-        clock.stand(2_000_000);
+        clock.suspend(2_000_000);
         assert_eq!((clock.read(60_000_000), clock.when(Duration::ZERO)), (clock.read(2_000_000), None));
-        clock.go_on(60_000_000);
+        clock.resume(60_000_000);
         assert_eq!(clock.read(61_000_000), Duration::from_micros(500 + 2 * 990_000));
     }
 }

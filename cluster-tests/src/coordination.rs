@@ -1,8 +1,10 @@
-//! The coordination service: the real state machine of `locking`, on a network that loses, delays and cuts.
+//! The simulated coordination service: the real `locking` state machine behind a network with loss, delay and
+//! partitions.
 //!
-//! Invariants
-//! - Time goes on here: whoever waits for an answer lets others' renewals, and what is under way, happen meanwhile.
-//! - What was decided is durable: voters never lose it here.
+//! Invariants:
+//! - This module advances simulation time. While a process waits for a reply, other processes renew their
+//!   leases and messages in flight arrive.
+//! - Decisions are durable. The simulation does not model voters that lose data.
 
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
 
@@ -17,15 +19,15 @@ use rand::{RngExt, SeedableRng};
 use crate::Mutant;
 use crate::invariants::j1_one_session_per_epoch::Decision;
 use crate::leases::{Activity, Leases};
-use crate::network::{Message, Network, Proposal, Way};
-use crate::process::Gate;
+use crate::network::{Message, NetDirection, Network, Proposal};
+use crate::process::CallGate;
 
-/// How long a process waits for an answer.
-const PATIENCE_US: u64 = 1_500_000;
-/// A time in which nothing else happens is passed in full at its two ends only.
-const PASSED_IN_FULL_US: u64 = 20_000_000;
+/// How long a process waits for a reply.
+const CALL_TIMEOUT_US: u64 = 1_500_000;
+/// Only this much time at each end of a long idle period is simulated event by event. The middle is skipped.
+const IDLE_MARGIN_US: u64 = 20_000_000;
 
-/// A founded service. Cloning it copies no bucket.
+/// State of a freshly bootstrapped service. Cloning is cheap because it copies no bucket.
 static FOUNDED: LazyLock<State> = LazyLock::new(|| {
     let mut state = State::default();
     let found = Command::Found { site: 1, incarnation: 1 };
@@ -50,28 +52,28 @@ struct Inner {
     network: Network,
     leases: Leases,
     decisions: Vec<Decision>,
-    /// The last accepted witness, and the one before.
+    /// The last two accepted witnesses, newest first.
     lately: [Option<Witnessed>; 2],
     mutant: Option<Mutant>,
-    /// What the service with a bug believes instead.
+    /// The witness stored by the `StaleEpochAccepted` mutant. It overrides the real one.
     believed: Option<Witnessed>,
 }
 
-/// What happens to a process, or to the service.
+/// A fault that affects one process or the whole service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Trouble {
+pub enum ClusterFault {
     Stopped,
     Suspended,
     CutOff,
-    /// What it sends is lost, and it hears.
+    /// Messages from the process are lost, but it still receives.
     CutOut,
-    /// What it sends arrives, and it hears nothing.
+    /// Messages from the process arrive, but it receives nothing.
     CutBack,
-    /// Messages of everybody are lost and late.
+    /// Messages of all processes are randomly lost or delayed.
     BadNetwork,
-    /// The leader is gone, and the next one is elected in a while.
+    /// The leader fails, and electing the next one takes a while.
     NoQuorum,
-    /// Another leads at once.
+    /// Leadership changes without an outage.
     NewLeader,
 }
 
@@ -103,15 +105,15 @@ impl Service {
         self.inner().now_us
     }
 
-    pub fn pass(&self, by_us: u64) {
-        self.inner().pass_long(by_us);
+    pub fn advance(&self, by_us: u64) {
+        self.inner().advance_long(by_us);
     }
 
-    /// Opens a session for a process of this node; earlier ones of the same node are dead.
+    /// Opens a session for a process on `node`, replacing the node's earlier sessions.
     pub fn open_session(&self, process: u64, node: u8) -> Option<SessionId> {
         let mut inner = self.inner();
         let command = Command::SessionOpen { node: NodeId(node), replaces_older: true };
-        match inner.call(process, |inner| inner.ask(command))? {
+        match inner.call(process, |inner| inner.apply(command))? {
             Answer::Opened(session) => {
                 let Inner { leases, rng, now_us, .. } = &mut *inner;
                 leases.join(rng, process, session, *now_us);
@@ -125,17 +127,18 @@ impl Service {
         }
     }
 
-    /// Nobody waits for this process any more.
-    pub fn is_dead(&self, process: u64) {
+    /// Removes a dead process, so that it stops renewing its lease.
+    pub fn mark_dead(&self, process: u64) {
         self.inner().leases.members.remove(&process);
     }
 
-    /// Whether the session is live, as the service has it.
+    /// True if the service considers the session live.
     pub fn is_live(&self, session: SessionId) -> bool {
         self.inner().state.is_live(session)
     }
 
-    /// L-LE1: whether the process answers reads now; and whether its clock may have stood still since it last knew.
+    /// Returns whether the process serves reads now (L-LE1), and whether its clock may have been suspended
+    /// since its last acknowledged renewal.
     pub fn answers_reads(&self, process: u64) -> (bool, bool) {
         let inner = self.inner();
         let ignores = inner.mutant == Some(Mutant::LeaseIgnored);
@@ -145,23 +148,29 @@ impl Service {
         })
     }
 
-    /// Whether the process still believes in its session.
-    pub fn believes(&self, process: u64) -> bool {
+    /// True if the process considers its own lease valid.
+    pub fn lease_seems_valid(&self, process: u64) -> bool {
         let inner = self.inner();
-        inner.leases.members.get(&process).is_some_and(|member| member.believes(inner.now_us))
+        inner.leases.members.get(&process).is_some_and(|member| member.lease_seems_valid(inner.now_us))
     }
 
-    /// Whether a machine that was suspended is still to learn, by its next renewal, if its session has lasted.
+    /// True if a machine was suspended and has yet to learn, from its next renewal, whether its session
+    /// survived.
     pub fn is_in_doubt(&self) -> bool {
         let inner = self.inner();
-        inner.leases.members.values().any(|member| member.was_suspended() && member.believes(inner.now_us))
+        inner
+            .leases
+            .members
+            .values()
+            .any(|member| member.was_suspended() && member.lease_seems_valid(inner.now_us))
     }
 
-    /// The epoch under which the session owns the account, if nobody else does.
+    /// Requests ownership of the account for `session`. Returns the epoch, or `None` if the request is
+    /// refused or times out.
     pub fn grant(&self, process: u64, session: SessionId) -> Option<Epoch> {
         let mut inner = self.inner();
         let wanted = GrantScope::These(vec![inner.account.bucket()]);
-        match inner.call(process, |inner| inner.ask(Command::Grant { session, wanted }))? {
+        match inner.call(process, |inner| inner.apply(Command::Grant { session, wanted }))? {
             Answer::Granted(runs) => runs.first().map(|run| run.epoch),
             Answer::Done
             | Answer::Nothing
@@ -171,26 +180,26 @@ impl Service {
         }
     }
 
-    pub fn begin(&self, process: u64, trouble: Trouble, for_us: u64) {
-        self.inner().begin(process, trouble, for_us);
+    pub fn begin_fault(&self, process: u64, trouble: ClusterFault, for_us: u64) {
+        self.inner().begin_fault(process, trouble, for_us);
     }
 
-    pub fn end(&self, process: u64) {
-        self.inner().end(process);
+    pub fn end_fault(&self, process: u64) {
+        self.inner().end_fault(process);
     }
 
-    pub fn lose(&self, of_a_hundred: u32, slow: u32) {
+    pub fn degrade_network(&self, of_a_hundred: u32, slow: u32) {
         let network = &mut self.inner().network;
         (network.lossy, network.slow) = (of_a_hundred, slow);
     }
 
-    /// Everything works again.
+    /// Clears all faults.
     pub fn heal(&self) {
         let mut inner = self.inner();
         inner.network.heal();
         let processes: Vec<_> = inner.leases.members.keys().copied().collect();
-        processes.into_iter().for_each(|process| inner.end(process));
-        if inner.leases.is_away(inner.now_us) {
+        processes.into_iter().for_each(|process| inner.end_fault(process));
+        if inner.leases.lacks_quorum(inner.now_us) {
             let live = inner.live();
             let Inner { leases, rng, now_us, .. } = &mut *inner;
             leases.elect(rng, &live, *now_us, 0);
@@ -201,15 +210,15 @@ impl Service {
         self.inner().decisions.clone()
     }
 
-    /// The last record that was accepted.
+    /// Returns the LSN of the last accepted witness.
     pub fn witnessed(&self) -> u64 {
         self.inner().lately[0].map_or(0, |witnessed| witnessed.lsn)
     }
 }
 
-/// Hand-overs (`locking.md` §7.1).
+/// Handovers.
 impl Service {
-    /// The session that has the account, and whether it is to hand it over.
+    /// Returns the session that owns the account, and whether its bucket is draining.
     pub fn holder(&self) -> Option<(SessionId, bool)> {
         let inner = self.inner();
         match inner.state.bucket(inner.account.bucket()).holder {
@@ -219,23 +228,26 @@ impl Service {
         }
     }
 
-    /// The balancer, which works where the leader is, wants the account elsewhere, or no longer does. False if the
-    /// epoch is over.
+    /// Starts draining the account to node `to`, or cancels the drain if `to` is `None`. Returns `false` if
+    /// the epoch has ended.
+    ///
+    /// The balancer runs on the leader, so this call bypasses the network.
     pub fn drain(&self, epoch: Epoch, to: Option<u8>) -> bool {
         let mut inner = self.inner();
         let bucket = inner.account.bucket();
-        inner.ask(Command::Drain { bucket, epoch, to: to.map(NodeId) }) == Answer::Done
+        inner.apply(Command::Drain { bucket, epoch, to: to.map(NodeId) }) == Answer::Done
     }
 
-    /// The balancer takes its wish back.
-    pub fn call_off(&self) {
+    /// Cancels the drain, as the balancer would.
+    pub fn cancel_drain(&self) {
         let mut inner = self.inner();
         let bucket = inner.account.bucket();
         let epoch = inner.state.bucket(bucket).epoch;
-        inner.ask(Command::Drain { bucket, epoch, to: None });
+        inner.apply(Command::Drain { bucket, epoch, to: None });
     }
 
-    /// The owner gives the account to whom it is being drained to. What becomes of it, the map says.
+    /// Sends the owner's request to hand the account to the drain target. Only the ownership map shows the
+    /// outcome.
     pub fn hand_over(&self, process: u64, epoch: Epoch) {
         let mut inner = self.inner();
         if inner.rng.random_bool(0.2) {
@@ -254,7 +266,7 @@ impl Inner {
         self.state.sessions.iter().filter_map(live).collect()
     }
 
-    fn ask(&mut self, command: Command) -> Answer {
+    fn apply(&mut self, command: Command) -> Answer {
         self.index += 1;
         let id = RequestId { client: 2, seq: self.index };
         let bucket = self.account.bucket();
@@ -276,7 +288,7 @@ impl Inner {
                 (Command::Witness { records: vec![record] }, witness)
             }
         };
-        match self.ask(command) {
+        match self.apply(command) {
             Answer::Done => Ok(()),
             Answer::Witnessed { refused } => match (refused.first(), witness) {
                 (Some((_, refusal)), _) => Err(*refusal),
@@ -294,42 +306,42 @@ impl Inner {
         }
     }
 
-    /// A question and its answer; `None` if one of them is lost or too late.
+    /// Simulates one RPC. Returns `None` if the request or the reply is lost or times out.
     fn call<T>(&mut self, process: u64, carry_out: impl FnOnce(&mut Self) -> T) -> Option<T> {
-        let waited = |way: Option<u64>| way.filter(|us| *us <= PATIENCE_US);
-        let Some(out_us) = waited(self.network.delay(&mut self.rng, process, Way::Out)) else {
-            self.pass(PATIENCE_US);
+        let waited = |way: Option<u64>| way.filter(|us| *us <= CALL_TIMEOUT_US);
+        let Some(out_us) = waited(self.network.delay(&mut self.rng, process, NetDirection::Out)) else {
+            self.advance(CALL_TIMEOUT_US);
             return None;
         };
-        self.pass(out_us);
-        if self.leases.is_away(self.now_us) {
-            self.pass(PATIENCE_US);
+        self.advance(out_us);
+        if self.leases.lacks_quorum(self.now_us) {
+            self.advance(CALL_TIMEOUT_US);
             return None;
         }
         self.overtake(process);
         let answer = carry_out(self);
-        let Some(back_us) = waited(self.network.delay(&mut self.rng, process, Way::Back)) else {
-            self.pass(PATIENCE_US);
+        let Some(back_us) = waited(self.network.delay(&mut self.rng, process, NetDirection::Back)) else {
+            self.advance(CALL_TIMEOUT_US);
             return None;
         };
-        self.pass(back_us);
+        self.advance(back_us);
         Some(answer)
     }
 
     fn overtake(&mut self, process: u64) {
         for proposal in self.network.overtaken(process) {
             if self.rng.random() {
-                // Refused or not: nobody waits for it any more.
+                // The sender has stopped waiting, so the result is ignored.
                 let _proposed = self.propose(proposal);
             }
         }
     }
 
-    /// Sent, and under way for longer than its sender waits.
+    /// Sends a proposal that arrives only after its sender has timed out.
     fn send_late(&mut self, process: u64, proposal: Proposal) {
-        let at_us = self.now_us + self.rng.random_range(PATIENCE_US..20_000_000);
+        let at_us = self.now_us + self.rng.random_range(CALL_TIMEOUT_US..20_000_000);
         self.network.send(at_us, Message::Proposal { process, proposal });
-        self.pass(PATIENCE_US);
+        self.advance(CALL_TIMEOUT_US);
     }
 
     fn witness(&mut self, process: u64, epoch: Epoch, witnessed: Witnessed) -> Result<(), WitnessError> {
@@ -362,10 +374,10 @@ impl Inner {
     }
 
     fn read(&mut self, process: u64) -> Result<Option<Witnessed>, WitnessError> {
-        self.call(process, |inner| inner.kept()).ok_or(WitnessError::Unknown)?
+        self.call(process, |inner| inner.stored_witness()).ok_or(WitnessError::Unknown)?
     }
 
-    fn kept(&self) -> Result<Option<Witnessed>, WitnessError> {
+    fn stored_witness(&self) -> Result<Option<Witnessed>, WitnessError> {
         if self.believed.is_some() {
             return Ok(self.believed);
         }
@@ -378,9 +390,9 @@ impl Inner {
     }
 }
 
-/// Time.
+/// Simulation time.
 impl Inner {
-    fn pass(&mut self, by_us: u64) {
+    fn advance(&mut self, by_us: u64) {
         let end_us = self.now_us.saturating_add(by_us);
         loop {
             let message_us = self.network.next_at().unwrap_or(u64::MAX);
@@ -389,23 +401,23 @@ impl Inner {
                 break;
             }
             self.now_us = self.now_us.max(due_us);
-            self.happen();
+            self.run_due_events();
         }
         self.now_us = end_us;
     }
 
-    /// Hours, too.
-    fn pass_long(&mut self, by_us: u64) {
-        let Some(skipped_us) = by_us.checked_sub(2 * PASSED_IN_FULL_US) else { return self.pass(by_us) };
-        self.pass(PASSED_IN_FULL_US);
+    /// Advances time efficiently, even by hours, by skipping the middle of a long period.
+    fn advance_long(&mut self, by_us: u64) {
+        let Some(skipped_us) = by_us.checked_sub(2 * IDLE_MARGIN_US) else { return self.advance(by_us) };
+        self.advance(IDLE_MARGIN_US);
         let from_us = self.now_us;
         self.now_us += skipped_us;
         self.leases.skip(|session| self.state.is_live(session), from_us, self.now_us);
-        self.pass(PASSED_IN_FULL_US);
+        self.advance(IDLE_MARGIN_US);
     }
 
-    /// Everything whose time has come.
-    fn happen(&mut self) {
+    /// Processes the messages, renewals and session expiries that are due.
+    fn run_due_events(&mut self) {
         while let Some(message) = self.network.arrived(self.now_us) {
             self.arrive(message);
         }
@@ -417,7 +429,7 @@ impl Inner {
             .filter_map(|(process, member)| Some((*process, member.renew(now_us)?)))
             .collect();
         for (process, sent) in renewals {
-            if let Some(delay_us) = self.network.delay(&mut self.rng, process, Way::Out) {
+            if let Some(delay_us) = self.network.delay(&mut self.rng, process, NetDirection::Out) {
                 self.network.send(now_us + delay_us, Message::Renew { process, sent });
             }
         }
@@ -427,7 +439,7 @@ impl Inner {
             live.map(|(id, _)| *id).collect()
         };
         for session in self.leases.overdue(live, now_us) {
-            self.ask(Command::SessionExpire { session });
+            self.apply(Command::SessionExpire { session });
         }
     }
 
@@ -437,77 +449,78 @@ impl Inner {
             Message::Renew { process, sent } => {
                 let Some(member) = self.leases.members.get(&process) else { return };
                 let session = member.session;
-                if self.leases.is_away(now_us) {
+                if self.leases.lacks_quorum(now_us) {
                     return;
                 }
                 let is_live = self.state.is_live(session);
                 if is_live {
                     self.leases.received(session, now_us);
                 }
-                if let Some(delay_us) = self.network.delay(&mut self.rng, process, Way::Back) {
+                if let Some(delay_us) = self.network.delay(&mut self.rng, process, NetDirection::Back) {
                     self.network.send(now_us + delay_us, Message::Renewed { process, sent, is_live });
                 }
             }
             Message::Renewed { process, .. } => {
                 if let Some(member) = self.leases.members.get_mut(&process) {
-                    member.hear(message, now_us);
+                    member.receive(message, now_us);
                 }
             }
             Message::Proposal { proposal, .. } => {
-                if !self.leases.is_away(now_us) {
-                    // Refused or not: nobody waits for it any more.
+                if !self.leases.lacks_quorum(now_us) {
+                    // The sender has stopped waiting, so the result is ignored.
                     let _proposed = self.propose(proposal);
                 }
             }
         }
     }
 
-    fn begin(&mut self, process: u64, trouble: Trouble, for_us: u64) {
+    fn begin_fault(&mut self, process: u64, trouble: ClusterFault, for_us: u64) {
         let now_us = self.now_us;
         match trouble {
-            Trouble::Stopped | Trouble::Suspended => {
-                let to = if trouble == Trouble::Stopped { Activity::Stopped } else { Activity::Suspended };
+            ClusterFault::Stopped | ClusterFault::Suspended => {
+                let to =
+                    if trouble == ClusterFault::Stopped { Activity::Stopped } else { Activity::Suspended };
                 if let Some(member) = self.leases.members.get_mut(&process) {
                     member.pause(to, now_us);
                 }
             }
-            Trouble::CutOff => {
-                self.network.cut(process, Way::Out);
-                self.network.cut(process, Way::Back);
+            ClusterFault::CutOff => {
+                self.network.cut(process, NetDirection::Out);
+                self.network.cut(process, NetDirection::Back);
             }
-            Trouble::CutOut => self.network.cut(process, Way::Out),
-            Trouble::CutBack => self.network.cut(process, Way::Back),
-            Trouble::BadNetwork => {
+            ClusterFault::CutOut => self.network.cut(process, NetDirection::Out),
+            ClusterFault::CutBack => self.network.cut(process, NetDirection::Back),
+            ClusterFault::BadNetwork => {
                 self.network.lossy = self.rng.random_range(10..90);
                 self.network.slow = self.rng.random_range(0..60);
             }
-            Trouble::NoQuorum | Trouble::NewLeader => {
+            ClusterFault::NoQuorum | ClusterFault::NewLeader => {
                 let live = self.live();
-                let away_us = if trouble == Trouble::NoQuorum { for_us } else { 0 };
+                let away_us = if trouble == ClusterFault::NoQuorum { for_us } else { 0 };
                 self.leases.elect(&mut self.rng, &live, now_us, away_us);
             }
         }
     }
 
-    /// What had begun for this process is over, and the network is well.
-    fn end(&mut self, process: u64) {
-        self.network.mend(process);
+    /// Resumes and reconnects the process, and clears network loss and delay.
+    fn end_fault(&mut self, process: u64) {
+        self.network.reconnect(process);
         (self.network.lossy, self.network.slow) = (0, 0);
         let now_us = self.now_us;
         if let Some(member) = self.leases.members.get_mut(&process) {
-            member.go_on(now_us);
+            member.resume(now_us);
         }
     }
 }
 
-/// The service as one process reaches it.
-pub struct Line {
+/// One process's connection to the service.
+pub struct SimWitnessClient {
     pub service: Arc<Service>,
-    pub gate: Arc<Gate>,
+    pub gate: Arc<CallGate>,
     pub process: u64,
 }
 
-impl Witness for Line {
+impl Witness for SimWitnessClient {
     fn read(&self, _: AccountId) -> Result<Option<Witnessed>, WitnessError> {
         if !self.gate.pass() {
             return Err(WitnessError::Unknown);
@@ -516,7 +529,7 @@ impl Witness for Line {
     }
 
     fn accept(&self, _: AccountId, tenure: Epoch, witnessed: Witnessed) -> Result<(), WitnessError> {
-        // The process can stop before it asks, and before it hears the answer.
+        // The process can be stopped both before it sends the request and before it gets the reply.
         if !self.gate.pass() {
             return Err(WitnessError::Unknown);
         }
@@ -531,7 +544,7 @@ impl Witness for Line {
 
     fn note(&self, _: AccountId, tenure: Epoch, witnessed: Witnessed) {
         if self.gate.pass() {
-            // On a private volume nobody waits for it (L-CM4).
+            // On a private volume, the owner does not wait for the witness (L-CM4).
             let _noted = self.service.inner().witness(self.process, tenure, witnessed);
         }
     }

@@ -1,5 +1,5 @@
-//! What happens to processes and to the service while nobody is in the middle of a call, and what becomes of it: sessions
-//! that expire, take-overs, hand-overs.
+//! Faults that hit processes and the coordination service between calls, and the ownership changes that
+//! follow: session expiry, takeover and handover.
 
 use std::sync::Arc;
 
@@ -7,40 +7,40 @@ use account::Now;
 use rand::RngExt;
 
 use crate::Mutant;
-use crate::coordination::Trouble;
+use crate::coordination::ClusterFault;
 use crate::invariants::j6_no_read_after_the_lease;
-use crate::process::Gate;
+use crate::process::CallGate;
 use crate::schedule::Sim;
 use crate::world::Process;
 
-/// How long trouble lasts.
-const TROUBLE_US: std::ops::Range<u64> = 1_000_000..60_000_000;
+/// Duration of a fault.
+const FAULT_US: std::ops::Range<u64> = 1_000_000..60_000_000;
 const SLICE_US: std::ops::Range<u64> = 200_000..3_000_000;
-/// A hand-over that takes longer is called off (`locking.md` §7.1).
+/// A handover is cancelled if it takes more than this many slices.
 const HAND_OVER_SLICES: u32 = 8;
 const HAND_OVER_SLICE_US: i64 = 250_000;
 
 impl Sim {
-    /// The time, as a process reads it that is about to do something.
+    /// Returns the wall-clock time that a process would read now.
     pub(crate) fn now(&self) -> Now {
         let mut state = self.state();
         state.world.catch_up();
         state.world.now
     }
 
-    /// Clients of the process are shown so much from now on.
-    pub(crate) fn shows(&self, process: &Process, lsn: u64) {
+    /// Records that the process now serves its clients the state at `lsn`.
+    pub(crate) fn record_served(&self, process: &Process, lsn: u64) {
         self.state().readers.insert(process.number, (Arc::clone(&process.gate), lsn));
     }
 
-    /// The process forgets the account: nobody is shown anything by it.
+    /// Drops the process's owner, so that it serves no more reads.
     pub(crate) fn drop_owner(&self, process: &mut Process) {
         process.owner = None;
         self.state().readers.remove(&process.number);
     }
 
-    /// J6: what everybody would be shown now who asked.
-    pub(crate) fn reads(&self) {
+    /// Checks J6 for every process that would serve a read now.
+    pub(crate) fn check_reads(&self) {
         let verdict = {
             let state = self.state();
             let living = state.readers.iter().filter(|(_, (gate, _))| !gate.is_dead());
@@ -53,39 +53,39 @@ impl Sim {
             }
             verdict
         };
-        self.judge(verdict);
+        self.record_verdict(verdict);
     }
 
-    /// Something happens to whoever has the account, or to the service.
-    pub(crate) fn trouble(self: &Arc<Self>) {
+    /// Injects a random fault into the owning process or the service.
+    pub(crate) fn inject_fault(self: &Arc<Self>) {
         let (number, trouble) = {
             let state = &mut *self.state();
             let troubles = [
-                Trouble::Stopped,
-                Trouble::Suspended,
-                Trouble::CutOff,
-                Trouble::CutOut,
-                Trouble::CutBack,
-                Trouble::BadNetwork,
-                Trouble::NoQuorum,
-                Trouble::NewLeader,
+                ClusterFault::Stopped,
+                ClusterFault::Suspended,
+                ClusterFault::CutOff,
+                ClusterFault::CutOut,
+                ClusterFault::CutBack,
+                ClusterFault::BadNetwork,
+                ClusterFault::NoQuorum,
+                ClusterFault::NewLeader,
             ];
             let trouble = troubles[state.rng.random_range(0..troubles.len())];
             (state.current.as_ref().map_or(0, |process| process.number), trouble)
         };
-        self.endure(number, trouble);
+        self.run_with_fault(number, trouble);
     }
 
-    /// The trouble lasts for a while, and the others go on.
-    pub(crate) fn endure(self: &Arc<Self>, number: u64, trouble: Trouble) {
+    /// Keeps a fault active for a random time while the rest of the cluster runs.
+    pub(crate) fn run_with_fault(self: &Arc<Self>, number: u64, trouble: ClusterFault) {
         let mut left_us = {
             let state = &mut *self.state();
-            let for_us = state.rng.random_range(TROUBLE_US);
-            state.history.note(format_args!("trouble: {trouble:?} for process {number}, for {for_us} us"));
-            state.world.service.begin(number, trouble, for_us);
+            let for_us = state.rng.random_range(FAULT_US);
+            state.history.note(format_args!("fault: {trouble:?} for process {number}, for {for_us} us"));
+            state.world.service.begin_fault(number, trouble, for_us);
             for_us
         };
-        let stands = matches!(trouble, Trouble::Stopped | Trouble::Suspended);
+        let stands = matches!(trouble, ClusterFault::Stopped | ClusterFault::Suspended);
         while left_us > 0 && !self.is_over() {
             let acts = {
                 let state = &mut *self.state();
@@ -94,8 +94,8 @@ impl Sim {
                 state.world.step_clock(i64::try_from(slice_us).unwrap_or(0));
                 state.rng.random_bool(0.3)
             };
-            self.follow_the_map();
-            self.reads();
+            self.sync_ownership();
+            self.check_reads();
             let is_other = self.state().current.as_ref().is_some_and(|process| process.number != number);
             if acts && (is_other || !stands) {
                 self.serve(false);
@@ -103,24 +103,25 @@ impl Sim {
         }
         {
             let mut state = self.state();
-            state.world.service.end(number);
-            state.history.note(format_args!("process {number} is out of trouble"));
+            state.world.service.end_fault(number);
+            state.history.note(format_args!("fault ends for process {number}"));
         }
-        self.reads();
+        self.check_reads();
     }
 
-    /// Whoever the service says has the account, has it; and if that is nobody alive, another node does.
-    pub(crate) fn follow_the_map(self: &Arc<Self>) {
+    /// Makes the process named in the service's ownership map the current owner. If the owner's session has
+    /// ended, a new node takes over.
+    pub(crate) fn sync_ownership(self: &Arc<Self>) {
         let holder = self.state().world.service.holder().map(|(session, _)| session);
         let is_standby = self.state().standby.as_ref().is_some_and(|standby| Some(standby.session) == holder);
         if is_standby {
             let standby = self.state().standby.take();
             if let Some(standby) = standby {
-                self.let_in(standby, "is handed the account");
+                self.install_owner(standby, "is handed the account");
             }
             return;
         }
-        // It was taken for deposed while it stood still, and was let in again when it went on.
+        // A process that was treated as fenced during a pause may have regained the account after resuming.
         let back = {
             let mut state = self.state();
             let place = state.deposed.iter().position(|process| Some(process.session) == holder);
@@ -128,7 +129,7 @@ impl Sim {
         };
         if let Some(mut process) = back {
             self.drop_owner(&mut process);
-            self.let_in(process, "has the account again");
+            self.install_owner(process, "regains the account");
             return;
         }
         let is_over = {
@@ -141,12 +142,12 @@ impl Sim {
                 state.nodes += 1;
                 state.world.start(state.nodes)
             };
-            self.let_in(process, "takes the account over");
+            self.install_owner(process, "takes the account over");
         }
     }
 
-    /// Another process has the account from now on; the one that had it may not know.
-    fn let_in(self: &Arc<Self>, mut process: Process, how: &str) {
+    /// Makes `process` the owner. The previous owner may be unaware of this.
+    fn install_owner(self: &Arc<Self>, mut process: Process, how: &str) {
         {
             let state = &mut *self.state();
             state.takeovers += 1;
@@ -168,21 +169,22 @@ impl Sim {
         self.state().world.service.holder().is_some_and(|(_, is_draining)| is_draining)
     }
 
-    /// The balancer calls a hand-over off that did not come about.
+    /// Cancels an unfinished handover, as the balancer does.
     pub(crate) fn balance(&self) {
         let state = &mut *self.state();
         let is_draining = state.world.service.holder().is_some_and(|(_, is_draining)| is_draining);
         if is_draining && self.plan.mutant != Some(Mutant::HandOverNeverEnds) {
-            state.world.service.call_off();
-            state.history.note(format_args!("the hand-over is called off"));
+            state.world.service.cancel_drain();
+            state.history.note(format_args!("the handover is cancelled"));
         }
         if let Some(standby) = state.standby.take() {
             standby.gate.kill();
-            state.world.service.is_dead(standby.number);
+            state.world.service.mark_dead(standby.number);
         }
     }
 
-    /// A planned hand-over (§7.1), in which either side may end at any step, and the old owner may be late.
+    /// Runs a planned handover. Either side may crash at any step, and the old owner may close the account
+    /// late.
     pub(crate) fn hand_over(self: &Arc<Self>) {
         let Some(mut old) = self.take_current() else { return };
         let (Some(epoch), true) = (old.epoch, old.owner.is_some()) else {
@@ -193,7 +195,7 @@ impl Sim {
             let state = &mut *self.state();
             state.nodes += 1;
             let target = state.world.start(state.nodes);
-            state.history.note(format_args!("process {} is to have the account", target.number));
+            state.history.note(format_args!("process {} is the handover target", target.number));
             let wanted = state.world.service.drain(epoch, Some(target.node));
             state.standby = Some(target);
             if !wanted {
@@ -202,7 +204,7 @@ impl Sim {
             (state.rng.random_range(0..9), state.rng.random_bool(0.4))
         };
         self.crash_if(crash == 0, &old);
-        // Whoever hands over shows nothing any more, before it asks for that.
+        // The old owner stops serving reads before it requests the handover.
         if self.plan.mutant != Some(Mutant::ReadsWhileHandingOver) {
             self.state().readers.remove(&old.number);
         }
@@ -223,19 +225,19 @@ impl Sim {
         }
         self.state().current = Some(old);
         for _ in 0..HAND_OVER_SLICES {
-            self.follow_the_map();
-            self.reads();
+            self.sync_ownership();
+            self.check_reads();
             if self.state().standby.is_none() {
                 return;
             }
             self.state().world.step_clock(HAND_OVER_SLICE_US);
         }
         self.balance();
-        self.stays();
+        self.keep_old_owner();
     }
 
-    /// What was not handed over stays where it is: opened again, if it was closed.
-    fn stays(&self) {
+    /// After a cancelled handover, the account stays with the old process, which must reopen it.
+    fn keep_old_owner(&self) {
         let state = &mut *self.state();
         let Some(process) = &mut state.current else { return };
         if process.gate.is_dead() {
@@ -251,11 +253,11 @@ impl Sim {
         }
     }
 
-    /// The process ends, and nobody is told: its lease has to run out.
-    fn crash(&self, number: u64, gate: &Gate) {
+    /// Kills the process without notifying the service, so its lease has to expire.
+    fn crash(&self, number: u64, gate: &CallGate) {
         gate.kill();
         let mut state = self.state();
-        state.world.service.is_dead(number);
+        state.world.service.mark_dead(number);
         state.history.note(format_args!("process {number} and its machine are gone"));
     }
 }

@@ -1,4 +1,4 @@
-//! What happened, in order, as text: the same seed writes the same text.
+//! Text log of the events in one simulation run. The same seed always produces the same text.
 
 use std::fmt::Write;
 
@@ -17,7 +17,6 @@ impl History {
         &self.text
     }
 
-    /// The last lines.
     pub fn tail(&self, lines: usize) -> String {
         let all: Vec<_> = self.text.lines().collect();
         all[all.len().saturating_sub(lines)..].join("\n")

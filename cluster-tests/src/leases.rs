@@ -1,8 +1,9 @@
-//! Who believes in which session, by whose clock: the real leases of `locking`, on clocks that are wrong.
+//! Lease state of each process and of the leader. It runs the real lease code of `locking` on drifting
+//! clocks.
 //!
-//! Invariants
-//! - A process that stands still sends nothing and hears nothing until it goes on; what came meanwhile is there then.
-//! - A new leader treats all sessions as renewed (`locking.md` §3).
+//! Invariants:
+//! - A paused process neither sends nor receives. Its incoming messages are queued until it resumes.
+//! - A new leader treats all sessions as just renewed.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,35 +17,36 @@ use crate::clock::{Clock, ERROR_PPM};
 use crate::network::Message;
 
 pub const LENGTH: LeaseLength = LeaseLength::DEFAULT;
-/// Between two looks of the leader at who is overdue.
+/// Interval at which the leader checks for overdue sessions.
 const CHECK_EVERY_US: u64 = 250_000;
 
-/// What a process does.
+/// Whether a process is running or paused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Activity {
     Works,
-    /// SIGSTOP: its clock goes on.
+    /// Stopped as by SIGSTOP. Its clock keeps running.
     Stopped,
-    /// Its machine is suspended by its host, and does not know.
+    /// The hypervisor has suspended the machine. Its clock stops, so the process cannot tell.
     Suspended,
 }
 
-/// One process, and its belief in its session.
+/// One process and its own view of its session.
 pub struct Member {
     pub session: SessionId,
     clock: Clock,
     lease: Lease,
     next_renewal: Duration,
     activity: Activity,
-    /// It was suspended, and no renewal sent since was acknowledged: its clock does not count the time.
+    /// Clock reading at the last suspension. Cleared when a renewal sent after it is acknowledged. Until
+    /// then, the lease does not account for the suspended time.
     suspended_at: Option<Duration>,
-    /// It was told that the session is over.
+    /// True once the service has reported that the session has ended.
     is_told: bool,
     inbox: Vec<Message>,
 }
 
 impl Member {
-    /// L-LE1: whether it answers reads now.
+    /// True if the process serves reads now (L-LE1).
     pub fn may_read(&self, now_us: u64) -> bool {
         self.activity == Activity::Works && !self.is_told && self.lease.may_read(self.clock.read(now_us))
     }
@@ -53,17 +55,17 @@ impl Member {
         self.suspended_at.is_some()
     }
 
-    /// Whether it still believes in its session, working or not.
-    pub fn believes(&self, now_us: u64) -> bool {
+    /// True if the process considers its lease valid, even if it is paused.
+    pub fn lease_seems_valid(&self, now_us: u64) -> bool {
         !self.is_told && self.lease.may_read(self.clock.read(now_us))
     }
 
     fn next_at(&self, now_us: u64) -> Option<u64> {
-        let renews = self.activity == Activity::Works && self.believes(now_us);
+        let renews = self.activity == Activity::Works && self.lease_seems_valid(now_us);
         self.clock.when(self.next_renewal).filter(|_| renews)
     }
 
-    /// Its next renewal, if it is due.
+    /// If a renewal is due, schedules the next one and returns the send time on the process's clock.
     pub fn renew(&mut self, now_us: u64) -> Option<Duration> {
         let due = self.next_at(now_us).is_some_and(|at_us| at_us <= now_us);
         let sent = self.clock.read(now_us);
@@ -73,8 +75,8 @@ impl Member {
         })
     }
 
-    /// The service answered a renewal.
-    pub fn hear(&mut self, message: Message, now_us: u64) {
+    /// Handles the service's reply to a renewal.
+    pub fn receive(&mut self, message: Message, now_us: u64) {
         if self.activity != Activity::Works {
             self.inbox.push(message);
             return;
@@ -89,22 +91,22 @@ impl Member {
 
     pub fn pause(&mut self, to: Activity, now_us: u64) {
         if to == Activity::Suspended {
-            self.clock.stand(now_us);
+            self.clock.suspend(now_us);
             self.suspended_at = Some(self.clock.read(now_us));
         }
         self.activity = to;
     }
 
-    pub fn go_on(&mut self, now_us: u64) {
-        self.clock.go_on(now_us);
+    pub fn resume(&mut self, now_us: u64) {
+        self.clock.resume(now_us);
         self.activity = Activity::Works;
         for message in std::mem::take(&mut self.inbox) {
-            self.hear(message, now_us);
+            self.receive(message, now_us);
         }
     }
 }
 
-/// Whoever leads the service now.
+/// The current leader of the service.
 struct Leader {
     clock: Clock,
     renewals: Renewals,
@@ -114,7 +116,7 @@ struct Leader {
 pub struct Leases {
     pub members: BTreeMap<u64, Member>,
     leader: Leader,
-    /// No quorum until then.
+    /// The service has no quorum until this time.
     away_until_us: u64,
 }
 
@@ -131,7 +133,7 @@ impl Leases {
         Self { members: BTreeMap::new(), leader, away_until_us: 0 }
     }
 
-    /// A process has opened a session.
+    /// Registers a process that has opened a session.
     pub fn join(&mut self, rng: &mut StdRng, process: u64, session: SessionId, now_us: u64) {
         let clock = self.members.remove(&process).map_or_else(|| clock(rng, now_us), |member| member.clock);
         let sent = clock.read(now_us);
@@ -149,7 +151,7 @@ impl Leases {
         self.leader.renewals.received(session, self.leader.clock.read(now_us));
     }
 
-    pub fn is_away(&self, now_us: u64) -> bool {
+    pub fn lacks_quorum(&self, now_us: u64) -> bool {
         now_us < self.away_until_us
     }
 
@@ -157,7 +159,7 @@ impl Leases {
         self.leader.renewals.received(session, self.leader.clock.read(now_us));
     }
 
-    /// Another leads from now on, or, after a time without a quorum, again.
+    /// Elects a new leader, which takes over after `away_us` without a quorum.
     pub fn elect(&mut self, rng: &mut StdRng, live: &[SessionId], now_us: u64, away_us: u64) {
         self.away_until_us = now_us + away_us;
         let clock = clock(rng, now_us);
@@ -166,13 +168,13 @@ impl Leases {
         self.leader = Leader { clock, renewals, next_check_us: elected };
     }
 
-    /// When something happens next.
+    /// Returns the time of the next renewal or expiry check.
     pub fn next_at(&self, now_us: u64) -> u64 {
         let renewals = self.members.values().filter_map(|member| member.next_at(now_us));
         renewals.fold(self.leader.next_check_us, u64::min)
     }
 
-    /// Sessions that the leader gives up now, if it is time to look.
+    /// If an expiry check is due, returns the sessions that the leader expires.
     pub fn overdue(&mut self, live: impl FnOnce() -> Vec<SessionId>, now_us: u64) -> Vec<SessionId> {
         if now_us < self.leader.next_check_us {
             return Vec::new();
@@ -183,10 +185,13 @@ impl Leases {
         self.leader.renewals.overdue(reading)
     }
 
-    /// A long time in which nothing happens but renewals that are acknowledged.
+    /// Skips a long idle period, assuming that every renewal in it is acknowledged.
     pub fn skip(&mut self, is_live: impl Fn(SessionId) -> bool, from_us: u64, to_us: u64) {
         for member in self.members.values_mut() {
-            if member.activity == Activity::Works && member.believes(from_us) && is_live(member.session) {
+            if member.activity == Activity::Works
+                && member.lease_seems_valid(from_us)
+                && is_live(member.session)
+            {
                 let sent = member.clock.read(to_us);
                 member.lease = Lease::new(LENGTH, sent);
                 member.next_renewal = sent + LENGTH.renew_every();

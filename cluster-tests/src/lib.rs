@@ -1,10 +1,17 @@
-//! Real code on a simulated world: account, journal, store and `locking`'s state machine on a volume in memory, with
-//! no threads and no real time. One seed is one history, to the byte.
+//! Deterministic simulation of a cluster.
 //!
-//! [`schedule::run`] plays one history: clients and neighbours act by seed, a nemesis kills and stops processes, suspends
-//! machines, cuts the power and the network, fails calls, loses and delays what is sent, makes hosts believe what was
-//! true a minute ago, and hands accounts over; sessions end by the real leases, on clocks that are wrong; [`oracle`] and [`invariants`] say what must be
-//! true all the same. `cargo run -p cluster-tests --release -- --seed N --schedules M` plays many.
+//! The real account, journal and store code and the `locking` state machine run on an in-memory volume,
+//! without threads or real time. A seed determines the whole history, byte for byte.
+//!
+//! [`schedule::run`] runs one history. Clients and other Maildir programs make random changes, and sessions
+//! expire through the real lease code on drifting clocks. Meanwhile a nemesis (the fault injector):
+//! - kills and stops processes, suspends machines and cuts the power;
+//! - partitions the network, and drops and delays messages;
+//! - fails filesystem calls, and gives hosts cached data that is up to a minute old;
+//! - hands the account over to other nodes.
+//!
+//! [`oracle`] and [`invariants`] check the properties that must still hold. To run many histories, use `cargo
+//! run -p cluster-tests --release -- --seed N --schedules M`.
 
 use account::api::fencing::Volume;
 
@@ -25,51 +32,51 @@ mod serve;
 pub mod view;
 pub mod world;
 
-/// Bugs that are put in on purpose, to see that they are found.
+/// Deliberate bugs, used to verify that the checkers detect them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mutant {
-    /// Journal segments are not synced: acknowledge before sync.
+    /// Changes are acknowledged without syncing the journal segment.
     SegmentsNotSynced,
-    /// Names are not made durable.
+    /// Directory entries are not synced.
     DirectoriesNotSynced,
     /// Message bytes are not synced.
     BodiesNotSynced,
-    /// The service accepts a witness of an epoch that is over.
+    /// The service accepts a witness from an epoch that has ended.
     StaleEpochAccepted,
-    /// A delivery that is tried again carries no key.
+    /// Deliveries carry no key, so a retry is not recognised.
     KeyDropped,
-    /// The owner takes any answer of the service for a yes.
+    /// The owner treats every reply from the service as an acceptance.
     AcknowledgedBeforeWitness,
-    /// Take-over goes by the witness before the last: UIDNEXT and all else are not the journal's.
+    /// A takeover uses the second-to-last witness, so UIDNEXT and other state are out of date.
     OldWitnessRead,
-    /// An owner answers reads after its lease.
+    /// An owner serves reads after its lease has expired.
     LeaseIgnored,
-    /// An owner answers reads while it hands the account over, and after.
+    /// An owner serves reads during and after a handover.
     ReadsWhileHandingOver,
-    /// A hand-over that does not come about is never called off.
+    /// A stalled handover is never cancelled.
     HandOverNeverEnds,
-    /// What is to be expunged is unlinked before its removal counts.
+    /// An expunged message is unlinked before the expunge commits.
     UnlinkedBeforeWitness,
 }
 
-/// What is played.
+/// Parameters of a simulation run.
 #[derive(Clone, Copy, Debug)]
-pub struct Plan {
+pub struct SimPlan {
     pub volume: Volume,
     pub mutant: Option<Mutant>,
-    /// The file server answers a sync before it has written, and may lose what it answered for (A-2, §6.3).
+    /// True if the file server acknowledges a sync before writing and can lose that data.
     pub loses: bool,
-    /// Only what this invariant says is wrong counts: to see what its checkers find by themselves.
+    /// If set, only violations of this invariant are reported. This tests its checkers in isolation.
     pub only: Option<&'static str>,
 }
 
-impl Plan {
-    /// What CI plays.
+impl SimPlan {
+    /// The plan that CI runs.
     pub fn new(volume: Volume) -> Self {
         Self { volume, mutant: None, loses: false, only: None }
     }
 
-    /// As `--mode` has it.
+    /// Parses a `--mode` value.
     pub fn named(mode: &str) -> Option<Self> {
         match mode {
             "private" => Some(Self::new(Volume::Private)),
@@ -79,8 +86,8 @@ impl Plan {
         }
     }
 
-    /// Whether a verdict counts.
-    pub fn counts(&self, what: &str) -> bool {
+    /// True if the violation `what` passes the `only` filter.
+    pub fn reports(&self, what: &str) -> bool {
         self.only.is_none_or(|only| what.contains(only))
     }
 

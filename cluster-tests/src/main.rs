@@ -1,31 +1,35 @@
-//! `cargo run -p cluster-tests --release -- --seed N --schedules M --mode private|shared|lossy`: plays histories, and prints
-//! the whole history when it is one.
+//! Command-line runner for the simulation. When it runs a single history, it prints that history.
+//!
+//! ```text
+//! cargo run -p cluster-tests --release -- --seed N --schedules M --mode private|shared|lossy
+//! ```
 
 use std::process::ExitCode;
 
 use clap::Parser;
-use cluster_tests::{Plan, many};
+use cluster_tests::{SimPlan, many};
 
 #[derive(Parser)]
-#[command(about = "Play seeded histories of an account on a simulated world")]
+#[command(about = "Run seeded histories of an account on a simulated cluster")]
 struct Arguments {
-    /// First seed
+    /// Start at this seed
     #[arg(long, default_value_t = 0)]
     seed: u64,
-    /// Histories to play, one a seed
+    /// Run this many histories, one per seed
     #[arg(long, default_value_t = 1)]
     schedules: u64,
-    /// Volume: `private` to one node, `shared` by several, or `lossy`: shared, on a server that loses what it synced
+    /// Choose the volume: `private` to one node, `shared` by several, or `lossy` (shared, on a server that
+    /// loses synced data)
     #[arg(long, default_value = "private")]
     mode: String,
-    /// Go on after a finding, and count what was found
+    /// Continue after a failure and count the failures
     #[arg(long)]
     keep_going: bool,
 }
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
-    let Some(plan) = Plan::named(&arguments.mode) else {
+    let Some(plan) = SimPlan::named(&arguments.mode) else {
         eprintln!("no such mode: {} (private, shared, lossy)", arguments.mode);
         return ExitCode::from(64);
     };
@@ -36,13 +40,13 @@ fn main() -> ExitCode {
     if arguments.keep_going {
         return survey(&arguments, plan);
     }
-    let found = many::many(arguments.seed, arguments.schedules, plan, threads);
+    let found = many::run_seeds(arguments.seed, arguments.schedules, plan, threads);
     found.iter().for_each(|found| println!("{}", found.report));
     if found.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-fn one(seed: u64, plan: Plan) -> ExitCode {
-    match many::one(seed, plan) {
+fn one(seed: u64, plan: SimPlan) -> ExitCode {
+    match many::run_seed(seed, plan) {
         Ok(played) => {
             print!("{}", played.history);
             ExitCode::SUCCESS
@@ -54,14 +58,14 @@ fn one(seed: u64, plan: Plan) -> ExitCode {
     }
 }
 
-fn survey(arguments: &Arguments, plan: Plan) -> ExitCode {
+fn survey(arguments: &Arguments, plan: SimPlan) -> ExitCode {
     let mut count = 0;
     for seed in arguments.seed..arguments.seed.saturating_add(arguments.schedules) {
-        if let Err(found) = many::one(seed, plan) {
+        if let Err(found) = many::run_seed(seed, plan) {
             println!("{seed}: {}", found.what);
             count += 1;
         }
     }
-    println!("{count} of {} histories went wrong", arguments.schedules);
+    println!("{count} of {} histories failed", arguments.schedules);
     if count == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }

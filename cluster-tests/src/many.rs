@@ -1,28 +1,28 @@
-//! Many histories on all cores: each thread has seeds of its own, and nothing in common.
+//! Runs many histories in parallel. Each thread takes its own seeds, and histories share no state.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use crate::Plan;
-use crate::schedule::{self, Played};
+use crate::SimPlan;
+use crate::schedule::{self, SimOutcome};
 
-/// Lines of a history that a failure shows.
+/// Number of trailing history lines in a failure report.
 const TAIL: usize = 150;
 
-/// A history in which something was wrong.
+/// A history that violated an invariant or panicked.
 #[derive(Debug)]
-pub struct Found {
+pub struct FailedHistory {
     pub seed: u64,
     pub what: String,
     pub report: String,
 }
 
-/// Plays one seed; a panic of the code is a finding too.
-pub fn one(seed: u64, plan: Plan) -> Result<Played, Found> {
+/// Runs one seed. A panic is reported as a failure.
+pub fn run_seed(seed: u64, plan: SimPlan) -> Result<SimOutcome, FailedHistory> {
     let played = catch_unwind(AssertUnwindSafe(|| schedule::run(seed, plan)));
     let (what, tail) = match played {
-        Ok(Played { wrong: None, history }) => return Ok(Played { wrong: None, history }),
-        Ok(Played { wrong: Some(what), history }) => (what, last_lines(&history)),
+        Ok(SimOutcome { wrong: None, history }) => return Ok(SimOutcome { wrong: None, history }),
+        Ok(SimOutcome { wrong: Some(what), history }) => (what, last_lines(&history)),
         Err(panic) => {
             let text = panic.downcast_ref::<String>().map(String::as_str);
             let text = text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("?");
@@ -33,7 +33,7 @@ pub fn one(seed: u64, plan: Plan) -> Result<Played, Found> {
     let report = format!(
         "{tail}\n\nseed {seed} ({mode} volume): {what}\nreplay: cargo run -p cluster-tests --release -- --seed {seed} --mode {mode}\n"
     );
-    Err(Found { seed, what, report })
+    Err(FailedHistory { seed, what, report })
 }
 
 fn last_lines(history: &str) -> String {
@@ -41,8 +41,8 @@ fn last_lines(history: &str) -> String {
     lines[lines.len().saturating_sub(TAIL)..].join("\n")
 }
 
-/// Plays `count` seeds from `first` on, and returns the first finding of each thread, lowest seed first.
-pub fn many(first: u64, count: u64, plan: Plan, threads: usize) -> Vec<Found> {
+/// Runs `count` seeds starting at `first`. Returns the first failure of each thread, ordered by seed.
+pub fn run_seeds(first: u64, count: u64, plan: SimPlan, threads: usize) -> Vec<FailedHistory> {
     let next = AtomicU64::new(first);
     let stop = AtomicBool::new(false);
     let work = || {
@@ -51,7 +51,7 @@ pub fn many(first: u64, count: u64, plan: Plan, threads: usize) -> Vec<Found> {
             if seed >= first.saturating_add(count) {
                 break;
             }
-            if let Err(found) = one(seed, plan) {
+            if let Err(found) = run_seed(seed, plan) {
                 stop.store(true, Ordering::Relaxed);
                 return Some(found);
             }

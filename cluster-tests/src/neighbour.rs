@@ -1,5 +1,6 @@
-//! Other programs on the same Maildir: an MDA that delivers into `new`, a client that renames in `cur`, an
-//! administrator who removes a file. They know nothing of us and go by the files.
+//! Simulates other programs ("neighbours") that use the same Maildir: an MDA that delivers into `new`, a
+//! client that renames files in `cur`, and an administrator who removes a file. They are unaware of Roost and
+//! work directly on the files.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -9,11 +10,11 @@ use nfs_compat::{EntryKind, Fs, SimFs};
 use rand::RngExt;
 use rand::rngs::StdRng;
 
-use crate::client::{self, NewToken};
+use crate::client::{self, MessageSpec};
 use crate::oracle::Oracle;
 use crate::world::HOME;
 
-/// Does one thing, and says what.
+/// Performs one random action and returns its description for the history.
 pub fn act(rng: &mut StdRng, fs: &SimFs, oracle: &mut Oracle, now_us: u64) -> nfs_compat::Result<String> {
     let root = Path::new(HOME).join("Maildir");
     let mut directories = vec![root.clone()];
@@ -39,7 +40,7 @@ fn is_folder(name: &str) -> bool {
     name.starts_with('.') && !name.starts_with("..")
 }
 
-/// Sorted: the volume lists in any order.
+/// Lists a directory, sorted because the volume returns entries in arbitrary order.
 fn names(fs: &SimFs, directory: &Path) -> nfs_compat::Result<Vec<String>> {
     let names = fs.read_dir(directory)?.into_iter().map(|entry| entry.name.to_string_lossy().into_owned());
     let sorted: BTreeSet<_> = names.collect();
@@ -53,7 +54,7 @@ fn deliver(
     directory: &Path,
     now_us: u64,
 ) -> nfs_compat::Result<String> {
-    let token = NewToken {
+    let token = MessageSpec {
         flags: BTreeSet::new(),
         internal_date: None,
         key: None,
@@ -71,7 +72,7 @@ fn deliver(
     fs.rename(&stage, &new)?;
     fs.sync_dir(&directory.join("new"))?;
     fs.sync_dir(&directory.join("tmp"))?;
-    // A directory that its maker had no time to make durable takes all that was delivered with it.
+    // The directory's creator may not have synced it yet. A crash would then lose the delivery too.
     for above in directory.ancestors().take_while(|above| above.starts_with(HOME)) {
         fs.sync_dir(above)?;
     }
@@ -81,7 +82,7 @@ fn deliver(
     Ok(format!("delivers message {} as {}", oracle.tokens.len() - 1, new.display()))
 }
 
-/// A message file, with its base.
+/// Picks a random message file. Returns its path and base name.
 fn some_file(
     rng: &mut StdRng,
     fs: &SimFs,
@@ -120,7 +121,7 @@ fn remove(rng: &mut StdRng, fs: &SimFs, oracle: &mut Oracle, directory: &Path) -
     let Some((path, base)) = some_file(rng, fs, directory)? else { return Ok("finds no message".to_owned()) };
     oracle.removed_by_neighbour(&base);
     fs.unlink(&path)?;
-    // A removal that a crash undoes is a message put back.
+    // Sync the removal, or a crash could bring the message back.
     path.parent().map_or(Ok(()), |place| fs.sync_dir(place))?;
     Ok(format!("removes {}", path.display()))
 }

@@ -1,9 +1,10 @@
-//! What goes to and fro between processes and the coordination service: lost, late, overtaken, or cut off one way.
+//! The simulated network between processes and the coordination service. It drops, delays and reorders
+//! messages, and supports one-way partitions.
 //!
-//! Invariants
-//! - A message arrives once, or never.
-//! - Proposals of one process arrive in the order in which they were sent, if they arrive (`locking::client` sees to
-//!   it); everything else overtakes.
+//! Invariants:
+//! - A message arrives at most once.
+//! - Proposals from one process arrive in order, if they arrive, as `locking::client` guarantees. All other
+//!   messages can be reordered.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -12,13 +13,13 @@ use locking::Record;
 use rand::RngExt;
 use rand::rngs::StdRng;
 
-/// What a message needs on a good day.
+/// Latency on a healthy network.
 const QUICK_US: std::ops::Range<u64> = 100..3_000;
 const SLOW_US: std::ops::Range<u64> = 3_000..4_000_000;
 
 #[derive(Clone, Debug)]
 pub enum Message {
-    /// By the sender's clock.
+    /// A lease renewal. `sent` is measured on the sender's clock.
     Renew {
         process: u64,
         sent: Duration,
@@ -28,7 +29,7 @@ pub enum Message {
         sent: Duration,
         is_live: bool,
     },
-    /// A proposal whose sender has given up waiting.
+    /// A proposal whose sender has timed out.
     Proposal {
         process: u64,
         proposal: Proposal,
@@ -38,35 +39,35 @@ pub enum Message {
 #[derive(Clone, Debug)]
 pub enum Proposal {
     Witness(Record),
-    /// The bucket goes to whom it is being drained to.
+    /// Transfers the bucket to its drain target.
     HandOver(model::Epoch),
 }
 
-/// From a process to the service, or back.
+/// Direction of a message: `OutputQueue` from a process to the service, or `Back`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Way {
+pub enum NetDirection {
     Out,
     Back,
 }
 
 #[derive(Default)]
 pub struct Network {
-    /// How many of a hundred messages are lost.
+    /// Percentage of messages that are lost.
     pub lossy: u32,
-    /// How many of a hundred messages are slow.
+    /// Percentage of messages that are slow.
     pub slow: u32,
-    cuts: BTreeSet<(u64, Way)>,
-    /// By arrival, and in the order of sending.
+    cuts: BTreeSet<(u64, NetDirection)>,
+    /// Messages in flight, ordered by arrival time and then by send order.
     under_way: BTreeMap<(u64, u64), Message>,
     sent: u64,
 }
 
 impl Network {
-    pub fn cut(&mut self, process: u64, way: Way) {
+    pub fn cut(&mut self, process: u64, way: NetDirection) {
         self.cuts.insert((process, way));
     }
 
-    pub fn mend(&mut self, process: u64) {
+    pub fn reconnect(&mut self, process: u64) {
         self.cuts.retain(|(cut, _)| *cut != process);
     }
 
@@ -75,8 +76,8 @@ impl Network {
         self.cuts.clear();
     }
 
-    /// How long a message takes; `None` if it is lost.
-    pub fn delay(&self, rng: &mut StdRng, process: u64, way: Way) -> Option<u64> {
+    /// Draws the latency of a message. Returns `None` if the message is lost.
+    pub fn delay(&self, rng: &mut StdRng, process: u64, way: NetDirection) -> Option<u64> {
         let is_lost = self.lossy > 0 && rng.random_ratio(self.lossy.min(100), 100);
         if is_lost || self.cuts.contains(&(process, way)) {
             return None;
@@ -100,8 +101,8 @@ impl Network {
         Some(first.remove())
     }
 
-    /// What this process proposed earlier and is still under way. A later proposal has overtaken it on its way, so it
-    /// comes before that one now or never.
+    /// Removes and returns the process's proposals that are still in flight. A later proposal is about to be
+    /// applied, so to keep the order these must be applied first or dropped.
     pub fn overtaken(&mut self, process: u64) -> Vec<Proposal> {
         let is_it =
             |message: &Message| matches!(message, Message::Proposal { process: by, .. } if *by == process);

@@ -1,11 +1,11 @@
-//! What a client of the account may rely on, and what of it has come true.
+//! Model of what clients have seen and which changes they may see next.
 //!
-//! The oracle follows the snapshots of the account's owners in order. Between two of them only that may change which
-//! somebody asked for: a request permits its changes, an answer that nothing was done takes the permission back, and
-//! the next owner's first snapshot settles what was unknown (L-CM2).
+//! The oracle follows the owners' snapshots in order. Only requested changes may occur between two snapshots.
+//! A request permits its changes, and a definite refusal withdraws that permission. The next owner's first
+//! snapshot resolves all unknown outcomes (L-CM2).
 //!
-//! Invariants
-//! - Nothing here looks at files, journals or an owner's memory: what clients can see decides.
+//! Invariants:
+//! - The oracle uses only what clients can see. It never reads files, journals or an owner's memory.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,39 +19,39 @@ use model::{
 
 use crate::invariants;
 
-/// What is known about a message that somebody wanted stored.
+/// The known outcome of an attempt to store a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fate {
-    /// Asked for; no answer yet, or none that tells.
+pub enum StoreOutcome {
+    /// The request was sent, but has no conclusive reply.
     Unknown,
     Acknowledged,
-    /// It was not stored, and must not appear.
+    /// The message was not stored and must not appear.
     NotStored,
 }
 
-/// One message that somebody wanted stored, known by its content.
-pub struct Token {
+/// A message that was submitted for storage, identified by its content.
+pub struct TrackedMessage {
     pub number: u32,
     pub wire: Vec<u8>,
     pub flags: BTreeSet<Flag>,
     pub internal_date: Option<i64>,
     pub key: Option<DeliveryKey>,
     pub mailbox: MailboxName,
-    /// Another program put it into the store.
+    /// True if another program wrote the message into the store.
     pub by_neighbour: bool,
-    pub fate: Fate,
+    pub fate: StoreOutcome,
     pub asked_at_us: u64,
     pub messages: BTreeSet<MessageId>,
     pub entries: BTreeSet<EntryId>,
-    /// Copies that were asked for, whatever became of them.
+    /// Number of copies requested, whether or not they succeeded.
     pub copies: usize,
-    /// A delivery of unknown fate whose mailbox was gone at the next look: it may have been stored and deleted with the
-    /// mailbox, by requests of one unanswered batch. Tried again it is rightly acknowledged, and stored no more.
+    /// True if one batch may have both stored and removed this delivery, for example by deleting its mailbox,
+    /// so that no snapshot showed it. A retry is then correctly acknowledged without being stored again.
     pub may_have_gone: bool,
 }
 
-/// One entry that was shown.
-pub struct Known {
+/// An entry that has appeared in a snapshot.
+pub struct TrackedEntry {
     pub content: ContentId,
     pub base: Arc<str>,
     pub mailbox: MailboxId,
@@ -60,16 +60,16 @@ pub struct Known {
     pub is_gone: bool,
     pub may_go: bool,
     pub may_move: bool,
-    /// Changes that were asked for.
+    /// Requested flag changes. `true` sets the flag.
     pub may_change: BTreeSet<(Flag, bool)>,
-    /// Another program renamed its file: its flags are anybody's guess from then on.
+    /// True if another program renamed the file. Its flags are not checked after that.
     pub is_wild: bool,
-    /// Another program removed its file.
+    /// True if another program removed the file.
     pub is_unreadable: bool,
 }
 
-/// A mailbox as a client that never forgets has it.
-pub struct Cached {
+/// A mailbox as cached by a client that never discards state.
+pub struct TrackedMailbox {
     pub name: MailboxName,
     pub uid_validity: u32,
     pub uid_next: u32,
@@ -82,33 +82,34 @@ pub struct Cached {
 
 #[derive(Default)]
 pub struct Oracle {
-    pub tokens: BTreeMap<ContentId, Token>,
-    /// Octets as they were sent, for those who send them again.
+    pub tokens: BTreeMap<ContentId, TrackedMessage>,
+    /// Original bytes of each message, for retries.
     pub octets: BTreeMap<ContentId, Vec<u8>>,
-    pub entries: BTreeMap<EntryId, Known>,
-    pub mailboxes: BTreeMap<MailboxId, Cached>,
+    pub entries: BTreeMap<EntryId, TrackedEntry>,
+    pub mailboxes: BTreeMap<MailboxId, TrackedMailbox>,
     pub uids: BTreeMap<(MailboxId, u32, Uid), EntryId>,
     pub names: BTreeMap<(MailboxName, u32), MailboxId>,
-    /// Names that somebody wanted a mailbox to have.
+    /// Mailbox names that requests have tried to create.
     pub creatable: BTreeSet<MailboxName>,
     pub lsn: u64,
     pub last: Option<Arc<Snapshot>>,
-    /// Bases of what neighbours delivered into INBOX.
+    /// Base names of the files that other programs delivered to INBOX.
     pub arrivals: BTreeMap<ContentId, String>,
-    /// Bases of files that other programs renamed or removed: whatever message they belong to.
+    /// Base names of the files that other programs renamed, including messages not yet seen. `removed` is the
+    /// same for removals.
     pub renamed: BTreeSet<String>,
     pub removed: BTreeSet<String>,
-    /// As [`Plan::only`](crate::Plan::only).
+    /// See [`SimPlan::only`](crate::SimPlan::only).
     pub only: Option<&'static str>,
 }
 
-/// A snapshot, taken apart.
-pub struct Shown<'a> {
+/// A snapshot with a flat list of all its messages.
+pub struct FlatSnapshot<'a> {
     pub snapshot: &'a Snapshot,
     pub messages: Vec<(MailboxId, MessageView)>,
 }
 
-impl<'a> Shown<'a> {
+impl<'a> FlatSnapshot<'a> {
     pub fn new(snapshot: &'a Snapshot) -> Self {
         let views = snapshot.mailboxes.values().filter_map(|entry| entry.view.as_ref());
         let messages = views.flat_map(|view| view.iter().map(|message| (view.id, message))).collect();
@@ -116,7 +117,7 @@ impl<'a> Shown<'a> {
     }
 }
 
-/// Every flag that a message shows.
+/// Returns the message's system flags and keywords.
 pub fn flags_of(message: &MessageView) -> BTreeSet<Flag> {
     let keywords = message.keywords.iter().flat_map(|keywords| keywords.iter().cloned()).map(Flag::Keyword);
     message.flags.iter().map(Flag::System).chain(keywords).collect()
@@ -124,7 +125,8 @@ pub fn flags_of(message: &MessageView) -> BTreeSet<Flag> {
 
 /// Permissions.
 impl Oracle {
-    /// Permits what these requests do. Call it again without `first` after [`forbid`](Self::forbid).
+    /// Permits the changes that `requests` can make. Pass `first = false` to permit the same requests again
+    /// after [`forbid`](Self::forbid).
     pub fn permit<'a>(&mut self, requests: impl IntoIterator<Item = &'a Request>, first: bool) {
         let requests: Vec<_> = requests.into_iter().collect();
         let (mut deletes, mut removes) = (false, false);
@@ -136,7 +138,7 @@ impl Oracle {
         if removes {
             requests.iter().for_each(|request| self.may_go_unseen(request));
         }
-        // What moves into a mailbox that is deleted in the same breath goes with it.
+        // A message may be moved into a mailbox that the same batch deletes.
         if deletes {
             self.entries.values_mut().filter(|known| known.may_move).for_each(|known| known.may_go = true);
         }
@@ -151,7 +153,7 @@ impl Oracle {
         }
     }
 
-    /// Takes back everything that was permitted and has not happened.
+    /// Withdraws all permissions for changes that have not happened.
     pub fn forbid(&mut self) {
         for known in self.entries.values_mut() {
             known.may_go = known.is_unreadable;
@@ -172,13 +174,13 @@ impl Oracle {
                 }
                 if first {
                     for message in &append.messages {
-                        self.asked_for(message.body.content);
+                        self.mark_requested(message.body.content);
                     }
                 }
             }
             Request::Replace { from, uid, append } => {
                 let messages = append.messages.iter().filter(|_| first);
-                messages.for_each(|message| self.asked_for(message.body.content));
+                messages.for_each(|message| self.mark_requested(message.body.content));
                 self.permit_expunge(from.mailbox, &Expunge::Exactly(vec![*uid]));
             }
             Request::Copy { from, uids, .. } if first => self.permit_copies(from.mailbox, uids),
@@ -187,14 +189,14 @@ impl Oracle {
                 if first {
                     self.permit_copies(from.mailbox, uids);
                 }
-                for known in self.named(from.mailbox, uids) {
+                for known in self.entries_with_uids(from.mailbox, uids) {
                     known.may_move = true;
-                    // One that meets a namesake goes as a copy.
+                    // If the target already has a file of this name, the move becomes a copy and a removal.
                     known.may_go |= account_of(&known.base).is_none();
                 }
             }
             Request::EditFlags(edit) => {
-                for known in self.named(edit.mailbox.mailbox, &edit.uids) {
+                for known in self.entries_with_uids(edit.mailbox.mailbox, &edit.uids) {
                     permit_edit(known, edit.edit, &edit.flags);
                 }
             }
@@ -223,7 +225,8 @@ impl Oracle {
         }
     }
 
-    /// What one batch stores and removes is never shown, and tried again it is not stored again.
+    /// Records that the batch may remove a delivery before any snapshot shows it. A retry does not store it
+    /// again.
     fn may_go_unseen(&mut self, request: &Request) {
         let Request::Append(append) = request else { return };
         for message in &append.messages {
@@ -232,11 +235,11 @@ impl Oracle {
         }
     }
 
-    fn asked_for(&mut self, content: ContentId) {
+    fn mark_requested(&mut self, content: ContentId) {
         if let Some(token) = self.tokens.get_mut(&content)
-            && token.fate == Fate::NotStored
+            && token.fate == StoreOutcome::NotStored
         {
-            token.fate = Fate::Unknown;
+            token.fate = StoreOutcome::Unknown;
         }
     }
 
@@ -244,13 +247,17 @@ impl Oracle {
         self.creatable.insert(name.clone());
     }
 
-    fn named<'a>(&'a mut self, mailbox: MailboxId, uids: &'a [Uid]) -> impl Iterator<Item = &'a mut Known> {
-        let there = move |known: &&mut Known| !known.is_gone && known.mailbox == mailbox;
+    fn entries_with_uids<'a>(
+        &'a mut self,
+        mailbox: MailboxId,
+        uids: &'a [Uid],
+    ) -> impl Iterator<Item = &'a mut TrackedEntry> {
+        let there = move |known: &&mut TrackedEntry| !known.is_gone && known.mailbox == mailbox;
         self.entries.values_mut().filter(there).filter(|known| uids.contains(&known.uid))
     }
 
     fn permit_copies(&mut self, mailbox: MailboxId, uids: &[Uid]) {
-        let contents: Vec<_> = self.named(mailbox, uids).map(|known| known.content).collect();
+        let contents: Vec<_> = self.entries_with_uids(mailbox, uids).map(|known| known.content).collect();
         for content in contents {
             if let Some(token) = self.tokens.get_mut(&content) {
                 token.copies += 1;
@@ -260,8 +267,9 @@ impl Oracle {
 
     fn permit_expunge(&mut self, mailbox: MailboxId, which: &Expunge) {
         let deleted = Flag::System(SystemFlag::Deleted);
-        // What an earlier request of the batch moves here may be meant, too.
-        let is_there = |known: &&mut Known| !known.is_gone && (known.mailbox == mailbox || known.may_move);
+        // The expunge may also remove messages that an earlier request in the batch moved here.
+        let is_there =
+            |known: &&mut TrackedEntry| !known.is_gone && (known.mailbox == mailbox || known.may_move);
         for known in self.entries.values_mut().filter(is_there) {
             let may_be_deleted = known.is_wild
                 || known.flags.contains(&deleted)
@@ -270,7 +278,7 @@ impl Oracle {
                 Expunge::Deleted => may_be_deleted,
                 Expunge::DeletedAmong(uids) => may_be_deleted && uids.contains(&known.uid),
                 Expunge::Exactly(uids) => uids.contains(&known.uid),
-                Expunge::These(entries) => panic!("nobody here asks for {entries:?}"),
+                Expunge::These(entries) => panic!("simulated clients never expunge by entry: {entries:?}"),
             };
             known.may_go |= is_meant;
         }
@@ -288,7 +296,7 @@ impl Oracle {
 
     fn permit_rename(&mut self, from: &MailboxName, to: &MailboxName) {
         self.creatable.insert(to.clone());
-        // What an earlier request of the batch created goes along.
+        // Mailboxes created earlier in the batch are renamed too.
         let below: Vec<_> = self.creatable.iter().filter_map(|name| renamed(name, from, to)).collect();
         self.creatable.extend(below);
         for (id, mailbox) in self.mailboxes.iter_mut().filter(|(_, mailbox)| !mailbox.is_gone) {
@@ -305,14 +313,14 @@ impl Oracle {
     }
 }
 
-/// What a mailbox is called after a rename of itself or of one above it.
+/// Returns the new name of a mailbox after it or an ancestor is renamed, or `None` if it is unaffected.
 fn renamed(name: &MailboxName, from: &MailboxName, to: &MailboxName) -> Option<MailboxName> {
     let rest = name.as_str().strip_prefix(from.as_str())?;
     let is_it = rest.is_empty() || rest.starts_with(model::name::SEPARATOR);
     MailboxName::new(&format!("{to}{rest}")).ok().filter(|_| is_it)
 }
 
-fn permit_edit(known: &mut Known, edit: FlagEdit, flags: &[Flag]) {
+fn permit_edit(known: &mut TrackedEntry, edit: FlagEdit, flags: &[Flag]) {
     match edit {
         FlagEdit::Add => known.may_change.extend(flags.iter().map(|flag| (flag.clone(), true))),
         FlagEdit::Remove => known.may_change.extend(flags.iter().map(|flag| (flag.clone(), false))),
@@ -326,16 +334,16 @@ fn permit_edit(known: &mut Known, edit: FlagEdit, flags: &[Flag]) {
     }
 }
 
-/// The owner's mark in a base name of ours; `None` for a file that another program named.
+/// Returns the part of a base name before `.roost`, or `None` if another program named the file.
 fn account_of(base: &str) -> Option<&str> {
     base.split(',').next()?.strip_suffix(".roost")
 }
 
-/// Answers.
+/// Replies.
 impl Oracle {
-    /// Takes in what the clients of a commit were told. Several attempts at one delivery may stand in one batch, so
-    /// the answer that says most comes last.
-    pub fn answered(&mut self, answered: &[(Request, Result<(), Refused>)]) {
+    /// Records the replies to a batch. A batch can contain several attempts at one delivery, so refusals are
+    /// applied first, then unknown outcomes, then acknowledgements.
+    pub fn record_replies(&mut self, answered: &[(Request, Result<(), Refused>)]) {
         let contents = |request: &Request| {
             let Request::Append(append) = request else { return Vec::new() };
             append.messages.iter().map(|message| message.body.content).collect()
@@ -351,9 +359,11 @@ impl Oracle {
                     let Some(token) = self.tokens.get_mut(&content) else { continue };
                     match (rank, token.fate) {
                         // A refused retry says nothing about a first attempt that has been seen.
-                        (0, Fate::Unknown) if token.entries.is_empty() => token.fate = Fate::NotStored,
-                        (1, Fate::NotStored) => token.fate = Fate::Unknown,
-                        (2, _) => token.fate = Fate::Acknowledged,
+                        (0, StoreOutcome::Unknown) if token.entries.is_empty() => {
+                            token.fate = StoreOutcome::NotStored
+                        }
+                        (1, StoreOutcome::NotStored) => token.fate = StoreOutcome::Unknown,
+                        (2, _) => token.fate = StoreOutcome::Acknowledged,
                         _ => {}
                     }
                 }
@@ -366,7 +376,7 @@ impl Oracle {
     }
 }
 
-/// Neighbours. A file may belong to a message that nobody was shown yet.
+/// Changes by other programs. The file may belong to a message that no snapshot has shown yet.
 impl Oracle {
     pub fn renamed_by_neighbour(&mut self, base: &str) {
         self.renamed.insert(base.to_owned());
@@ -381,7 +391,7 @@ impl Oracle {
     }
 }
 
-/// Whether a refusal says that nothing was done.
+/// True if the refusal guarantees that nothing changed.
 pub fn nothing_was_done(refused: &Refused) -> bool {
     match refused {
         Refused::Unknown => false,
@@ -405,21 +415,22 @@ pub fn nothing_was_done(refused: &Refused) -> bool {
 
 /// Snapshots.
 impl Oracle {
-    /// Compares the next snapshot with what may be, and takes it in. `opened`: by a new owner, so that what was
-    /// unknown before is settled by it.
-    pub fn look(&mut self, snapshot: &Arc<Snapshot>, opened: bool) -> Result<(), String> {
-        let shown = Shown::new(snapshot);
+    /// Checks the next snapshot against the permitted changes, then records it. `opened` marks a new owner's
+    /// first snapshot, which resolves all unknown outcomes.
+    pub fn check_snapshot(&mut self, snapshot: &Arc<Snapshot>, opened: bool) -> Result<(), String> {
+        let shown = FlatSnapshot::new(snapshot);
         let counts = |tag: &str| self.only.is_none_or(|only| tag.contains(only));
-        for (tag, check) in invariants::OF_SNAPSHOTS.into_iter().filter(|(tag, _)| counts(tag)) {
+        for (tag, check) in invariants::SNAPSHOT_CHECKS.into_iter().filter(|(tag, _)| counts(tag)) {
             check(self, &shown).map_err(|what| format!("{tag}: {what}"))?;
         }
         self.learn(&shown);
         self.forbid();
         if opened {
-            let unsettled = |token: &&mut Token| token.fate == Fate::Unknown && !token.by_neighbour;
+            let unsettled =
+                |token: &&mut TrackedMessage| token.fate == StoreOutcome::Unknown && !token.by_neighbour;
             for token in self.tokens.values_mut().filter(unsettled) {
                 if token.entries.is_empty() {
-                    token.fate = Fate::NotStored;
+                    token.fate = StoreOutcome::NotStored;
                     let is_gone = snapshot.by_name(&token.mailbox).is_none_or(|entry| entry.view.is_none());
                     token.may_have_gone |= token.key.is_some() && is_gone;
                 }
@@ -430,7 +441,7 @@ impl Oracle {
         Ok(())
     }
 
-    fn learn(&mut self, shown: &Shown<'_>) {
+    fn learn(&mut self, shown: &FlatSnapshot<'_>) {
         self.entries.values_mut().for_each(|known| known.is_gone = true);
         for (mailbox, message) in &shown.messages {
             let flags = flags_of(message);
@@ -438,7 +449,7 @@ impl Oracle {
                 token.entries.insert(message.entry);
                 token.messages.insert(message.message);
             }
-            let known = self.entries.entry(message.entry).or_insert_with(|| Known {
+            let known = self.entries.entry(message.entry).or_insert_with(|| TrackedEntry {
                 content: message.content.id(),
                 base: message.base.shared(),
                 mailbox: *mailbox,
@@ -456,7 +467,7 @@ impl Oracle {
         self.learn_mailboxes(shown);
     }
 
-    fn learn_mailboxes(&mut self, shown: &Shown<'_>) {
+    fn learn_mailboxes(&mut self, shown: &FlatSnapshot<'_>) {
         self.mailboxes.values_mut().for_each(|mailbox| mailbox.is_gone = true);
         for (name, entry) in &shown.snapshot.mailboxes {
             let Some(view) = &entry.view else { continue };
@@ -466,7 +477,7 @@ impl Oracle {
                 self.uids.insert((view.id, uid_validity, message.uid), message.entry);
                 (message.uid, (message.entry, message.modseq, flags_of(&message)))
             });
-            let cached = Cached {
+            let cached = TrackedMailbox {
                 name: name.clone(),
                 uid_validity,
                 uid_next: view.uid_next.get(),

@@ -1,8 +1,10 @@
-//! One process on one node: its view of the volume, and the moment at which it stops or pauses.
+//! A simulated process's access to the volume, with hooks to kill or pause it at any call.
 //!
-//! Invariants
-//! - A dead process reaches neither the volume nor the coordination service, whatever its code still tries.
-//! - A pause is a call that takes long: others run meanwhile, then it goes on where it was.
+//! Invariants:
+//! - A dead process can reach neither the volume nor the coordination service, even if its code keeps
+//!   running.
+//! - A pause is modelled as a slow call. Other processes run inside that call, and then the paused process
+//!   continues.
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::Path;
@@ -17,9 +19,9 @@ use crate::view::HostView;
 
 type Pause = Box<dyn FnOnce() + Send>;
 
-/// Counts what a process does, and ends it.
+/// Counts a process's external calls, and kills or pauses the process at a chosen call.
 #[derive(Default)]
-pub struct Gate {
+pub struct CallGate {
     state: Mutex<State>,
 }
 
@@ -31,12 +33,12 @@ struct State {
     pause: Option<(u64, Pause)>,
 }
 
-impl Gate {
+impl CallGate {
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether the process is alive to make this call. A pause that is due happens first.
+    /// Counts a call and returns whether the process is alive to make it. Runs a due pause first.
     pub fn pass(&self) -> bool {
         let mut state = self.state();
         if state.stop_at.is_some_and(|stop| state.calls >= stop) {
@@ -56,19 +58,19 @@ impl Gate {
         true
     }
 
-    /// Lets `more` calls through and ends the process before the next.
+    /// Allows `more` further calls, then kills the process.
     pub fn stop_after(&self, more: u64) {
         let mut state = self.state();
         state.stop_at = Some(state.calls + more);
     }
 
-    /// Runs `pause` before the call that comes after `more` others.
+    /// Allows `more` further calls, then runs `pause` before the next one.
     pub fn pause_after(&self, more: u64, pause: impl FnOnce() + Send + 'static) {
         let mut state = self.state();
         state.pause = Some((state.calls + more, Box::new(pause)));
     }
 
-    /// Forgets stops and pauses that did not come about.
+    /// Cancels any scheduled kill or pause.
     pub fn disarm(&self) {
         let mut state = self.state();
         (state.stop_at, state.pause) = (None, None);
@@ -78,7 +80,8 @@ impl Gate {
         self.state().dead = true;
     }
 
-    /// Has the process's owner work. One that wants a page which it can read nowhere unwinds, and is gone as if it had been killed.
+    /// Runs owner code. An owner that cannot read a page from any source unwinds, which is treated as the
+    /// death of the process.
     pub fn work<T>(&self, work: impl FnOnce() -> T) -> Option<T> {
         match catch_unwind(AssertUnwindSafe(work)) {
             Ok(done) => Some(done),
@@ -99,13 +102,13 @@ impl Gate {
     }
 }
 
-/// Names that owners unlinked, as the file server saw it (J8). Clones are the same trace.
+/// Base names that owners unlinked, as seen by the file server (J8). Clones share the list.
 #[derive(Clone, Default)]
-pub struct Trace {
+pub struct UnlinkTrace {
     bases: Arc<Mutex<Vec<String>>>,
 }
 
-impl Trace {
+impl UnlinkTrace {
     fn bases(&self) -> MutexGuard<'_, Vec<String>> {
         self.bases.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -115,7 +118,7 @@ impl Trace {
         self.bases().extend(base.and_then(|name| name.split(':').next().map(str::to_owned)));
     }
 
-    /// What was unlinked since the last call.
+    /// Returns the base names unlinked since the last call.
     pub fn take(&self) -> Vec<String> {
         std::mem::take(&mut self.bases())
     }
@@ -124,21 +127,21 @@ impl Trace {
 /// The volume as one process sees it.
 pub struct ProcessFs {
     volume: Arc<dyn Fs>,
-    gate: Arc<Gate>,
-    trace: Trace,
-    /// What the host believes, on a volume that it shares with others.
+    gate: Arc<CallGate>,
+    trace: UnlinkTrace,
+    /// The host's cache of a shared volume.
     view: Option<HostView>,
     mutant: Option<Mutant>,
 }
 
 impl ProcessFs {
-    pub fn new(volume: &SimFs, gate: Arc<Gate>, trace: Trace, mutant: Option<Mutant>) -> Self {
+    pub fn new(volume: &SimFs, gate: Arc<CallGate>, trace: UnlinkTrace, mutant: Option<Mutant>) -> Self {
         let volume = Arc::new(volume.clone());
         Self { volume, gate, trace, view: None, mutant }
     }
 
-    /// The same, going by what the host believes.
-    pub fn behind(self, view: HostView) -> Self {
+    /// Routes all calls through the host's possibly stale cache.
+    pub fn with_host_cache(self, view: HostView) -> Self {
         Self { volume: Arc::new(view.client()), view: Some(view), ..self }
     }
 
@@ -147,10 +150,10 @@ impl ProcessFs {
         Ok(&*self.volume)
     }
 
-    /// As `pass`, for a change of names.
+    /// Like `pass`, but also invalidates the cached listing of the parent directory.
     fn pass_to_change(&self, path: &Path) -> Result<&dyn Fs> {
         let volume = self.pass(path)?;
-        self.view.iter().for_each(|view| view.changes(path));
+        self.view.iter().for_each(|view| view.invalidate_parent(path));
         Ok(volume)
     }
 
@@ -168,7 +171,7 @@ fn is_in(path: &Path, directory: &str) -> bool {
     path.parent().and_then(Path::file_name).is_some_and(|name| name == directory)
 }
 
-fn pass(gate: &Gate, path: &Path) -> Result<()> {
+fn pass(gate: &CallGate, path: &Path) -> Result<()> {
     if gate.pass() {
         return Ok(());
     }
@@ -194,7 +197,7 @@ impl Fs for ProcessFs {
 
     fn rename(&self, from: &Path, to: &Path) -> Result<()> {
         self.pass_to_change(to)?.rename(from, to)?;
-        self.view.iter().for_each(|view| view.changes(from));
+        self.view.iter().for_each(|view| view.invalidate_parent(from));
         Ok(())
     }
 
@@ -252,7 +255,7 @@ impl Fs for ProcessFs {
 
 struct ProcessFile {
     file: Box<dyn File>,
-    gate: Arc<Gate>,
+    gate: Arc<CallGate>,
     skips_sync: bool,
 }
 

@@ -1,8 +1,10 @@
-//! One history: steps by seed, then quiet, then everything must be well.
+//! Runs one history: seeded random steps with faults, then a fault-free phase in which the account must
+//! recover.
 //!
-//! Invariants
-//! - While an owner works nothing of the simulation is held, so that another can be run in the middle of a call.
-//! - A process that is killed tells its clients nothing.
+//! Invariants:
+//! - No simulation lock is held while an owner runs, so another owner can run in the middle of one of its
+//!   calls.
+//! - A killed process sends no replies to its clients.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -13,29 +15,29 @@ use nfs_compat::ErrorKind;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-use crate::coordination::Trouble;
+use crate::coordination::ClusterFault;
 use crate::history::History;
 use crate::invariants::{j1_one_session_per_epoch, j8_unlinked_after_removal};
 use crate::oracle::Oracle;
-use crate::process::Gate;
+use crate::process::CallGate;
 use crate::world::{Process, World};
-use crate::{Plan, neighbour};
+use crate::{SimPlan, neighbour};
 
-/// Steps of a history.
+/// Number of steps in a history.
 const STEPS: std::ops::Range<u32> = 12..36;
-/// Calls within which the nemesis strikes.
-const STRIKE_WITHIN: u64 = 90;
+/// An armed fault fires within this many calls.
+const FAULT_WITHIN_CALLS: u64 = 90;
 
-/// What happened.
+/// The result of one history.
 #[derive(Debug)]
-pub struct Played {
+pub struct SimOutcome {
     pub history: String,
-    /// What was wrong, if something was.
+    /// The first invariant violation, if any.
     pub wrong: Option<String>,
 }
 
-/// Plays the history of this seed.
-pub fn run(seed: u64, plan: Plan) -> Played {
+/// Runs the history for `seed`.
+pub fn run(seed: u64, plan: SimPlan) -> SimOutcome {
     let sim = Arc::new(Sim::new(seed, plan));
     let steps = sim.state().rng.random_range(STEPS);
     for _ in 0..steps {
@@ -45,22 +47,22 @@ pub fn run(seed: u64, plan: Plan) -> Played {
         sim.step();
     }
     if !sim.is_over() {
-        sim.quiet();
+        sim.check_recovery();
     }
     let decisions = sim.state().world.service.decisions();
-    sim.judge(j1_one_session_per_epoch::check(&decisions));
+    sim.record_verdict(j1_one_session_per_epoch::check(&decisions));
     let state = &mut *sim.state();
     if state.wrong.is_some() {
         let files = state.world.files();
         files.iter().for_each(|file| state.history.note(format_args!("file {file}")));
     }
     let history = std::mem::take(&mut state.history).text().to_owned();
-    Played { history, wrong: state.wrong.take() }
+    SimOutcome { history, wrong: state.wrong.take() }
 }
 
 pub struct Sim {
     pub(crate) state: Mutex<State>,
-    pub(crate) plan: Plan,
+    pub(crate) plan: SimPlan,
 }
 
 pub(crate) struct State {
@@ -68,44 +70,45 @@ pub(crate) struct State {
     pub(crate) world: World,
     pub(crate) oracle: Oracle,
     pub(crate) history: History,
-    /// The process that has the account; taken out while it works. None while nobody lives who has it.
+    /// The process that owns the account. `None` while that process is running, or if no live process owns
+    /// the account.
     pub(crate) current: Option<Process>,
-    /// Owners that were deposed and go on.
+    /// Fenced owners that are still running.
     pub(crate) deposed: Vec<Process>,
-    /// How many processes have had the account. It tells a process that works whether it was deposed meanwhile.
+    /// Number of ownership changes. If it changes while a process runs, that process has been fenced.
     pub(crate) takeovers: u64,
-    /// Session of the process that has the account.
+    /// Session of the process that owns the account.
     pub(crate) session: SessionId,
-    /// Sessions of clients: the process that they are connected to, and the last record that it showed them.
-    pub(crate) readers: BTreeMap<u64, (Arc<Gate>, u64)>,
-    /// A process that waits to be handed the account.
+    /// Processes that have clients connected, by process number, with the last LSN that each served.
+    pub(crate) readers: BTreeMap<u64, (Arc<CallGate>, u64)>,
+    /// The target of a pending handover.
     pub(crate) standby: Option<Process>,
     pub(crate) nodes: u8,
     pub(crate) wrong: Option<String>,
     pub(crate) power_cuts: u32,
-    /// The account says that acknowledged changes are gone. Nothing goes on from there.
+    /// True if the account reported the loss of acknowledged changes. This ends the history.
     pub(crate) is_offline: bool,
 }
 
-/// What strikes during one piece of work.
+/// The fault injected during one unit of work.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Strike {
+enum WorkFault {
     Nothing,
-    /// The process ends.
+    /// The process is killed.
     Kill,
-    /// The machine, or the file server, loses its power.
+    /// The machine or the file server loses power.
     PowerCut,
-    /// One call fails, or some in a row.
+    /// One or several consecutive filesystem calls fail.
     Fail,
     Full,
     /// Requests to the coordination service, or their answers, are lost.
     Lossy,
-    /// The process stands still while another takes the account over and serves.
+    /// The process is paused, so another can take over the account and serve clients.
     Paused,
 }
 
 impl Sim {
-    fn new(seed: u64, plan: Plan) -> Self {
+    fn new(seed: u64, plan: SimPlan) -> Self {
         let mut world = World::new(seed, plan);
         let first = world.start(1);
         let session = first.session;
@@ -143,9 +146,9 @@ impl Sim {
         self.state().history.note(line);
     }
 
-    pub(crate) fn judge(&self, verdict: Result<(), String>) {
+    pub(crate) fn record_verdict(&self, verdict: Result<(), String>) {
         if let Err(what) = verdict
-            && self.plan.counts(&what)
+            && self.plan.reports(&what)
         {
             let mut state = self.state();
             state.history.note(format_args!("WRONG: {what}"));
@@ -153,31 +156,31 @@ impl Sim {
         }
     }
 
-    /// One thing that happens.
+    /// Runs one random step.
     pub(crate) fn step(self: &Arc<Self>) {
         let dice = self.state().rng.random_range(0..100);
         let is_shared = self.plan.volume == Volume::Shared;
         match dice {
             0..8 => self.clock(),
             8..18 => self.neighbour(),
-            18..24 if is_shared => self.trouble(),
+            18..24 if is_shared => self.inject_fault(),
             24..28 if is_shared => self.hand_over(),
-            28..40 if is_shared => self.deposed_goes_on(),
+            28..40 if is_shared => self.run_fenced_owner(),
             _ => self.serve(true),
         }
-        self.follow_the_map();
-        self.reads();
+        self.sync_ownership();
+        self.check_reads();
         self.check_unlinked();
     }
 
-    /// J8, for everything that was unlinked since the last look.
+    /// Checks J8 for every file unlinked since the last check.
     pub(crate) fn check_unlinked(&self) {
         let verdict = {
             let state = self.state();
             let unlinked = state.world.trace.take();
             unlinked.iter().try_for_each(|base| j8_unlinked_after_removal::check(&state.oracle, base))
         };
-        self.judge(verdict);
+        self.record_verdict(verdict);
     }
 
     fn clock(&self) {
@@ -203,97 +206,97 @@ impl Sim {
         }
     }
 
-    /// The process that has the account does a piece of work, under attack or not.
+    /// Runs one unit of work in the owning process. If `attacked` is set, a fault may be injected.
     pub(crate) fn serve(self: &Arc<Self>, attacked: bool) {
         let Some(mut process) = self.take_current() else { return };
         let takeovers = self.state().takeovers;
-        let strike = if attacked { self.strike(&process) } else { Strike::Nothing };
-        if !self.state().world.service.believes(process.number) {
+        let strike = if attacked { self.arm_fault(&process) } else { WorkFault::Nothing };
+        if !self.state().world.service.lease_seems_valid(process.number) {
             self.drop_owner(&mut process);
         }
         if process.owner.is_some() || self.open(&mut process) {
             self.work(&mut process, takeovers);
         }
-        self.settle(process, takeovers, strike);
+        self.finish_work(process, takeovers, strike);
     }
 
     pub(crate) fn take_current(&self) -> Option<Process> {
         self.state().current.take()
     }
 
-    /// Arms the nemesis.
-    fn strike(self: &Arc<Self>, process: &Process) -> Strike {
+    /// Picks a random fault and arms it.
+    fn arm_fault(self: &Arc<Self>, process: &Process) -> WorkFault {
         let state = &mut *self.state();
-        let after = state.rng.random_range(0..STRIKE_WITHIN);
+        let after = state.rng.random_range(0..FAULT_WITHIN_CALLS);
         let strike = match state.rng.random_range(0..100) {
-            0..9 => Strike::Kill,
-            9..20 => Strike::PowerCut,
-            20..29 => Strike::Fail,
-            29..32 => Strike::Full,
-            32..38 => Strike::Lossy,
-            38..60 if self.plan.volume == Volume::Shared => Strike::Paused,
-            _ => Strike::Nothing,
+            0..9 => WorkFault::Kill,
+            9..20 => WorkFault::PowerCut,
+            20..29 => WorkFault::Fail,
+            29..32 => WorkFault::Full,
+            32..38 => WorkFault::Lossy,
+            38..60 if self.plan.volume == Volume::Shared => WorkFault::Paused,
+            _ => WorkFault::Nothing,
         };
         let volume = &state.world.volume;
         match strike {
-            Strike::Nothing => return strike,
-            Strike::Kill | Strike::PowerCut => process.gate.stop_after(after),
-            Strike::Fail => {
+            WorkFault::Nothing => return strike,
+            WorkFault::Kill | WorkFault::PowerCut => process.gate.stop_after(after),
+            WorkFault::Fail => {
                 let kinds = [ErrorKind::Failed, ErrorKind::Failed, ErrorKind::NoSpace, ErrorKind::OverQuota];
                 let kind = kinds[state.rng.random_range(0..kinds.len())];
                 let first = volume.operations() + after;
                 let last = first + if state.rng.random_bool(0.7) { 0 } else { state.rng.random_range(0..20) };
                 volume.fail_when(kind, move |call| (first..=last).contains(&call.index));
             }
-            Strike::Full => volume.full_after(Some(state.rng.random_range(0..4000))),
-            Strike::Lossy => {
+            WorkFault::Full => volume.full_after(Some(state.rng.random_range(0..4000))),
+            WorkFault::Lossy => {
                 let (lossy, slow) = (state.rng.random_range(30..100), state.rng.random_range(0..50));
-                state.world.service.lose(lossy, slow);
+                state.world.service.degrade_network(lossy, slow);
             }
-            Strike::Paused => {
+            WorkFault::Paused => {
                 let sim = Arc::clone(self);
-                let trouble = [Trouble::Stopped, Trouble::Suspended][state.rng.random_range(0..2)];
+                let trouble = [ClusterFault::Stopped, ClusterFault::Suspended][state.rng.random_range(0..2)];
                 let number = process.number;
-                process.gate.pause_after(after, move || sim.endure(number, trouble));
+                process.gate.pause_after(after, move || sim.run_with_fault(number, trouble));
             }
         }
         state.history.note(format_args!("nemesis: {strike:?} after {after} calls"));
         strike
     }
 
-    /// What the strike left, and the process back to its place.
-    fn settle(&self, mut process: Process, takeovers: u64, strike: Strike) {
+    /// Clears the fault, applies its consequences, and records the process as current, fenced or dead.
+    fn finish_work(&self, mut process: Process, takeovers: u64, strike: WorkFault) {
         let state = &mut *self.state();
         process.gate.disarm();
         state.world.volume.clear_faults();
         state.world.volume.full_after(None);
-        state.world.service.lose(0, 0);
+        state.world.service.degrade_network(0, 0);
         state.world.catch_up();
         let is_dead = process.gate.is_dead();
         if is_dead || process.owner.as_ref().is_none_or(|owner| !owner.is_healthy()) {
             state.readers.remove(&process.number);
         }
-        if is_dead && strike == Strike::PowerCut {
+        if is_dead && strike == WorkFault::PowerCut {
             let seed = state.rng.random();
             state.cut_power(seed);
         }
         let was_deposed = state.takeovers != takeovers;
         match (is_dead, was_deposed) {
             (true, true) => {
-                state.world.service.is_dead(process.number);
-                state.history.note(format_args!("process {} is killed, deposed", process.number));
+                state.world.service.mark_dead(process.number);
+                state.history.note(format_args!("fenced process {} is killed", process.number));
             }
             (true, false) if self.plan.volume == Volume::Shared && state.rng.random_bool(0.3) => {
-                state.world.service.is_dead(process.number);
+                state.world.service.mark_dead(process.number);
                 state.history.note(format_args!("process {} and its machine are gone", process.number));
             }
             (true, false) => {
                 state.history.note(format_args!("process {} is killed, another starts", process.number));
-                state.world.service.is_dead(process.number);
+                state.world.service.mark_dead(process.number);
                 state.start_current(process.node);
             }
             (false, true) => {
-                // Its registry would drop an owner that is not sound.
+                // A real node's registry would drop a failed owner.
                 process.owner = process.owner.take().filter(|owner| owner.is_healthy());
                 process.deposed_at = state.world.now;
                 state.deposed.push(process);
@@ -313,14 +316,14 @@ impl State {
         self.current = Some(process);
     }
 
-    /// Everything that runs ends; what was not synced is kept, lost or torn.
+    /// Kills all processes. Unsynced data is randomly kept, lost or torn.
     pub(crate) fn cut_power(&mut self, seed: u64) {
         self.history.note(format_args!("the power is cut"));
         self.power_cuts += 1;
         let deposed = std::mem::take(&mut self.deposed);
         for process in deposed.iter().chain(&self.current).chain(&self.standby) {
             process.gate.kill();
-            self.world.service.is_dead(process.number);
+            self.world.service.mark_dead(process.number);
         }
         self.standby = None;
         self.readers.clear();
@@ -329,18 +332,19 @@ impl State {
 }
 
 impl State {
-    /// What is still to be outlived when the nemesis leaves: nothing, a restart, a machine that is gone, or all of them.
-    pub(crate) fn last_blow(&mut self, volume: Volume) {
+    /// Injects the last fault before the recovery phase: none, a restart, the loss of a machine, or a power
+    /// cut.
+    pub(crate) fn inject_final_fault(&mut self, volume: Volume) {
         let node = self.current.as_ref().map(|process| process.node);
         let dice = self.rng.random_range(0..4);
         match (dice, node) {
             (0, _) if volume == Volume::Shared => {}
             (1, _) if volume == Volume::Shared => {
-                self.history.note(format_args!("the machine that has the account is gone"));
+                self.history.note(format_args!("the machine that owns the account is gone"));
                 if let Some(process) = self.current.take() {
                     process.gate.kill();
                     self.readers.remove(&process.number);
-                    self.world.service.is_dead(process.number);
+                    self.world.service.mark_dead(process.number);
                 }
             }
             (_, node) => {
@@ -351,7 +355,7 @@ impl State {
                 if let Some(process) = self.current.take() {
                     process.gate.kill();
                     self.readers.remove(&process.number);
-                    self.world.service.is_dead(process.number);
+                    self.world.service.mark_dead(process.number);
                 }
                 if let Some(node) = node {
                     self.start_current(node);

@@ -1,6 +1,6 @@
-//! What one process does with the account: open it, commit what clients ask for, lazy work, closing.
+//! Drives the account in one process: opening, committing client requests, background work and closing.
 //!
-//! Every answer is judged when it comes, and every snapshot beside the one before it.
+//! Every reply is checked as it arrives, and every snapshot is checked against the previous one.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,31 +13,31 @@ use nfs_compat::Fs;
 use rand::RngExt;
 
 use crate::Mutant;
-use crate::client::{self, Wish};
+use crate::client::{self, PlannedRequest};
 use crate::invariants::{
     bytes_equal, fenced_acknowledges_nothing, j5_never_behind_the_witness, j7_recovery_time,
     promised_is_shown,
 };
-use crate::oracle::{Fate, Oracle};
+use crate::oracle::{Oracle, StoreOutcome};
 use crate::schedule::Sim;
-use crate::world::{NotOpen, Process};
+use crate::world::{Process, SimOpenError};
 
-/// Requests that one commit carries at most.
+/// Maximum number of requests in one commit.
 const BATCH_MAX: usize = 4;
-/// Between two tries to have the account take a change.
-const LOOK_EVERY_US: i64 = 250_000;
-/// How often it is tried to open the account once more.
-const OPENINGS: usize = 3;
-/// A history in which this does not count goes no further.
-const GIVEN_UP_US: u64 = 60_000_000;
-/// Turns of lazy work after which bytes that a neighbour removed are no longer looked for.
+/// Interval between attempts to commit a change during recovery.
+const RETRY_EVERY_US: i64 = 250_000;
+/// Number of attempts to reopen the account.
+const OPEN_ATTEMPTS: usize = 3;
+/// Stops waiting for recovery after this long. Needed when the plan filters out J7 violations.
+const GIVE_UP_AFTER_US: u64 = 60_000_000;
+/// Number of background ticks after which the owner stops searching for a file that another program removed.
 const TICKS: usize = 6;
 
 impl Sim {
-    /// Opens the account. What a new owner shows settles everything that was unknown.
+    /// Opens the account. The new owner's first snapshot resolves all unknown outcomes.
     pub(crate) fn open(&self, process: &mut Process) -> bool {
         let before = self.state().takeovers;
-        let outcome = self.open_with_patience(process);
+        let outcome = self.open_with_retry(process);
         if self.state().takeovers == before {
             self.state().session = process.session;
         }
@@ -48,18 +48,18 @@ impl Sim {
         }
         match outcome {
             Ok(()) => {}
-            Err(NotOpen::Trouble(why)) => {
+            Err(SimOpenError::Trouble(why)) => {
                 self.note(format_args!("process {} cannot open: {why}", process.number));
                 return false;
             }
-            Err(NotOpen::Behind(shortfall)) => {
-                self.lost(&shortfall);
+            Err(SimOpenError::Behind(shortfall)) => {
+                self.report_data_loss(&shortfall);
                 return false;
             }
-            Err(NotOpen::Wrong(why)) => {
-                // A process that was deposed while it opened may find anything.
+            Err(SimOpenError::Wrong(why)) => {
+                // A process that was fenced while opening may see any state.
                 if self.state().takeovers == before {
-                    self.judge(Err(format!("process {} cannot open: {why}", process.number)));
+                    self.record_verdict(Err(format!("process {} cannot open: {why}", process.number)));
                 }
                 return false;
             }
@@ -82,17 +82,18 @@ impl Sim {
         }
         let witnessed = self.state().world.service.witnessed();
         if self.plan.volume == Volume::Shared {
-            self.judge(j5_never_behind_the_witness::check(witnessed, snapshot.lsn));
+            self.record_verdict(j5_never_behind_the_witness::check(witnessed, snapshot.lsn));
         }
-        self.shows(process, snapshot.lsn);
-        let verdict = self.state().oracle.look(&snapshot, true);
+        self.record_served(process, snapshot.lsn);
+        let verdict = self.state().oracle.check_snapshot(&snapshot, true);
         let is_well = verdict.is_ok();
-        self.judge(verdict);
+        self.record_verdict(verdict);
         is_well
     }
 
-    /// Looks again, as a node does, while the host shows less than what counts; others go on meanwhile.
-    fn open_with_patience(&self, process: &mut Process) -> Result<(), NotOpen> {
+    /// Retries, as a node does, while the host's view lacks committed records. Simulation time advances
+    /// between attempts.
+    fn open_with_retry(&self, process: &mut Process) -> Result<(), SimOpenError> {
         let mut patience = OpenRetry::default();
         loop {
             let (opening, elapsed_us) = {
@@ -101,42 +102,47 @@ impl Sim {
                 (state.world.opening(), state.world.elapsed_us)
             };
             let shortfall = match opening.open(process) {
-                Err(NotOpen::Behind(shortfall)) if !process.gate.is_dead() => shortfall,
+                Err(SimOpenError::Behind(shortfall)) if !process.gate.is_dead() => shortfall,
                 outcome => return outcome,
             };
-            self.note(format_args!("process {} is behind: {}", process.number, told_of(&shortfall)));
+            self.note(format_args!(
+                "process {} is behind: {}",
+                process.number,
+                describe_shortfall(&shortfall)
+            ));
             if let Err(error) = shortfall.revalidate(&*process.fs) {
-                return Err(NotOpen::Trouble(error.to_string()));
+                return Err(SimOpenError::Trouble(error.to_string()));
             }
             match patience.record_shortfall(shortfall.witness, Duration::from_micros(elapsed_us)) {
                 RetryVerdict::Again(wait) => {
                     let wait_us = i64::try_from(wait.as_micros()).unwrap_or(i64::MAX);
                     self.state().world.step_clock(wait_us);
                 }
-                RetryVerdict::Lost => return Err(NotOpen::Behind(shortfall)),
+                RetryVerdict::Lost => return Err(SimOpenError::Behind(shortfall)),
             }
         }
     }
 
-    /// §6.3: the account is offline, and says so. On a server that keeps what it synced nothing may be lost.
-    fn lost(&self, shortfall: &Shortfall) {
+    /// Handles an account that went offline because committed data is missing. This is a violation unless a
+    /// lossy file server had a power cut.
+    fn report_data_loss(&self, shortfall: &Shortfall) {
         let is_excused = self.plan.loses && self.state().power_cuts > 0;
-        let told = told_of(shortfall);
+        let told = describe_shortfall(shortfall);
         self.note(format_args!("offline (durability): {told}"));
         self.state().is_offline = true;
         if !is_excused {
-            self.judge(Err(format!("J5: offline (durability), and nothing was lost: {told}")));
+            self.record_verdict(Err(format!("J5: offline (durability), although no data was lost: {told}")));
         }
     }
 
-    /// The owner of this process does something.
+    /// Runs a random action on the process's owner: a tick, a close or a commit.
     pub(crate) fn work(&self, process: &mut Process, takeovers: u64) {
         let dice = self.state().rng.random_range(0..100);
         let now = self.now();
         match dice {
-            0..12 => self.lazily(process, takeovers, "tick", |owner| owner.tick(now)),
+            0..12 => self.run_background(process, takeovers, "tick", |owner| owner.tick(now)),
             12..17 => {
-                self.lazily(process, takeovers, "close", |owner| owner.close(now));
+                self.run_background(process, takeovers, "close", |owner| owner.close(now));
                 self.drop_owner(process);
             }
             _ => {
@@ -146,44 +152,51 @@ impl Sim {
         }
     }
 
-    fn lazily(&self, process: &mut Process, takeovers: u64, what: &str, act: impl FnOnce(&mut Owner)) {
+    fn run_background(
+        &self,
+        process: &mut Process,
+        takeovers: u64,
+        what: &str,
+        act: impl FnOnce(&mut Owner),
+    ) {
         let Some(owner) = &mut process.owner else { return };
         self.note(format_args!("process {}: {what}", process.number));
         process.gate.work(|| act(owner));
-        if self.counts(process, takeovers) {
-            self.look(process);
+        if self.is_current(process, takeovers) {
+            self.check_snapshot(process);
         }
     }
 
-    /// Whether what the process says now reaches clients, and is the newest.
-    fn counts(&self, process: &Process, takeovers: u64) -> bool {
+    /// True if the process is alive and still the current owner.
+    fn is_current(&self, process: &Process, takeovers: u64) -> bool {
         !process.gate.is_dead() && self.state().takeovers == takeovers
     }
 
-    fn look(&self, process: &mut Process) {
+    fn check_snapshot(&self, process: &mut Process) {
         let healed = process.owner.as_mut().map_or_else(Vec::new, |owner| owner.take_healed());
         healed.iter().for_each(|healed| self.note(format_args!("  healed: {healed}")));
         let Some(owner) = process.owner.as_ref().filter(|owner| owner.is_healthy()) else { return };
         let snapshot = owner.snapshot();
-        self.shows(process, snapshot.lsn);
-        let verdict = self.state().oracle.look(&snapshot, false);
-        self.judge(verdict);
+        self.record_served(process, snapshot.lsn);
+        let verdict = self.state().oracle.check_snapshot(&snapshot, false);
+        self.record_verdict(verdict);
     }
 
-    /// What the sessions of this process ask for now, with their octets on the spool.
+    /// Generates a batch of client requests and spools their bodies.
     fn requests(&self, process: &Process) -> Vec<Request> {
-        let wishes: Vec<Wish> = {
+        let wishes: Vec<PlannedRequest> = {
             let state = &mut *self.state();
             let count = if state.rng.random_bool(0.6) { 1 } else { state.rng.random_range(1..=BATCH_MAX) };
             let (now_us, elapsed_us) = (state.world.now.unix_us, state.world.elapsed_us);
             let keyless = self.plan.mutant == Some(Mutant::KeyDropped);
-            let mut wish = |_| client::wish(&mut state.rng, &mut state.oracle, now_us, elapsed_us, keyless);
+            let mut wish =
+                |_| client::plan_request(&mut state.rng, &mut state.oracle, now_us, elapsed_us, keyless);
             (0..count).map(&mut wish).collect()
         };
         wishes.into_iter().filter_map(|wish| self.spooled(process, wish)).collect()
     }
 
-    fn spooled(&self, process: &Process, wish: Wish) -> Option<Request> {
+    fn spooled(&self, process: &Process, wish: PlannedRequest) -> Option<Request> {
         let bodies = client::spool(process.spool.as_ref()?, &wish);
         match bodies {
             Ok(bodies) => Some(client::request(wish, bodies)),
@@ -196,12 +209,12 @@ impl Sim {
 
     fn commit(&self, process: &mut Process, now: Now, requests: Vec<Request>, takeovers: u64) {
         let Some(owner) = &mut process.owner else { return };
-        let asked: Vec<Request> = requests.iter().map(again).collect();
+        let asked: Vec<Request> = requests.iter().map(clone_request).collect();
         if self.state().takeovers == takeovers {
             let state = &mut *self.state();
-            asked
-                .iter()
-                .for_each(|request| state.history.note(format_args!("  {}", told(request, &state.oracle))));
+            asked.iter().for_each(|request| {
+                state.history.note(format_args!("  {}", describe_request(request, &state.oracle)))
+            });
             state.oracle.permit(&asked, true);
         }
         if self.plan.mutant == Some(Mutant::UnlinkedBeforeWitness) {
@@ -216,24 +229,25 @@ impl Sim {
             let answer = answer.as_ref().map(|done| &done.reply);
             self.note(format_args!("  process {}: {answer:?}", process.number));
         }
-        if !self.counts(process, takeovers) {
-            self.answered_late(&asked, &answers);
+        if !self.is_current(process, takeovers) {
+            self.check_late_replies(&asked, &answers);
             return;
         }
         let last = asked.len().saturating_sub(1);
         for (place, (request, answer)) in asked.iter().zip(&answers).enumerate() {
             let Ok(done) = answer else { continue };
             let verdict = promised_is_shown::check(&self.state().oracle, request, done, place == last);
-            self.judge(verdict);
+            self.record_verdict(verdict);
         }
         let told = answers.into_iter().map(|answer| answer.map(drop));
         let answered: Vec<_> = asked.into_iter().zip(told).collect();
-        self.state().oracle.answered(&answered);
-        self.look(process);
+        self.state().oracle.record_replies(&answered);
+        self.check_snapshot(process);
     }
 
-    /// The process was deposed between question and answer: what it says yes to counted before.
-    fn answered_late(&self, asked: &[Request], answers: &[Result<AccountResponse, Refused>]) {
+    /// Checks the replies of a process that was fenced during the commit. Every acknowledged append must have
+    /// committed before the takeover.
+    fn check_late_replies(&self, asked: &[Request], answers: &[Result<AccountResponse, Refused>]) {
         let removes = |request: &Request| matches!(request, Request::Delete { .. } | Request::Expunge { .. });
         if asked.iter().any(removes) {
             return;
@@ -245,25 +259,25 @@ impl Sim {
                 let is_lost = {
                     let state = &mut *self.state();
                     let Some(token) = state.oracle.tokens.get_mut(&message.body.content) else { continue };
-                    let before = std::mem::replace(&mut token.fate, Fate::Acknowledged);
-                    (before == Fate::NotStored && token.entries.is_empty()).then_some(token.number)
+                    let before = std::mem::replace(&mut token.fate, StoreOutcome::Acknowledged);
+                    (before == StoreOutcome::NotStored && token.entries.is_empty()).then_some(token.number)
                 };
                 let what =
-                    |number| format!("message {number} was acknowledged, and the next owner has it not (J2)");
-                self.judge(is_lost.map_or(Ok(()), |number| Err(what(number))));
+                    |number| format!("message {number} was acknowledged, but the next owner lacks it (J2)");
+                self.record_verdict(is_lost.map_or(Ok(()), |number| Err(what(number))));
             }
         }
     }
 
-    /// An owner that was deposed goes on as if nothing had happened: its clients are still connected.
-    pub(crate) fn deposed_goes_on(&self) {
+    /// Runs a fenced owner that has not noticed the takeover and still has clients.
+    pub(crate) fn run_fenced_owner(&self) {
         let process = self.state().deposed.pop();
         let Some(mut process) = process else { return };
-        // It stood still in the middle of something: for it the time is what it was.
+        // A process that was paused mid-operation still uses the time that it read before the pause.
         let now = if self.state().rng.random_bool(0.5) { process.deposed_at } else { self.now() };
         let what = self.state().rng.random_range(0..4);
         let requests = self.requests(&process);
-        self.note(format_args!("process {} goes on, deposed", process.number));
+        self.note(format_args!("fenced process {} continues", process.number));
         if let Some(owner) = &mut process.owner {
             let lsn = owner.snapshot().lsn;
             process.gate.work(|| match what {
@@ -271,7 +285,7 @@ impl Sim {
                 1 => owner.close(now),
                 _ => {
                     let answers = owner.commit(now, requests);
-                    self.judge(fenced_acknowledges_nothing::check(lsn, &answers));
+                    self.record_verdict(fenced_acknowledges_nothing::check(lsn, &answers));
                 }
             });
             if owner.is_healthy() && !process.gate.is_dead() {
@@ -283,40 +297,41 @@ impl Sim {
     }
 }
 
-/// When the nemesis has left.
+/// The recovery phase, after fault injection ends.
 impl Sim {
-    /// Everything works again, and nothing is missing.
-    pub(crate) fn quiet(self: &Arc<Self>) {
-        self.end_late_owners();
+    /// Clears all faults, then checks that the account recovers and has lost nothing.
+    pub(crate) fn check_recovery(self: &Arc<Self>) {
+        self.stop_fenced_owners();
         let calm_since_us = {
             let state = &mut *self.state();
             state.history.note(format_args!("quiet"));
             state.world.forget_views();
             state.world.service.heal();
             state.world.catch_up();
-            state.last_blow(self.plan.volume);
+            state.inject_final_fault(self.plan.volume);
             state.world.elapsed_us
         };
         self.until_served(calm_since_us);
-        // Until then a suspension is not over: the lease can still end of it.
+        // A past suspension can still end the lease until the next renewal is answered.
         while self.state().world.service.is_in_doubt() {
-            self.state().world.step_clock(LOOK_EVERY_US);
+            self.state().world.step_clock(RETRY_EVERY_US);
         }
         for round in 0..2 {
             self.state().world.step_clock(2_000_000);
-            let Some(mut process) = self.opened_anew() else { return };
+            let Some(mut process) = self.reopen() else { return };
             self.serve_everything(&mut process, round);
             self.state().world.step_clock(10_000_000);
             self.state().current = Some(process);
-            self.follow_the_map();
+            self.sync_ownership();
         }
-        self.reads();
+        self.check_reads();
         self.check_unlinked();
     }
 
-    /// The account, opened once more by whoever has it: a machine that was suspended may lose its session only now.
-    fn opened_anew(self: &Arc<Self>) -> Option<Process> {
-        for _ in 0..OPENINGS {
+    /// Reopens the account in the owning process. Retries because a machine that was suspended may lose its
+    /// session only now.
+    fn reopen(self: &Arc<Self>) -> Option<Process> {
+        for _ in 0..OPEN_ATTEMPTS {
             let now_us = self.state().world.elapsed_us;
             self.until_served(now_us);
             let mut process = self.take_current().filter(|_| !self.is_over())?;
@@ -325,15 +340,17 @@ impl Sim {
                 return Some(process);
             }
             self.state().current = Some(process);
-            self.state().world.step_clock(LOOK_EVERY_US);
+            self.state().world.step_clock(RETRY_EVERY_US);
         }
         if !self.is_over() {
-            self.judge(Err("liveness: the account cannot be opened, and nothing is in the way".to_owned()));
+            self.record_verdict(Err(
+                "liveness: the account cannot be opened although all faults are cleared".to_owned(),
+            ));
         }
         None
     }
 
-    fn end_late_owners(&self) {
+    fn stop_fenced_owners(&self) {
         while !self.state().deposed.is_empty() {
             let process = self.state().deposed.pop();
             if let Some(mut process) = process {
@@ -342,15 +359,15 @@ impl Sim {
                 process.gate.kill();
                 let state = &mut *self.state();
                 state.readers.remove(&process.number);
-                state.world.service.is_dead(process.number);
+                state.world.service.mark_dead(process.number);
             }
         }
     }
 
-    /// J7: until the first change is accepted.
+    /// Runs until the account accepts a change, and checks the J7 deadline.
     fn until_served(self: &Arc<Self>, calm_since_us: u64) {
         loop {
-            self.follow_the_map();
+            self.sync_ownership();
             self.balance();
             let takeovers = self.state().takeovers;
             if let Some(mut process) = self.take_current() {
@@ -359,7 +376,7 @@ impl Sim {
                 if was_alive && process.gate.is_dead() {
                     // The host's stale cache hid both a page and its checkpoint, so the owner unwound. A node then opens the account again.
                     self.drop_owner(&mut process);
-                    self.state().world.service.is_dead(process.number);
+                    self.state().world.service.mark_dead(process.number);
                     self.state().start_current(process.node);
                 } else {
                     self.state().current = Some(process);
@@ -368,10 +385,10 @@ impl Sim {
                     return;
                 }
             }
-            self.state().world.step_clock(LOOK_EVERY_US);
+            self.state().world.step_clock(RETRY_EVERY_US);
             let now_us = self.state().world.elapsed_us;
-            self.judge(j7_recovery_time::check(calm_since_us, now_us));
-            if self.is_over() || now_us > calm_since_us + GIVEN_UP_US {
+            self.record_verdict(j7_recovery_time::check(calm_since_us, now_us));
+            if self.is_over() || now_us > calm_since_us + GIVE_UP_AFTER_US {
                 return;
             }
         }
@@ -381,7 +398,7 @@ impl Sim {
         if self.is_draining() {
             return false;
         }
-        if !self.state().world.service.believes(process.number) {
+        if !self.state().world.service.lease_seems_valid(process.number) {
             self.drop_owner(process);
         }
         if process.owner.is_none() && !self.open(process) {
@@ -406,7 +423,7 @@ impl Sim {
         for _ in 0..TICKS {
             self.state().world.step_clock(2_000_000);
             let now = self.now();
-            self.lazily(process, takeovers, "tick", |owner| owner.tick(now));
+            self.run_background(process, takeovers, "tick", |owner| owner.tick(now));
         }
         let now = self.now();
         let delivery = {
@@ -415,39 +432,40 @@ impl Sim {
             client::deliver(&mut state.rng, &mut state.oracle, elapsed_us, false)
         };
         let Some(delivery) = self.spooled(process, delivery) else {
-            self.judge(Err("liveness: a message cannot be spooled".to_owned()));
+            self.record_verdict(Err("liveness: a message cannot be spooled".to_owned()));
             return;
         };
         let look = if round == 0 { Request::Observe { mailbox: None } } else { Request::RebuildIndex };
         for request in [look, delivery, Request::Settle] {
-            let name = told(&request, &self.state().oracle);
+            let name = describe_request(&request, &self.state().oracle);
             self.commit_now(process, now, request, takeovers, &name);
         }
         let Some(owner) = process.owner.as_ref() else { return };
         let (reader, snapshot) = (owner.reader(), owner.snapshot());
         let verdict = bytes_equal::check(&self.state().oracle, &reader, &snapshot);
-        self.judge(verdict);
+        self.record_verdict(verdict);
         let state = &mut *self.state();
         let oracle = &state.oracle;
         let missed = oracle.arrivals.iter().find(|(content, base)| {
             let never_shown = oracle.tokens.get(content).is_some_and(|token| token.entries.is_empty());
-            // Renamed, it may carry \Deleted: seen and expunged by one batch, it is never shown.
+            // A renamed file may have \Deleted set. One batch can then find and expunge it, so that no
+            // snapshot shows it.
             never_shown && !oracle.removed.contains(*base) && !oracle.renamed.contains(*base)
         });
         if let Some((_, base)) = missed {
-            state
-                .wrong
-                .get_or_insert(format!("liveness: {base} was delivered by a neighbour, and is not shown"));
+            state.wrong.get_or_insert(format!(
+                "liveness: {base} was delivered by another program, but never appeared"
+            ));
         }
     }
 
     fn commit_now(&self, process: &mut Process, now: Now, request: Request, takeovers: u64, name: &str) {
         if !self.commit_one(process, now, request, takeovers) {
-            self.judge(Err(format!("liveness: {name} is refused, and nothing is in the way")));
+            self.record_verdict(Err(format!("liveness: {name} is refused although all faults are cleared")));
         }
     }
 
-    /// Whether it was done. A mailbox that is not there is an answer like any other.
+    /// Commits one request and returns whether it was served. A `NoMailbox` refusal is treated as served.
     fn commit_one(&self, process: &mut Process, now: Now, request: Request, takeovers: u64) -> bool {
         let before = self.state().history.text().len();
         self.commit(process, now, vec![request], takeovers);
@@ -458,7 +476,7 @@ impl Sim {
     }
 }
 
-/// The bug of [`Mutant::UnlinkedBeforeWitness`].
+/// Implements [`Mutant::UnlinkedBeforeWitness`].
 fn unlink_early(fs: &dyn Fs, owner: &Owner, asked: &[Request]) {
     let snapshot = owner.snapshot();
     let (reader, doomed) = (owner.reader(), asked.iter().filter_map(doomed));
@@ -466,7 +484,7 @@ fn unlink_early(fs: &dyn Fs, owner: &Owner, asked: &[Request]) {
         let view = snapshot.by_id(mailbox).and_then(|(_, entry)| entry.view.as_ref());
         let messages = uids.iter().filter_map(|uid| view?.by_uid(*uid));
         let bodies = messages.filter_map(|message| reader.open(mailbox, &message).ok());
-        // One that cannot be unlinked is no bug.
+        // A failed unlink only means that the bug is not injected.
         bodies.for_each(|body| drop(fs.unlink(body.file().path())));
     }
 }
@@ -476,8 +494,7 @@ fn doomed(request: &Request) -> Option<(model::MailboxId, &[model::Uid])> {
     Some((mailbox.mailbox, uids))
 }
 
-/// The same request once more.
-fn again(request: &Request) -> Request {
+fn clone_request(request: &Request) -> Request {
     match request {
         Request::Append(append) => {
             let copy = |message: &NewMessage| NewMessage {
@@ -532,14 +549,15 @@ fn again(request: &Request) -> Request {
     }
 }
 
-/// Without hashes: a checkpoint of the same state need not have the same bytes twice.
-fn told_of(shortfall: &Shortfall) -> String {
+/// Formats a shortfall for the history. Omits hashes, because two checkpoints of the same state can have
+/// different bytes.
+fn describe_shortfall(shortfall: &Shortfall) -> String {
     let Shortfall { witness, short, found, .. } = shortfall;
-    format!("record {} counts, and {} falls short: {found}", witness.lsn, short.display())
+    format!("record {} is committed, but {} is incomplete: {found}", witness.lsn, short.display())
 }
 
-/// A request in the words of the history.
-fn told(request: &Request, oracle: &Oracle) -> String {
+/// Formats a request for the history.
+fn describe_request(request: &Request, oracle: &Oracle) -> String {
     let Request::Append(append) = request else { return format!("{request:?}") };
     let number =
         |message: &NewMessage| oracle.tokens.get(&message.body.content).map_or(0, |token| token.number);

@@ -1,9 +1,9 @@
-//! What a host believes of the volume: a client of a file server goes by a listing, and by how a file looked, for up to
+//! Simulates a host's NFS client cache, which can serve stale directory listings and file contents for up to
 //! a minute (A-2, J5).
 //!
-//! Invariants
-//! - What processes of the host change themselves, the host sees.
-//! - Nothing that is believed is older than [`OLD_US`].
+//! Invariants:
+//! - A host always sees the changes made by its own processes.
+//! - No cached data is older than [`CACHE_AGE_MAX_US`].
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -16,10 +16,10 @@ use nfs_compat::{DirEntry, Fs, Result, SimFs};
 use rand::RngExt;
 use rand::rngs::StdRng;
 
-/// The longest that attributes of a directory are believed (`acdirmax`).
-const OLD_US: u64 = 60_000_000;
+/// Maximum time for which directory attributes are cached (`acdirmax`).
+const CACHE_AGE_MAX_US: u64 = 60_000_000;
 
-/// The cache of one host. Clones are the same one.
+/// The cache of one host. Clones share it.
 #[derive(Clone)]
 pub struct HostView {
     inner: Arc<Inner>,
@@ -28,7 +28,7 @@ pub struct HostView {
 
 #[derive(Default)]
 struct Inner {
-    /// Time that never goes backwards.
+    /// Monotonic time.
     elapsed_us: AtomicU64,
     listings: Mutex<HashMap<PathBuf, (u64, Vec<DirEntry>)>>,
 }
@@ -43,8 +43,8 @@ impl HostView {
         self.client.clone()
     }
 
-    /// Has the host go by how some files of this directory looked before, for up to a minute.
-    pub fn grow_old(&self, rng: &mut StdRng, volume: &SimFs, directory: &Path) {
+    /// Gives the host a stale view of random files in `directory`, for up to a minute.
+    pub fn make_stale(&self, rng: &mut StdRng, volume: &SimFs, directory: &Path) {
         let names = volume.read_dir(directory).unwrap_or_default().into_iter().map(|entry| entry.name);
         let mut names: Vec<_> = names.collect();
         names.sort();
@@ -58,7 +58,7 @@ impl HostView {
                 1 => StaleFileView::Shorter(rng.random_range(0..length)),
                 _ => StaleFileView::Blank(rng.random_range(0..length)),
             };
-            let during = Duration::from_micros(rng.random_range(0..OLD_US));
+            let during = Duration::from_micros(rng.random_range(0..CACHE_AGE_MAX_US));
             self.client.inject_stale(&path, old, during, rng.random());
         }
     }
@@ -72,7 +72,7 @@ impl HostView {
         self.client.set_elapsed(Duration::from_micros(elapsed_us));
     }
 
-    /// The listing that the host has, or the one that it gets from the server now.
+    /// Returns the cached listing, or fetches and caches a new one.
     pub fn list(
         &self,
         directory: &Path,
@@ -80,7 +80,7 @@ impl HostView {
     ) -> Result<Vec<DirEntry>> {
         let now_us = self.inner.elapsed_us.load(Ordering::Relaxed);
         if let Some((then_us, entries)) = self.listings().get(directory)
-            && now_us.saturating_sub(*then_us) <= OLD_US
+            && now_us.saturating_sub(*then_us) <= CACHE_AGE_MAX_US
         {
             return Ok(entries.clone());
         }
@@ -89,8 +89,8 @@ impl HostView {
         Ok(entries)
     }
 
-    /// A process of the host changes the directory that this name is in.
-    pub fn changes(&self, path: &Path) {
+    /// Drops the cached listing of `path`'s directory, because a process on this host is changing it.
+    pub fn invalidate_parent(&self, path: &Path) {
         if let Some(directory) = path.parent() {
             self.listings().remove(directory);
         }

@@ -1,8 +1,10 @@
-//! What the processes run on: a volume, a clock that steps and jumps, the coordination service.
+//! The environment of the simulated processes: a volume, a wall clock that can jump, and the coordination
+//! service.
 //!
-//! Invariants
-//! - Everything is decided by the seed: no threads, no real time, no real files.
-//! - Names and bytes that are old are on stable storage: a kernel writes back by itself within half a minute.
+//! Invariants:
+//! - The seed determines everything. There are no threads, real clocks or real files.
+//! - Old data and directory entries are durable even if never synced, because a kernel writes them back
+//!   within 30 seconds.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -21,77 +23,77 @@ use store::format::maildir::Maildir;
 use store::paths::Home;
 use store::spool::Spool;
 
-use crate::coordination::{Line, Service};
-use crate::process::{Gate, ProcessFs, Trace};
+use crate::coordination::{Service, SimWitnessClient};
+use crate::process::{CallGate, ProcessFs, UnlinkTrace};
 use crate::view::HostView;
-use crate::{Mutant, Plan};
+use crate::{Mutant, SimPlan};
 
 pub const ROOT: &str = "/mail";
 pub const HOME: &str = "/mail/ada";
-/// Clock moves longer than this let the kernel write back.
+/// A clock step of at least this length triggers kernel write-back.
 const WRITE_BACK_US: i64 = 30_000_000;
-/// Machines that processes run on, one after the other.
+/// Number of machines. Processes are assigned to them round-robin.
 const HOSTS: usize = 3;
 
 pub struct World {
     pub volume: SimFs,
     pub kind: Volume,
-    /// What each node has for itself, and never fails.
+    /// The nodes' local disks, which never fail.
     own_disks: SimFs,
     pub service: Arc<Service>,
     pub account: AccountId,
     pub now: Now,
-    /// How far the time of the service has been followed.
+    /// The service's time when the wall clock was last updated from it.
     seen_us: u64,
-    /// Microseconds by which the clock went forward, all together.
+    /// Sum of all forward clock steps, in microseconds.
     pub elapsed_us: u64,
-    /// What owners unlinked.
-    pub trace: Trace,
+    /// Files that owners unlinked.
+    pub trace: UnlinkTrace,
     hosts: [HostView; HOSTS],
-    /// Whether hosts go by old views: in every other history of a shared volume.
+    /// True if hosts have stale caches, which is the case for even seeds on a shared volume.
     are_behind: bool,
     mutant: Option<Mutant>,
     processes: u64,
-    /// For what hosts believe.
+    /// Chooses which cached data is stale.
     rng: StdRng,
 }
 
-/// A process, with the account open or not.
+/// A simulated process. `owner` is set while it has the account open.
 pub struct Process {
     pub number: u64,
     pub node: u8,
-    pub gate: Arc<Gate>,
+    pub gate: Arc<CallGate>,
     pub fs: Arc<dyn Fs>,
     pub session: SessionId,
     pub spool: Option<Spool>,
     pub owner: Option<Box<Owner>>,
     pub epoch: Option<Epoch>,
-    /// When another was let in.
+    /// When another process took over the account.
     pub deposed_at: Now,
 }
 
-/// Why a process has no owner.
+/// Why a process could not open the account.
 #[derive(Debug)]
-pub enum NotOpen {
-    /// The volume or the service did not do what was asked. It is tried again.
+pub enum SimOpenError {
+    /// The volume or the service failed temporarily. The open is retried.
     Trouble(String),
-    /// The host shows less than what counts: it is looked at again (`locking.md` §6.2).
+    /// The host's view lacks committed records. The open is retried after revalidating the cache.
     Behind(Box<Shortfall>),
-    /// The code says that acknowledged changes are gone, or that a newer version wrote them.
+    /// The owner reports that acknowledged changes are lost, or that a newer version wrote the data.
     Wrong(String),
 }
 
 impl World {
-    pub fn new(seed: u64, plan: Plan) -> Self {
-        let Plan { volume: kind, mutant, loses, only: _ } = plan;
+    pub fn new(seed: u64, plan: SimPlan) -> Self {
+        let SimPlan { volume: kind, mutant, loses, only: _ } = plan;
         let volume = SimFs::new(seed);
         let start = nfs_compat::sim::CLOCK_START_UNIX * 1_000_000;
-        // The operator made the home; everything in it is ours to make.
+        // The operator creates the home directory, and Roost creates everything in it.
         for directory in [ROOT, HOME] {
             let made = volume.create_dir(Path::new(directory)).and_then(|()| volume.sync_dir(Path::new("/")));
-            assert!(made.is_ok(), "an empty volume takes a directory");
+            assert!(made.is_ok(), "cannot create a directory on an empty volume");
         }
-        assert!(volume.sync_dir(Path::new(ROOT)).is_ok(), "an empty volume syncs");
+        assert!(volume.sync_dir(Path::new(ROOT)).is_ok(), "cannot sync an empty volume");
         let account = AccountId::derive("example.org", "ada@example.org", 0);
         Self {
             kind,
@@ -101,27 +103,27 @@ impl World {
             account,
             now: Now { unix_us: start },
             elapsed_us: 0,
-            trace: Trace::default(),
+            trace: UnlinkTrace::default(),
             hosts: [(); HOSTS].map(|()| HostView::new(&volume)),
             rng: StdRng::seed_from_u64(seed ^ 0x0001_d01d),
             are_behind: kind == Volume::Shared && seed.is_multiple_of(2),
-            // A server that answers before it wrote is as a program that does not sync.
+            // A server that acknowledges a sync before writing is equivalent to a program that does not sync.
             mutant: mutant.or(loses.then_some(Mutant::SegmentsNotSynced)),
             processes: 0,
             volume,
         }
     }
 
-    /// Moves the clock: forward by letting time pass, or backwards.
+    /// Advances simulation time. A negative step sets only the wall clock back.
     pub fn step_clock(&mut self, by_us: i64) {
         match u64::try_from(by_us) {
-            Ok(by_us) => self.service.pass(by_us),
+            Ok(by_us) => self.service.advance(by_us),
             Err(_) => self.set_clock(by_us),
         }
         self.catch_up();
     }
 
-    /// Time has passed while somebody waited for an answer.
+    /// Advances the wall clock by the time that passed in the service while a process waited for a reply.
     pub fn catch_up(&mut self) {
         let now_us = self.service.now_us();
         let passed_us = now_us - self.seen_us;
@@ -152,31 +154,31 @@ impl World {
                 EntryKind::Other => {}
             }
         }
-        // The kernel does what it can.
+        // Kernel write-back is best effort.
         let _synced = fs.sync_dir(directory);
     }
 
-    /// Every host asks the server anew.
+    /// Clears the caches of all hosts.
     pub fn forget_views(&self) {
         self.hosts.iter().for_each(HostView::forget);
     }
 
-    /// Starts a process. Earlier ones of the same node are dead.
+    /// Starts a process. Its session replaces the earlier sessions of the same node.
     pub fn start(&mut self, node: u8) -> Process {
         self.processes += 1;
-        let gate = Arc::new(Gate::default());
+        let gate = Arc::new(CallGate::default());
         let fs = ProcessFs::new(&self.volume, Arc::clone(&gate), self.trace.clone(), self.mutant);
         let host = usize::try_from(self.processes).unwrap_or(0) % HOSTS;
         let fs = if self.are_behind {
             for directory in ["j", "c", "p"].map(|name| Path::new(HOME).join(".roost").join(name)) {
-                self.hosts[host].grow_old(&mut self.rng, &self.volume, &directory);
+                self.hosts[host].make_stale(&mut self.rng, &self.volume, &directory);
             }
-            fs.behind(self.hosts[host].clone())
+            fs.with_host_cache(self.hosts[host].clone())
         } else {
             fs
         };
         let fs: Arc<dyn Fs> = Arc::new(fs);
-        // Without an answer it asks again when it needs a session.
+        // If this times out, the process retries when it needs a session.
         let session = self.service.open_session(self.processes, node).unwrap_or(SessionId(0));
         let deposed_at = self.now;
         let (number, spool, owner, epoch) = (self.processes, None, None, None);
@@ -185,7 +187,7 @@ impl World {
 }
 
 impl World {
-    /// Every file of the volume, for whoever looks into a history that went wrong.
+    /// Lists every file on the volume, for debugging a failed history.
     pub fn files(&self) -> Vec<String> {
         let mut files = Vec::new();
         let mut directories = vec![PathBuf::from(ROOT)];
@@ -203,9 +205,9 @@ impl World {
     }
 }
 
-/// What opening needs of the world, so that nothing of it is held meanwhile.
+/// The handles needed to open the account, cloned so that no simulation lock is held while it opens.
 #[derive(Clone)]
-pub struct Opening {
+pub struct SimOpener {
     service: Arc<Service>,
     account: AccountId,
     kind: Volume,
@@ -214,8 +216,8 @@ pub struct Opening {
 }
 
 impl World {
-    pub fn opening(&self) -> Opening {
-        Opening {
+    pub fn opening(&self) -> SimOpener {
+        SimOpener {
             service: Arc::clone(&self.service),
             account: self.account,
             kind: self.kind,
@@ -225,14 +227,15 @@ impl World {
     }
 }
 
-/// Whoever judges what is shown is no process, and is not to be stopped at the volume for a page.
+/// Loads all pages in advance. The checkers are not a simulated process, so their reads must not hit injected
+/// volume faults.
 fn fetch_views(owner: &Owner) {
     let snapshot = owner.snapshot();
     let views = snapshot.mailboxes.values().filter_map(|entry| entry.view.as_ref());
     views.flat_map(|view| view.iter()).for_each(|message| _ = (message.content.id(), message.base.shared()));
 }
 
-/// Servers here keep what they promise, and have room.
+/// A volume monitor that never reports a stall or a lack of space.
 struct Unwatched;
 
 impl WatchedVolume for Unwatched {
@@ -245,29 +248,30 @@ impl WatchedVolume for Unwatched {
     }
 }
 
-impl Opening {
+impl SimOpener {
     /// Opens the account in this process, as a node does on first use.
-    pub fn open(&self, process: &mut Process) -> Result<(), NotOpen> {
-        let trouble = |error: nfs_compat::Error| NotOpen::Trouble(error.to_string());
+    pub fn open(&self, process: &mut Process) -> Result<(), SimOpenError> {
+        let trouble = |error: nfs_compat::Error| SimOpenError::Trouble(error.to_string());
         if process.spool.is_none() {
             let spool = Spool::open(Arc::clone(&process.fs), Path::new(ROOT), process.node, process.number);
             process.spool = Some(spool);
         }
         if process.gate.is_dead() {
-            // It asks nobody for anything.
-            return Err(NotOpen::Trouble("it was killed".to_owned()));
+            // A dead process must not contact the service.
+            return Err(SimOpenError::Trouble("the process was killed".to_owned()));
         }
-        if !self.service.believes(process.number) {
-            // L-LE2: a session whose lease is over is never used again.
+        if !self.service.lease_seems_valid(process.number) {
+            // L-LE2: a session is never reused after its lease expires.
             let session = self.service.open_session(process.number, process.node);
             process.session =
-                session.ok_or_else(|| NotOpen::Trouble("the service does not answer".to_owned()))?;
+                session.ok_or_else(|| SimOpenError::Trouble("the service does not answer".to_owned()))?;
         }
         let epoch = self.service.grant(process.number, process.session);
-        let epoch = epoch.ok_or_else(|| NotOpen::Trouble("another node has the account".to_owned()))?;
+        let epoch = epoch
+            .ok_or_else(|| SimOpenError::Trouble("the account was not granted to this node".to_owned()))?;
         process.epoch = Some(epoch);
         let home = Home::recognise(&*process.fs, &PathBuf::from(HOME)).map_err(trouble)?;
-        let line = Line {
+        let line = SimWitnessClient {
             service: Arc::clone(&self.service),
             gate: Arc::clone(&process.gate),
             process: process.number,
@@ -277,7 +281,7 @@ impl Opening {
         let setup = Setup {
             account: self.account,
             user: "ada@example.org".to_owned(),
-            site: SiteId::new(1).ok_or_else(|| NotOpen::Wrong("site 1 exists".to_owned()))?,
+            site: SiteId::new(1).ok_or_else(|| SimOpenError::Wrong("site 1 exists".to_owned()))?,
             sites: Arc::new(account::owner::setup::NoPeerSites),
             past: Arc::new(account::owner::replica::rollback::RollbackState::confirmed()),
             messages: Arc::default(),
@@ -286,7 +290,8 @@ impl Opening {
             fs: Arc::clone(&process.fs),
             format,
             tenure: Fencing { epoch, volume: self.kind, watched: Arc::new(Unwatched), witness },
-            // As if it were large: with runs, and pages for the next owner.
+            // Odd-numbered nodes treat the account as large: they write incremental checkpoints, and pages
+            // for the next owner.
             limits: Limits {
                 whole_checkpoint_bytes: if process.node % 2 == 1 { 0 } else { u64::MAX },
                 ..Limits::default()
@@ -301,7 +306,7 @@ impl Opening {
                 })
                 .collect(),
             cache: None,
-            // As if it were large, at every other node.
+            // Odd-numbered nodes page state out to disk, as for a large account.
             spilling: (process.node % 2 == 1).then(|| {
                 PagingOptions::page_everything(
                     Arc::new(self.own_disks.clone()),
@@ -310,17 +315,17 @@ impl Opening {
             }),
         };
         let opened = process.gate.work(|| Owner::open(setup, self.now).inspect(fetch_views));
-        match opened.ok_or_else(|| NotOpen::Trouble("a page is out of reach".to_owned()))? {
+        match opened.ok_or_else(|| SimOpenError::Trouble("a page is unreadable".to_owned()))? {
             Ok(owner) => {
                 process.owner = Some(Box::new(owner));
                 Ok(())
             }
-            Err(OpenError::Behind(shortfall)) => Err(NotOpen::Behind(shortfall)),
+            Err(OpenError::Behind(shortfall)) => Err(SimOpenError::Behind(shortfall)),
             Err(error @ (OpenError::Durability(_) | OpenError::Newer(_))) => {
-                Err(NotOpen::Wrong(error.to_string()))
+                Err(SimOpenError::Wrong(error.to_string()))
             }
             Err(error @ (OpenError::Witness(_) | OpenError::Fs(_) | OpenError::NotStored(_))) => {
-                Err(NotOpen::Trouble(error.to_string()))
+                Err(SimOpenError::Trouble(error.to_string()))
             }
         }
     }

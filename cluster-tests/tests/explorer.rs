@@ -1,12 +1,14 @@
-//! Every history of two nodes, four epochs and four records over the real state machine of `locking` (J1 to J4).
+//! Exhaustive model check of J1 to J4 against the real `locking` state machine, with two nodes, four epochs
+//! and four records.
 //!
-//! A node is a small owner: it takes the account over by the witness (`locking.md` §6.1), and brings a record through
-//! t0 to t4 (§5). It can stand still before each of these steps while anything else happens; it can be killed; its
-//! session can expire behind its back; proposals and answers can be lost, repeated, and come after others were let in.
-//! A record's UID is its place in the account.
+//! Each node is a minimal owner. It takes over the account by reading the journal up to the witness, and
+//! moves each record through commit steps t0 to t4, from arrival to acknowledgement. A node can pause before
+//! any step, be killed, or lose its session without noticing. Proposals and replies can be lost, repeated, or
+//! delayed past a takeover. A record's UID is its position in the account.
 //!
-//! A state is remembered as a hash of 128 bits of what decides what can happen next. The two nodes are alike, so that a
-//! state and the one with their parts exchanged are one; and so are states that differ in what is [`over`] alone.
+//! A visited state is stored as a 128-bit hash of the parts that determine its future. The two nodes are
+//! symmetric, so swapping them gives the same state. States that differ only in obsolete parts are merged too
+//! (see [`over`]).
 
 #[path = "explorer/over.rs"]
 mod over;
@@ -20,42 +22,42 @@ use locking::command::{
 };
 use locking::state::{DirtyState, Holder, State};
 use model::Epoch;
-use over::Names;
+use over::RecordRenumbering;
 
 const BUCKET: Bucket = 0;
 const SUBKEY: Subkey = [1; 16];
-/// Owners of one epoch: one that gave up and began again has another segment.
+/// Maximum number of segments per epoch. An owner that gives up and reopens the account starts a new segment.
 const SEGMENTS: u8 = 2;
 
-/// A segment's name: epoch and number in it.
+/// A segment's name: its epoch and its number within that epoch.
 type Segment = (u64, u8);
 
-/// Where the journal ends for whoever reads it: this segment, so many records of it.
+/// An end position in the journal: a segment and a count of its records.
 type Mark = Option<(Segment, u8)>;
 
-/// What lies on disk of a segment: what it goes on from, and its records.
+/// A segment on disk: the position that it continues from, and its records.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-struct Written {
+struct SegmentOnDisk {
     after: Mark,
     records: Vec<u8>,
 }
 
-/// Where a record stands on its way (t0 to t4).
+/// A record's progress through the commit (t0 to t4).
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 enum Stage {
     Idle,
     Arrived(u8),
     Synced(u8),
-    /// Proposed, without an answer. How often.
+    /// Proposed, with no reply yet. The second field counts the attempts.
     Asked(u8, u8),
-    /// The answer came, and nothing was done with it yet.
+    /// The reply has arrived but has not been processed.
     Answered(u8, bool),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Owner {
     segment: Segment,
-    /// What it shows.
+    /// The records visible to clients.
     records: Vec<u8>,
     mark: Mark,
     stage: Stage,
@@ -68,7 +70,7 @@ struct Node {
     owner: Option<Owner>,
 }
 
-/// A proposal on its way. One session's arrive in the order in which they were sent, if they arrive.
+/// A proposal in flight. Proposals of one session arrive in order, if they arrive.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Proposal {
     node: usize,
@@ -77,7 +79,7 @@ struct Proposal {
     length: u8,
     counter: u8,
     seq: u64,
-    /// What it was answered when it was first applied, and is again.
+    /// The result of its first delivery. A repeated delivery gets the same result.
     accepted: Option<bool>,
 }
 
@@ -85,18 +87,18 @@ struct Proposal {
 enum Step {
     Start(usize),
     Kill(usize),
-    /// The leader expires the node's session; the node does not hear of it.
+    /// The leader expires the node's session without the node noticing.
     Expire(usize),
     Grant(usize),
-    /// Somebody gives it the account. It hears of that when it asks itself.
+    /// The account is assigned to the node, which finds out only when it requests a grant.
     Assign(usize),
-    /// It has finished what it had begun, and gives the account to the other node (§7.1).
+    /// The node has finished its pending work and hands the account to the other node.
     HandOver(usize),
-    /// The account is not open there, and is given to the other node with many others.
+    /// The node does not have the account open, and gives it to the other node in a bulk transfer.
     GiveAway(usize),
     /// Reads the witness, and the journal up to it.
     TakeOver(usize),
-    /// The owner is dropped, and the session stays.
+    /// The node drops its owner but keeps its session.
     GiveUp(usize),
     Arrive(usize),
     Sync(usize),
@@ -109,29 +111,29 @@ enum Step {
     Show(usize),
 }
 
-/// Bugs that are put in on purpose, to see that they are found.
+/// Deliberate bugs, used to verify that the explorer detects them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Bug {
-    /// Take-over reads a segment to its end, and not to the witness.
+    /// A takeover reads a segment to its end instead of stopping at the witness.
     ReadsOn,
-    /// The service takes a witness under whatever epoch is current.
+    /// The service accepts a witness without checking its epoch.
     EpochUnchecked,
     /// A record is shown and acknowledged as soon as it is synced.
     AcknowledgesEarly,
 }
 
-/// How large a world is.
+/// Limits on the state space.
 #[derive(Clone, Copy, Debug)]
 struct Bounds {
     epochs: usize,
     records: u8,
-    /// Proposals on their way at once.
+    /// Maximum number of proposals in flight.
     in_flight: usize,
-    /// Whether what is over is forgotten.
+    /// True if obsolete state is pruned.
     forgets: bool,
 }
 
-/// What the service and the disk know, and what was ever seen.
+/// One model state: the service, nodes, disk and network, and all that clients have observed.
 #[derive(Clone)]
 struct World {
     bounds: Bounds,
@@ -139,24 +141,24 @@ struct World {
     state: State,
     index: u64,
     nodes: [Node; 2],
-    disk: BTreeMap<Segment, Written>,
+    disk: BTreeMap<Segment, SegmentOnDisk>,
     net: Vec<Proposal>,
     issued: u8,
     /// Epochs granted, in order.
     grants: Vec<u64>,
     accepted: u64,
     acknowledged: BTreeSet<u8>,
-    /// Which record a UID was shown for.
+    /// The record that clients saw for each UID.
     shown: BTreeMap<usize, u8>,
 }
 
-/// The service forgets at once what it answered to whoever asks only once.
-const ASKS_ONCE: u64 = 2;
+/// Client id for requests that are never retried. Their cached replies are dropped immediately.
+const ONE_SHOT_CLIENT: u64 = 2;
 
 impl World {
     fn new(bounds: Bounds, bug: Option<Bug>) -> Self {
         let mut state = State::default();
-        // One bucket is enough, and quickly copied.
+        // One bucket is enough, and keeps the state cheap to clone.
         state.shards.truncate(1);
         Arc::make_mut(&mut state.shards[0]).buckets.truncate(1);
         let mut world = Self {
@@ -173,14 +175,14 @@ impl World {
             acknowledged: BTreeSet::new(),
             shown: BTreeMap::new(),
         };
-        world.ask(Command::Found { site: 1, incarnation: 1 });
+        world.apply_command(Command::Found { site: 1, incarnation: 1 });
         world
     }
 
-    fn ask(&mut self, command: Command) -> Answer {
-        let id = RequestId { client: ASKS_ONCE, seq: self.index + 1 };
+    fn apply_command(&mut self, command: Command) -> Answer {
+        let id = RequestId { client: ONE_SHOT_CLIENT, seq: self.index + 1 };
         let answer = self.apply(Request { id, command });
-        self.state.clients.remove(&ASKS_ONCE);
+        self.state.clients.remove(&ONE_SHOT_CLIENT);
         answer
     }
 
@@ -193,16 +195,16 @@ impl World {
         self.nodes[node].session.is_some_and(|session| self.state.is_live(session))
     }
 
-    /// Names the state, whichever of the two nodes is the first.
+    /// Hashes the state, independently of the order of the two nodes.
     fn key(&self) -> u128 {
         if self.bounds.forgets {
-            return self.essence([0, 1]).min(self.essence([1, 0]));
+            return self.pruned_key([0, 1]).min(self.pruned_key([1, 0]));
         }
         self.key_of([0, 1]).min(self.key_of([1, 0]))
     }
 
-    /// Names the parts that decide what can happen next, with the nodes in this order. Sessions are told apart by whose
-    /// they are.
+    /// Hashes the parts that determine the state's future, with the nodes in the given order. Sessions are
+    /// identified by their node.
     fn key_of(&self, order: [usize; 2]) -> u128 {
         let nodes = order.map(|number| {
             let Node { session, epoch, owner } = &self.nodes[number];
@@ -214,7 +216,7 @@ impl World {
                 1 + order.iter().position(|number| self.nodes[*number].session == Some(session)).unwrap_or(2)
             }
         };
-        // Which of two comes first matters only within a session.
+        // The order of proposals matters only within a session.
         let mut net = Vec::new();
         for (place, number) in order.into_iter().enumerate() {
             let theirs = self.net.iter().filter(|proposal| proposal.node == number);
@@ -233,7 +235,7 @@ impl World {
         hash_of(&(nodes, self.state.bucket(BUCKET).epoch.get(), holder, witness, &self.disk, net, seen))
     }
 
-    /// Everything that can happen now.
+    /// Lists all enabled steps.
     fn steps(&self) -> Vec<Step> {
         let mut steps = Vec::new();
         for (number, node) in self.nodes.iter().enumerate() {
@@ -268,7 +270,7 @@ impl World {
             Stage::Arrived(_) => steps.push(Step::Sync(number)),
             Stage::Synced(_) => steps.push(Step::Ask(number)),
             Stage::Asked(_, times) => {
-                // Without an answer it asks again, or gives up (L-CM3).
+                // Without a reply, the owner retries or gives up (L-CM3).
                 if times < 2 {
                     steps.push(Step::Ask(number));
                 }
@@ -279,19 +281,19 @@ impl World {
         steps
     }
 
-    /// Takes a step. False if it comes to nothing.
+    /// Applies a step. Returns `false` if the step has no effect.
     fn step(&mut self, step: Step) -> Result<bool, String> {
         match step {
             Step::Start(node) => {
-                // Its earlier process is dead (L-LE4).
+                // The node's previous process is dead (L-LE4).
                 let open = Command::SessionOpen { node: NodeId(node as u8), replaces_older: true };
-                let Answer::Opened(session) = self.ask(open) else { return Ok(false) };
+                let Answer::Opened(session) = self.apply_command(open) else { return Ok(false) };
                 self.nodes[node] = Node { session: Some(session), ..Node::default() };
             }
             Step::Kill(node) => self.nodes[node] = Node::default(),
             Step::Expire(node) => {
                 let Some(session) = self.nodes[node].session else { return Ok(false) };
-                self.ask(Command::SessionExpire { session });
+                self.apply_command(Command::SessionExpire { session });
             }
             Step::Grant(node) => return self.grant(node),
             Step::Assign(node) => return self.assign(node),
@@ -325,17 +327,17 @@ impl World {
         if is_new && self.grants.len() == self.bounds.epochs {
             return Ok(false);
         }
-        let answer = self.ask(Command::Grant { session, wanted: GrantScope::These(vec![BUCKET]) });
+        let answer = self.apply_command(Command::Grant { session, wanted: GrantScope::These(vec![BUCKET]) });
         let Answer::Granted(runs) = answer else { return Ok(false) };
         let Some(epoch) = runs.first().map(|run| run.epoch.get()) else { return Ok(false) };
         if is_new {
-            self.given(epoch)?;
+            self.record_grant(epoch)?;
         }
         self.nodes[node].epoch = Some(epoch);
         Ok(true)
     }
 
-    fn given(&mut self, epoch: u64) -> Result<(), String> {
+    fn record_grant(&mut self, epoch: u64) -> Result<(), String> {
         if self.grants.last().is_some_and(|last| *last >= epoch) {
             return Err(format!("J1: epoch {epoch:x} is granted after {:x?}", self.grants));
         }
@@ -343,21 +345,21 @@ impl World {
         Ok(())
     }
 
-    /// Gives the account to a node that does not know of it yet.
+    /// Assigns the account to a node without notifying it.
     fn assign(&mut self, node: usize) -> Result<bool, String> {
         let before = self.state.bucket(BUCKET).epoch;
         if self.grants.len() == self.bounds.epochs {
             return Ok(false);
         }
-        self.ask(Command::Assign { buckets: vec![BUCKET], to: NodeId(node as u8) });
+        self.apply_command(Command::Assign { buckets: vec![BUCKET], to: NodeId(node as u8) });
         let after = self.state.bucket(BUCKET).epoch;
         if after != before {
-            self.given(after.get())?;
+            self.record_grant(after.get())?;
         }
         Ok(after != before)
     }
 
-    /// The owner has finished what it had begun, so everything that it was asked for is answered.
+    /// Hands the account over. The owner is idle, so all its requests have been answered.
     fn hand_over(&mut self, node: usize) -> Result<bool, String> {
         let Some(epoch) = self.nodes[node].epoch.filter(|_| self.grants.len() < self.bounds.epochs) else {
             return Ok(false);
@@ -365,31 +367,33 @@ impl World {
         let (epoch, to) = (Epoch::from_u64(epoch), NodeId(1 - node as u8));
         self.nodes[node].owner = None;
         self.nodes[node].epoch = None;
-        let asked = self.ask(Command::Drain { bucket: BUCKET, epoch, to: Some(to) });
-        let given = self.ask(Command::HandOver { bucket: BUCKET, epoch });
+        let asked = self.apply_command(Command::Drain { bucket: BUCKET, epoch, to: Some(to) });
+        let given = self.apply_command(Command::HandOver { bucket: BUCKET, epoch });
         if given != Answer::Done {
-            // Its session is over; it learns of that with its next witness, or here.
+            // The session has ended. The node learns that here or from its next witness proposal.
             self.nodes[node] = Node::default();
             return Ok(asked != Answer::Done);
         }
         let after = self.state.bucket(BUCKET);
         if after.holder != Holder::Free {
-            self.given(after.epoch.get())?;
+            self.record_grant(after.epoch.get())?;
         }
         Ok(true)
     }
 
-    /// What has gone, and what was not its own any more, is forgotten here.
+    /// Gives the bucket away. The node forgets its epoch whether the bucket was transferred or was no longer
+    /// its own.
     fn give_away(&mut self, node: usize) -> Result<bool, String> {
         let Some(epoch) = self.nodes[node].epoch.filter(|_| self.grants.len() < self.bounds.epochs) else {
             return Ok(false);
         };
         let (before, to) = (self.state.bucket(BUCKET).epoch, NodeId(1 - node as u8));
-        let given = self.ask(Command::GiveAway { buckets: vec![(BUCKET, Epoch::from_u64(epoch))], to });
+        let given =
+            self.apply_command(Command::GiveAway { buckets: vec![(BUCKET, Epoch::from_u64(epoch))], to });
         let Answer::Granted(runs) = given else { return Ok(false) };
         let after = self.state.bucket(BUCKET).epoch;
         if after != before {
-            self.given(after.get())?;
+            self.record_grant(after.get())?;
             if before.get() != epoch {
                 return Err(format!("J1: epoch {before} is given away by the owner of {epoch:x}"));
             }
@@ -398,18 +402,18 @@ impl World {
         Ok(!runs.is_empty() || before.get() != epoch)
     }
 
-    /// §6.1: exactly what the witness names.
+    /// Opens the account with exactly the records that the witness covers.
     fn take_over(&mut self, node: usize) -> Result<bool, String> {
         let Some(epoch) = self.nodes[node].epoch else { return Ok(false) };
         let mark = self.witnessed();
         let records = self.read(mark)?;
         let number = (0..SEGMENTS).find(|number| !self.disk.contains_key(&(epoch, *number)));
         let Some(number) = number else { return Ok(false) };
-        // Whoever was deposed meanwhile may read anything; nobody is shown it, for its lease is over.
+        // A node that has been fenced may read anything. Its lease has expired, so no client sees the result.
         if self.state.bucket(BUCKET).epoch.get() == epoch && self.is_live(node) {
-            self.see(&records)?;
+            self.check_uids(&records)?;
             if let Some(lost) = self.acknowledged.iter().find(|record| !records.contains(record)) {
-                return Err(format!("J2: record {lost} was acknowledged, and {records:?} is what is there"));
+                return Err(format!("J2: acknowledged record {lost} is missing from {records:?}"));
             }
         }
         let owner = Owner { segment: (epoch, number), records, mark, stage: Stage::Idle };
@@ -427,8 +431,8 @@ impl World {
         Ok(records)
     }
 
-    /// J3: what is shown under a UID is the same for ever.
-    fn see(&mut self, records: &[u8]) -> Result<(), String> {
+    /// J3: a UID always identifies the same record.
+    fn check_uids(&mut self, records: &[u8]) -> Result<(), String> {
         for (uid, record) in records.iter().enumerate() {
             let before = *self.shown.entry(uid).or_insert(*record);
             if before != *record {
@@ -442,7 +446,7 @@ impl World {
         let Some(owner) = &self.nodes[node].owner else { return false };
         let Stage::Arrived(record) = owner.stage else { return false };
         let after = owner.mark;
-        let written = self.disk.entry(owner.segment).or_insert(Written { after, records: Vec::new() });
+        let written = self.disk.entry(owner.segment).or_insert(SegmentOnDisk { after, records: Vec::new() });
         written.records.push(record);
         let is_early = self.bug == Some(Bug::AcknowledgesEarly);
         self.advance(node, if is_early { Stage::Answered(record, true) } else { Stage::Synced(record) })
@@ -463,7 +467,7 @@ impl World {
         self.advance(node, Stage::Asked(record, times + 1))
     }
 
-    /// t3. What was sent before by the same session and did not arrive never will.
+    /// Commit step t3. Earlier undelivered proposals of the same session are dropped.
     fn deliver(&mut self, place: usize, answered: bool) -> Result<bool, String> {
         let proposal = self.net[place].clone();
         let written_under = Epoch::from_u64(proposal.segment.0);
@@ -491,7 +495,7 @@ impl World {
         Ok(true)
     }
 
-    /// What is to be witnessed, as the service is told.
+    /// Builds the witness record that is sent to the service.
     fn record(&self, segment: Segment, length: u8, counter: u64) -> Result<Record, String> {
         let is_unchecked = self.bug == Some(Bug::EpochUnchecked);
         let held = self.state.bucket(BUCKET).epoch;
@@ -509,10 +513,10 @@ impl World {
         }
     }
 
-    /// What clients and operators can see: how often the account was given to somebody, and whether that one lives; what is
-    /// witnessed; what its owner shows; what was ever shown under which UID, and what was acknowledged.
+    /// Returns what clients and operators can observe: the number of grants, whether the holder is live, and
+    /// the records that are witnessed, served now, ever served (by UID) and acknowledged.
     fn visible(&self) -> (usize, bool, [Vec<u8>; 4]) {
-        let mut names = Names::default();
+        let mut names = RecordRenumbering::default();
         let is_held = self.state.bucket(BUCKET).session().is_some_and(|session| self.state.is_live(session));
         let shown = names.of_all(self.shown.values());
         let witnessed = names.of_all(&self.read(self.witnessed()).unwrap_or_default());
@@ -525,12 +529,12 @@ impl World {
         (self.grants.len(), is_held, [witnessed, owned, shown, acknowledged])
     }
 
-    /// t4: visible, and acknowledged.
+    /// Commit step t4: makes the record visible and acknowledges it.
     fn show(&mut self, node: usize) -> Result<bool, String> {
         let Some(owner) = self.nodes[node].owner.as_mut() else { return Ok(false) };
         let Stage::Answered(record, accepted) = owner.stage else { return Ok(false) };
         if !accepted {
-            // Its session is over (L-CM2, L-LE2).
+            // The node's session has ended (L-CM2, L-LE2).
             self.nodes[node] = Node::default();
             return Ok(true);
         }
@@ -540,7 +544,7 @@ impl World {
         owner.stage = Stage::Idle;
         let records = owner.records.clone();
         self.acknowledged.insert(record);
-        self.see(&records)?;
+        self.check_uids(&records)?;
         Ok(true)
     }
 }
@@ -557,30 +561,30 @@ fn decode(bytes: &[u8]) -> (Segment, u8) {
     ((u64::from_be_bytes(epoch), bytes[8]), bytes[9])
 }
 
-/// Names what can be hashed.
 fn hash_of(key: &impl Hash) -> u128 {
     let hash = |half: u8| u128::from(BuildHasherDefault::<DefaultHasher>::default().hash_one((half, key)));
     hash(0) << 64 | hash(1)
 }
 
-/// Visits every state, and says how many there are; what is wrong comes with the steps that lead there.
+/// Visits every reachable state and returns the count. An error includes the steps that lead to the
+/// violation.
 fn explore(bounds: Bounds, bug: Option<Bug>, mut look: impl FnMut(&World)) -> Result<usize, String> {
     let first = World::new(bounds, bug);
     let mut seen: HashSet<u128> = HashSet::from([first.key()]);
-    // Each step with the one before it.
+    // Each step, with the index of its predecessor.
     let mut came: Vec<(usize, Step)> = Vec::new();
     let mut todo = vec![(first, usize::MAX)];
     while let Some((world, from)) = todo.pop() {
         for step in world.steps() {
             let mut next = world.clone();
-            let told = |wrong: String| told(&wrong, &came, from, step);
+            let told = |wrong: String| format_trace(&wrong, &came, from, step);
             let took = next.step(step).map_err(told)?;
             if bounds.forgets {
-                next.forget_what_is_over();
+                next.prune_obsolete();
             }
             if took && next.net.len() <= bounds.in_flight && seen.insert(next.key()) {
                 if bounds.forgets {
-                    next.try_what_is_over().map_err(told)?;
+                    next.check_stale_actions().map_err(told)?;
                 }
                 look(&next);
                 came.push((from, step));
@@ -591,8 +595,8 @@ fn explore(bounds: Bounds, bug: Option<Bug>, mut look: impl FnMut(&World)) -> Re
     Ok(seen.len())
 }
 
-/// What is wrong, and the steps that lead there.
-fn told(wrong: &str, came: &[(usize, Step)], mut from: usize, last: Step) -> String {
+/// Formats a violation with the steps that lead to it.
+fn format_trace(wrong: &str, came: &[(usize, Step)], mut from: usize, last: Step) -> String {
     let mut steps = vec![last];
     while let Some((before, step)) = came.get(from) {
         steps.push(*step);
@@ -602,13 +606,13 @@ fn told(wrong: &str, came: &[(usize, Step)], mut from: usize, last: Step) -> Str
     format!("{wrong}\nafter {steps:?}")
 }
 
-/// Some 50,000 states, a third of a minute.
-const WHOLE: Bounds = Bounds { epochs: 4, records: 4, in_flight: 3, forgets: true };
-/// The same without forgetting anything, as far as that can be paid for.
-const ALL_APART: Bounds = Bounds { epochs: 3, records: 2, in_flight: 1, forgets: false };
+/// About 50,000 states, which take 20 seconds.
+const FULL_BOUNDS: Bounds = Bounds { epochs: 4, records: 4, in_flight: 3, forgets: true };
+/// The largest bounds that are affordable without pruning.
+const UNPRUNED_BOUNDS: Bounds = Bounds { epochs: 3, records: 2, in_flight: 1, forgets: false };
 
-/// The bounds that are asked for in `ROOST_EXPLORE`, as in "4 3 2": epochs, records, and proposals in flight.
-fn asked() -> Option<Bounds> {
+/// Reads the bounds from `ROOST_EXPLORE`: epochs, records and proposals in flight, as in "4 3 2".
+fn bounds_from_env() -> Option<Bounds> {
     let asked = std::env::var("ROOST_EXPLORE").ok()?;
     let numbers: Vec<u8> = asked.split(' ').map(|number| number.parse().expect("three numbers")).collect();
     let [epochs, records, in_flight] = numbers[..] else { panic!("three numbers, not {asked:?}") };
@@ -617,15 +621,16 @@ fn asked() -> Option<Bounds> {
 
 #[test]
 fn no_history_of_two_nodes_and_a_few_epochs_and_records_breaks_j1_to_j4() {
-    let states = explore(asked().unwrap_or(WHOLE), None, |_| {}).unwrap_or_else(|wrong| panic!("{wrong}"));
+    let states = explore(bounds_from_env().unwrap_or(FULL_BOUNDS), None, |_| {})
+        .unwrap_or_else(|wrong| panic!("{wrong}"));
     println!("{states} states");
     assert!(states > 10_000, "only {states} states");
 }
 
 #[test]
 #[ignore = "soak: a long test of the explorer itself"]
-fn what_is_forgotten_makes_no_difference_to_what_anybody_can_see() {
-    for bounds in [ALL_APART, Bounds { epochs: 2, in_flight: 2, ..ALL_APART }] {
+fn pruning_preserves_all_observable_states() {
+    for bounds in [UNPRUNED_BOUNDS, Bounds { epochs: 2, in_flight: 2, ..UNPRUNED_BOUNDS }] {
         let [all, essential] = [false, true].map(|forgets| {
             let mut seen = BTreeSet::new();
             let look = |world: &World| {
@@ -634,15 +639,16 @@ fn what_is_forgotten_makes_no_difference_to_what_anybody_can_see() {
             let states = explore(Bounds { forgets, ..bounds }, None, look);
             (states.unwrap_or_else(|wrong| panic!("{wrong}")), seen)
         });
-        println!("{} states, {} without what is over, {} to see", all.0, essential.0, all.1.len());
+        println!("{} states, {} after pruning, {} observable", all.0, essential.0, all.1.len());
         assert!(essential.0 < all.0 && all.1.len() >= 20, "{} and {}", essential.0, all.0);
         assert!(all.1 == essential.1, "{:?}", all.1.symmetric_difference(&essential.1).next());
     }
 }
 
-/// Both explorations find a bug, as what it is.
-fn is_found(bug: Bug, as_one_of: &[&str]) {
-    for bounds in [WHOLE, Bounds { records: 3, ..ALL_APART }] {
+/// Asserts that exploration, with and without pruning, reports `bug` as a violation of one of the given
+/// invariants.
+fn assert_detected(bug: Bug, as_one_of: &[&str]) {
+    for bounds in [FULL_BOUNDS, Bounds { records: 3, ..UNPRUNED_BOUNDS }] {
         let Err(wrong) = explore(bounds, Some(bug), |_| {}) else { panic!("{bug:?} is not found") };
         assert!(as_one_of.iter().any(|invariant| wrong.starts_with(invariant)), "{wrong}");
     }
@@ -651,15 +657,15 @@ fn is_found(bug: Bug, as_one_of: &[&str]) {
 #[test]
 #[ignore = "soak: a long test of the explorer itself"]
 fn a_take_over_that_reads_beyond_the_witness_is_found() {
-    is_found(Bug::ReadsOn, &["J2", "J3", "J4"]);
+    assert_detected(Bug::ReadsOn, &["J2", "J3", "J4"]);
 }
 
 #[test]
 fn a_service_that_does_not_check_the_epoch_is_found() {
-    is_found(Bug::EpochUnchecked, &["J1"]);
+    assert_detected(Bug::EpochUnchecked, &["J1"]);
 }
 
 #[test]
 fn an_owner_that_acknowledges_before_the_witness_is_found() {
-    is_found(Bug::AcknowledgesEarly, &["J2", "J3"]);
+    assert_detected(Bug::AcknowledgesEarly, &["J2", "J3"]);
 }

@@ -1,55 +1,61 @@
-//! Random histories: every seed is one, and each must end well (J1 to J8; I1 to I6).
+//! Random histories, one per seed. Each must satisfy J1 to J8 and I1 to I6.
 //!
-//! The soak plays 5,000 histories on a private volume, 5,000 on a shared one and 1,000 on one that loses synced data.
-//! The gate plays a small share of them, and the seeds in `seeds.txt`. For a million histories, use a release build:
-//! `cargo run -p cluster-tests --release -- --mode shared --seed N --schedules 1000000`.
+//! The soak runs 5,000 histories on a private volume, 5,000 on a shared one and 1,000 on one that loses
+//! synced data. The merge check runs a small share of them, and the seeds in `seeds.txt`. For a million
+//! histories, use a release build:
+//!
+//! ```text
+//! cargo run -p cluster-tests --release -- --mode shared --seed N --schedules 1000000
+//! ```
 
 use account::api::fencing::Volume;
-use cluster_tests::{Plan, many};
+use cluster_tests::{SimPlan, many};
 
 /// The number of histories of each kind.
 fn schedules() -> u64 {
     testkit::size("ROOST_SCHEDULES", 150, 5_000)
 }
 
-fn all_end_well(plan: Plan, schedules: u64) {
+fn assert_all_pass(plan: SimPlan, schedules: u64) {
     for seed in testkit::seeds(schedules) {
-        if let Err(found) = many::one(seed, plan) {
+        if let Err(found) = many::run_seed(seed, plan) {
             panic!("{}", found.report);
         }
     }
 }
 
 #[test]
-fn an_account_on_a_private_volume_survives_whatever_happens() {
-    all_end_well(Plan::new(Volume::Private), schedules());
+fn an_account_on_a_private_volume_survives_random_faults() {
+    assert_all_pass(SimPlan::new(Volume::Private), schedules());
 }
 
 #[test]
-fn an_account_on_a_shared_volume_survives_whatever_happens() {
-    all_end_well(Plan::new(Volume::Shared), schedules());
+fn an_account_on_a_shared_volume_survives_random_faults() {
+    assert_all_pass(SimPlan::new(Volume::Shared), schedules());
 }
 
-/// §6.3: on a server that loses what it synced, the account is offline and says so, or it has everything.
+/// On a server that loses synced data, the account either has every change or goes offline and reports the
+/// loss.
 #[test]
-fn what_a_file_server_loses_is_never_gone_silently() {
-    let plan = Plan { loses: true, ..Plan::new(Volume::Shared) };
-    all_end_well(plan, schedules().div_ceil(5));
-    let is_offline =
-        |seed: u64| many::one(seed, plan).is_ok_and(|played| played.history.contains("offline (durability)"));
+fn data_loss_by_the_file_server_is_never_silent() {
+    let plan = SimPlan { loses: true, ..SimPlan::new(Volume::Shared) };
+    assert_all_pass(plan, schedules().div_ceil(5));
+    let is_offline = |seed: u64| {
+        many::run_seed(seed, plan).is_ok_and(|played| played.history.contains("offline (durability)"))
+    };
     assert!((0..200).any(is_offline), "no history lost anything");
 }
 
-/// Seeds that once found something: `mode seed`, and what it was.
+/// Each line of `seeds.txt` has `mode seed`, followed by the bug that the seed found.
 #[test]
-fn histories_that_once_went_wrong_end_well() {
+fn regression_seeds_pass() {
     let mut played = 0;
     for line in include_str!("seeds.txt").lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
         let mut words = line.split_whitespace();
-        let plan = words.next().and_then(Plan::named);
+        let plan = words.next().and_then(SimPlan::named);
         let seed = words.next().and_then(|seed| seed.parse().ok());
         let (Some(plan), Some(seed)) = (plan, seed) else { panic!("seeds.txt: {line}") };
-        if let Err(found) = many::one(seed, plan) {
+        if let Err(found) = many::run_seed(seed, plan) {
             panic!("{}", found.report);
         }
         played += 1;
@@ -58,11 +64,12 @@ fn histories_that_once_went_wrong_end_well() {
 }
 
 #[test]
-fn one_seed_is_one_history_to_the_byte() {
+fn the_same_seed_produces_an_identical_history() {
     for volume in [Volume::Private, Volume::Shared] {
         for seed in testkit::seeds(testkit::size("ROOST_REPLAYED_SCHEDULES", 15, 60)) {
-            let play = || many::one(seed, Plan::new(volume)).map(|played| played.history);
-            let text = |played: Result<String, many::Found>| played.unwrap_or_else(|found| found.report);
+            let play = || many::run_seed(seed, SimPlan::new(volume)).map(|played| played.history);
+            let text =
+                |played: Result<String, many::FailedHistory>| played.unwrap_or_else(|found| found.report);
             let (first, second) = (text(play()), text(play()));
             if first != second {
                 let differ = first.lines().zip(second.lines()).find(|(first, second)| first != second);

@@ -1,15 +1,15 @@
-//! J8, L-UN: what a snapshot shows can be read, octet by octet as it was sent.
+//! J8, L-UN: every message in a snapshot is readable and has exactly the bytes that were sent.
 
 use account::Reader;
 use account::snapshot::Snapshot;
 
-use crate::oracle::{Oracle, Shown};
+use crate::oracle::{FlatSnapshot, Oracle};
 
-/// More than any message here has.
+/// Read limit, larger than any simulated message.
 const OCTETS_MAX: usize = 1 << 20;
 
 pub fn check(oracle: &Oracle, reader: &Reader, snapshot: &Snapshot) -> Result<(), String> {
-    for (mailbox, message) in Shown::new(snapshot).messages {
+    for (mailbox, message) in FlatSnapshot::new(snapshot).messages {
         let Some(token) = oracle.tokens.get(&message.content.id()) else { continue };
         if oracle.entries.get(&message.entry).is_some_and(|known| known.is_unreadable) {
             continue;

@@ -1,13 +1,15 @@
-//! J1: at most one session has witnesses accepted for the bucket at any epoch, and epochs strictly increase: in the
-//! order in which the service decided, no epoch comes after a greater one, and none is granted twice.
+//! J1: in each epoch, at most one session has witnesses accepted for the bucket, and epochs strictly
+//! increase.
+//!
+//! In the service's order of decisions, no epoch follows a greater one and no epoch is granted twice.
 
 use locking::SessionId;
 use model::Epoch;
 
-/// What the service decided, in its order.
+/// A decision of the coordination service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Decision {
-    /// A session was let in that did not hold the bucket before.
+    /// The bucket was granted to a session that did not hold it before.
     Granted(Epoch, SessionId),
     Accepted(Epoch),
 }
@@ -24,7 +26,7 @@ pub fn check(decisions: &[Decision]) -> Result<(), String> {
             (Decision::Granted(epoch, session), _) => newest = Some((epoch, session)),
             (Decision::Accepted(epoch), Some((held, _))) if epoch == held => {}
             (Decision::Accepted(epoch), _) => {
-                return Err(format!("J1: a witness of epoch {epoch} was accepted, which holds nothing"));
+                return Err(format!("J1: a witness was accepted for epoch {epoch}, which is not current"));
             }
         }
     }

@@ -1,9 +1,9 @@
-//! J5: an owner never serves a state that lacks a witnessed change, however old its view of the volume is.
+//! J5: an owner never serves a state that lacks a witnessed change, however stale its view of the volume is.
 
-/// `witnessed` is the last record that the service had accepted when the owner was let in.
+/// `witnessed` is the last LSN that the service had accepted when the owner took over.
 pub fn check(witnessed: u64, shown: u64) -> Result<(), String> {
     if shown < witnessed {
-        return Err(format!("J5: record {shown} is the last that is served, and {witnessed} was witnessed"));
+        return Err(format!("J5: the owner serves up to record {shown}, but {witnessed} was witnessed"));
     }
     Ok(())
 }

@@ -1,14 +1,16 @@
-//! J8: a message is removed from the disk only after its removal was witnessed: no name of a message that somebody is
-//! shown is ever unlinked, by its owner or by one that is late. (That what is shown can be read is `bytes_equal`.)
+//! J8: a message file is unlinked only after its removal is witnessed.
+//!
+//! Neither the current owner nor a stale one may unlink any name of a visible message. `bytes_equal` checks
+//! that visible messages are readable.
 
 use crate::oracle::Oracle;
 
-/// `base` is the name that an owner unlinked.
+/// `base` is the base name of a file that an owner unlinked.
 pub fn check(oracle: &Oracle, base: &str) -> Result<(), String> {
-    let is_shown = |known: &&crate::oracle::Known| !known.is_gone && *known.base == *base;
+    let is_shown = |known: &&crate::oracle::TrackedEntry| !known.is_gone && *known.base == *base;
     match oracle.entries.values().find(is_shown) {
         Some(known) if !known.is_unreadable => {
-            Err(format!("J8: {base} (UID {}) was unlinked, and its removal does not count", known.uid))
+            Err(format!("J8: {base} (UID {}) was unlinked, but its removal is not committed", known.uid))
         }
         Some(_) | None => Ok(()),
     }

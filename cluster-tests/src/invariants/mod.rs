@@ -1,17 +1,18 @@
-//! One property a file, its tag beside it: `replication.md` §8 (I…), `locking.md` §12 (J…).
+//! Invariant checkers, one property per file. Tags that start with I are replication invariants, and tags
+//! that start with J are locking invariants.
 //!
 //! | invariant | files |
 //! |---|---|
-//! | J1 one session an epoch, epochs rise | `j1_one_session_an_epoch` |
-//! | J2 nothing acknowledged is lost | `acked_is_visible`, `promised_is_shown`, `flags_as_asked`, `mailboxes_stay`, `nothing_twice` |
-//! | J3 no UID, entry or modseq twice | `uid_names_one`, `uidnext_never_falls`, `uidvalidity_never_falls`, `modseq_rises` |
-//! | J4 the deposed influence nothing | `deposed_acknowledges_nothing`, `nothing_from_nowhere`, and all others: deposed owners go on |
-//! | J5 never behind the witness | `j5_never_behind_the_witness` |
-//! | J6 reads go forward | `reads_go_forward`, `j6_no_read_after_the_lease` |
-//! | J7 back soon | `j7_back_soon` |
-//! | J8 unlinked after the removal counts | `j8_unlinked_after_removal`, `bytes_equal` |
+//! | J1 one session per epoch, and epochs increase | `j1_one_session_an_epoch` |
+//! | J2 no acknowledged change is lost | `acked_is_visible`, `promised_is_shown`, `flags_as_asked`, `mailboxes_stay`, `nothing_twice` |
+//! | J3 no UID, entry or modseq is reused | `uid_names_one`, `uidnext_never_falls`, `uidvalidity_never_falls`, `modseq_rises` |
+//! | J4 a fenced owner has no effect | `deposed_acknowledges_nothing`, `nothing_from_nowhere`, and all others, because fenced owners keep running |
+//! | J5 an owner is never behind the witness | `j5_never_behind_the_witness` |
+//! | J6 reads are monotonic | `reads_go_forward`, `j6_no_read_after_the_lease` |
+//! | J7 service resumes soon after a fault | `j7_back_soon` |
+//! | J8 a file is unlinked only after its removal commits | `j8_unlinked_after_removal`, `bytes_equal` |
 
-use crate::oracle::{Oracle, Shown};
+use crate::oracle::{FlatSnapshot, Oracle};
 
 mod acked_is_visible;
 pub mod bytes_equal;
@@ -32,10 +33,10 @@ mod uid_names_one;
 mod uidnext_never_falls;
 mod uidvalidity_never_falls;
 
-type Check = fn(&Oracle, &Shown<'_>) -> Result<(), String>;
+type Check = fn(&Oracle, &FlatSnapshot<'_>) -> Result<(), String>;
 
-/// Properties of the next snapshot, beside everything that came before it.
-pub const OF_SNAPSHOTS: [(&str, Check); 10] = [
+/// Checks that compare each new snapshot with the history before it.
+pub const SNAPSHOT_CHECKS: [(&str, Check); 10] = [
     ("acked_is_visible (I1, J2)", acked_is_visible::check),
     ("nothing_twice (I2)", nothing_twice::check),
     ("nothing_from_nowhere (I8, J4)", nothing_from_nowhere::check),

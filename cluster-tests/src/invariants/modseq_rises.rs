@@ -1,12 +1,13 @@
-//! I6: a client that asks only for what changed since it last looked has exactly what is there (RFC 7162).
+//! I6: a client that fetches only the changes since its last HIGHESTMODSEQ ends up with the exact mailbox
+//! state (RFC 7162).
 
 use std::collections::BTreeSet;
 
 use account::snapshot::MailboxView;
 
-use crate::oracle::{Cached, Oracle, Shown, flags_of};
+use crate::oracle::{FlatSnapshot, Oracle, TrackedMailbox, flags_of};
 
-pub(super) fn check(oracle: &Oracle, shown: &Shown<'_>) -> Result<(), String> {
+pub(super) fn check(oracle: &Oracle, shown: &FlatSnapshot<'_>) -> Result<(), String> {
     for (name, entry) in &shown.snapshot.mailboxes {
         let Some(view) = &entry.view else { continue };
         if let Some(message) = view.iter().find(|message| message.modseq > view.highest_modseq) {
@@ -21,7 +22,7 @@ pub(super) fn check(oracle: &Oracle, shown: &Shown<'_>) -> Result<(), String> {
     Ok(())
 }
 
-fn resync(cached: &Cached, view: &MailboxView) -> Result<(), String> {
+fn resync(cached: &TrackedMailbox, view: &MailboxView) -> Result<(), String> {
     let since = cached.highest_modseq;
     if view.highest_modseq < since {
         return Err("HIGHESTMODSEQ fell".to_owned());
@@ -40,10 +41,10 @@ fn resync(cached: &Cached, view: &MailboxView) -> Result<(), String> {
     if let Some(uid) =
         cached.messages.keys().find(|uid| view.by_uid(**uid).is_none() && !vanished.contains(uid))
     {
-        return Err(format!("UID {uid} vanished, but is not named among the vanished"));
+        return Err(format!("UID {uid} is gone, but is not reported as vanished"));
     }
     match vanished.iter().find(|uid| view.by_uid(**uid).is_some()) {
-        Some(uid) => Err(format!("UID {uid} is named among the vanished, but is there")),
+        Some(uid) => Err(format!("UID {uid} is reported as vanished, but still exists")),
         None => Ok(()),
     }
 }

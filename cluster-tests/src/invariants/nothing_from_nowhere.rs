@@ -1,22 +1,22 @@
-//! I8, J4: only what somebody asked for appears: nothing that was refused, that was settled as not stored by a later
-//! owner, or that is expunged.
+//! I8, J4: a message appears only on request. It never appears after it was refused or expunged, or after a
+//! later owner showed that it was not stored.
 
-use crate::oracle::{Fate, Oracle, Shown, flags_of};
+use crate::oracle::{FlatSnapshot, Oracle, StoreOutcome, flags_of};
 
-pub(super) fn check(oracle: &Oracle, shown: &Shown<'_>) -> Result<(), String> {
+pub(super) fn check(oracle: &Oracle, shown: &FlatSnapshot<'_>) -> Result<(), String> {
     for (_, message) in &shown.messages {
         let Some(token) = oracle.tokens.get(&message.content.id()) else {
-            return Err(format!("UID {} has content that nobody sent", message.uid));
+            return Err(format!("UID {} has content that was never sent", message.uid));
         };
         let number = token.number;
         match oracle.entries.get(&message.entry) {
             Some(known) if known.is_gone => {
-                return Err(format!("message {number} is back as UID {}: it had been removed", message.uid));
+                return Err(format!("removed message {number} reappeared as UID {}", message.uid));
             }
             Some(_) => continue,
             None => {}
         }
-        if token.fate == Fate::NotStored {
+        if token.fate == StoreOutcome::NotStored {
             return Err(format!("message {number} appears as UID {}: it was not stored", message.uid));
         }
         if message.wire_size != token.wire.len() as u64 {
@@ -29,7 +29,7 @@ pub(super) fn check(oracle: &Oracle, shown: &Shown<'_>) -> Result<(), String> {
                 return Err(format!("message {number} begins with {flags:?}, not {:?}", token.flags));
             }
             if token.internal_date.is_some_and(|date| date != message.internal_date) {
-                return Err(format!("message {number} has another date than it was given"));
+                return Err(format!("message {number} has the wrong internal date"));
             }
         }
     }

@@ -1,10 +1,11 @@
-//! I2, L-CM2: an entry is in one place, and a message that was stored once is there once, however often it was tried.
+//! I2, L-CM2: each entry appears in one place, and a message is stored once however often its delivery is
+//! retried.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::oracle::{Oracle, Shown};
+use crate::oracle::{FlatSnapshot, Oracle};
 
-pub(super) fn check(oracle: &Oracle, shown: &Shown<'_>) -> Result<(), String> {
+pub(super) fn check(oracle: &Oracle, shown: &FlatSnapshot<'_>) -> Result<(), String> {
     let mut places = BTreeSet::new();
     let mut seen: BTreeMap<_, (BTreeSet<_>, usize)> = BTreeMap::new();
     for (_, message) in &shown.messages {

@@ -1,7 +1,7 @@
-//! L-CM1: an answer says what was done, and the snapshot that comes with it shows that.
+//! L-CM1: the snapshot returned with a reply contains the change that the reply reports.
 //!
-//! A batch is answered with the snapshot after all of it, so what a later request of the batch may have changed again
-//! is not asked for.
+//! All replies in a batch carry the snapshot from the end of the batch. Effects that a later request in the
+//! batch could have overwritten are therefore not checked.
 
 use std::collections::BTreeSet;
 
@@ -10,9 +10,9 @@ use account::{Reply, Request};
 use model::rights::Right;
 use model::{ContentId, Flag, MailboxId};
 
-use crate::oracle::{Known, Oracle, flags_of};
+use crate::oracle::{Oracle, TrackedEntry, flags_of};
 
-/// `before` is the oracle as it was when the request was made; `is_last`: nothing came after it.
+/// `oracle` has the state from before the request. `is_last` is true for the last request of a batch.
 pub fn check(
     oracle: &Oracle,
     request: &Request,
@@ -22,16 +22,15 @@ pub fn check(
     let failed = |what: String| format!("promised_is_shown (L-CM1): {what}");
     match (request, &done.reply) {
         (Request::Append(append), Reply::Appended { uids, .. }) => {
-            // Nothing was stored now: an earlier attempt was, which may have gone unseen since.
+            // An empty UID list means that an earlier attempt stored the message. It may have been removed
+            // before any snapshot showed it.
             let may_be_gone = |content: &ContentId| {
                 uids.is_empty() && oracle.tokens.get(content).is_some_and(|token| token.may_have_gone)
             };
             let mut contents = append.messages.iter().map(|message| message.body.content);
             let lost = contents
                 .find(|content| is_last && !is_stored(oracle, done, *content) && !may_be_gone(content));
-            lost.map_or(Ok(()), |content| {
-                Err(failed(format!("{content} was acknowledged, and is not there")))
-            })
+            lost.map_or(Ok(()), |content| Err(failed(format!("{content} was acknowledged, but is missing"))))
         }
         (Request::EditFlags(edit), Reply::FlagsEdited { modified }) if is_last => {
             let mut meant = edit.uids.iter().copied().filter(|uid| !modified.contains(uid));
@@ -39,7 +38,7 @@ pub fn check(
         }
         (Request::Expunge { mailbox, .. }, Reply::Expunged { uids }) => {
             let still = uids.iter().find(|uid| shows(done, mailbox.mailbox, **uid));
-            still.map_or(Ok(()), |uid| Err(failed(format!("UID {uid} was expunged, and is there"))))
+            still.map_or(Ok(()), |uid| Err(failed(format!("UID {uid} was expunged, but still exists"))))
         }
         (Request::Copy { from, to, .. } | Request::Move { from, to, .. }, Reply::Copied { uids, .. })
             if is_last =>
@@ -50,10 +49,10 @@ pub fn check(
                 let copy = target.and_then(|view| view.by_uid(*new));
                 let content = source(*old).map(|known| known.content);
                 if copy.map(|copy| copy.content.id()) != content && content.is_some() {
-                    return Err(failed(format!("UID {old} was copied to {new}, and is not there")));
+                    return Err(failed(format!("UID {old} was copied to {new}, but the copy is missing")));
                 }
                 if matches!(request, Request::Move { .. }) && shows(done, from.mailbox, *old) {
-                    return Err(failed(format!("UID {old} was moved, and is still there")));
+                    return Err(failed(format!("UID {old} was moved, but is still in the source")));
                 }
             }
             Ok(())
@@ -68,12 +67,12 @@ pub fn check(
         }
         (Request::Delete { name }, Reply::Done) if is_last => {
             let view = done.snapshot.by_name(name).and_then(|entry| entry.view.as_ref());
-            view.map_or(Ok(()), |_| Err(failed(format!("{name} was deleted, and is there"))))
+            view.map_or(Ok(()), |_| Err(failed(format!("{name} was deleted, but still exists"))))
         }
         (Request::Rename { to, .. }, Reply::Done) if is_last => done
             .snapshot
             .by_name(to)
-            .map_or_else(|| Err(failed(format!("nothing is called {to}"))), |_| Ok(())),
+            .map_or_else(|| Err(failed(format!("rename target {to} is missing"))), |_| Ok(())),
         _ => Ok(()),
     }
 }
@@ -85,11 +84,11 @@ fn shows(done: &AccountResponse, mailbox: MailboxId, uid: model::Uid) -> bool {
         .is_some_and(|view| view.by_uid(uid).is_some())
 }
 
-fn is_at(known: &Known, mailbox: MailboxId, uid: model::Uid) -> bool {
+fn is_at(known: &TrackedEntry, mailbox: MailboxId, uid: model::Uid) -> bool {
     !known.is_gone && known.mailbox == mailbox && known.uid == uid
 }
 
-/// There, or there once and removed since: a delivery that is tried again is not stored again.
+/// True if the message exists or once existed. A retried delivery does not bring back a removed message.
 fn is_stored(oracle: &Oracle, done: &AccountResponse, content: ContentId) -> bool {
     let views = done.snapshot.mailboxes.values().filter_map(|entry| entry.view.as_ref());
     let is_there = views.flat_map(|view| view.iter()).any(|message| message.content.id() == content);

@@ -1,11 +1,11 @@
-//! J6: what a later owner shows is never older than what an earlier one showed.
+//! J6: a later owner never serves an older state than an earlier owner did.
 
-use crate::oracle::{Oracle, Shown};
+use crate::oracle::{FlatSnapshot, Oracle};
 
-pub(super) fn check(oracle: &Oracle, shown: &Shown<'_>) -> Result<(), String> {
+pub(super) fn check(oracle: &Oracle, shown: &FlatSnapshot<'_>) -> Result<(), String> {
     let (before, now) = (oracle.lsn, shown.snapshot.lsn);
     if now < before {
-        Err(format!("record {now} is the last, after record {before} was shown"))
+        Err(format!("the snapshot ends at record {now}, but record {before} was already served"))
     } else {
         Ok(())
     }

@@ -1,8 +1,8 @@
-//! I3, J3: a UID names one message for ever.
+//! I3, J3: a UID always identifies the same message.
 
-use crate::oracle::{Oracle, Shown};
+use crate::oracle::{FlatSnapshot, Oracle};
 
-pub(super) fn check(oracle: &Oracle, shown: &Shown<'_>) -> Result<(), String> {
+pub(super) fn check(oracle: &Oracle, shown: &FlatSnapshot<'_>) -> Result<(), String> {
     for entry in shown.snapshot.mailboxes.values() {
         let Some(view) = &entry.view else { continue };
         let mut before = None;
@@ -10,7 +10,7 @@ pub(super) fn check(oracle: &Oracle, shown: &Shown<'_>) -> Result<(), String> {
             let key = (view.id, view.uid_validity.get(), message.uid);
             if oracle.uids.get(&key).is_some_and(|named| *named != message.entry) {
                 return Err(format!(
-                    "UID {} of mailbox {} names another message than before",
+                    "UID {} of mailbox {} now identifies a different message",
                     message.uid, view.id
                 ));
             }

@@ -1,8 +1,9 @@
-//! I4: UIDNEXT never falls, lies above every UID, and what is new has a UID from there on.
+//! I4: UIDNEXT never decreases and is greater than every UID. A new message's UID is at least the previous
+//! UIDNEXT.
 
-use crate::oracle::{Oracle, Shown};
+use crate::oracle::{FlatSnapshot, Oracle};
 
-pub(super) fn check(oracle: &Oracle, shown: &Shown<'_>) -> Result<(), String> {
+pub(super) fn check(oracle: &Oracle, shown: &FlatSnapshot<'_>) -> Result<(), String> {
     for entry in shown.snapshot.mailboxes.values() {
         let Some(view) = &entry.view else { continue };
         let next = view.uid_next.get();

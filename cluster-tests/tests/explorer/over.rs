@@ -1,17 +1,18 @@
-//! What is over: states that differ in nothing else are one.
+//! State-space reduction: states that differ only in obsolete parts are merged.
 //!
-//! Most of what the explorer would tell apart is history: segments that nobody will read, proposals that are too late, owners
-//! that were deposed and do not know it. Three things make it sound to forget that, and none is only believed.
+//! Most states differ only in segments that will never be read, proposals that are too late, and owners that
+//! are fenced without knowing it. Pruning these is sound for three reasons:
 //!
-//! - What is said under an epoch that is over, by a session that is, or behind what is witnessed, changes nothing, and neither
-//!   does what is written late. Both are tried in every state, at the service itself and on the disk
-//!   ([`World::try_what_is_over`]). So whoever was deposed can as well be dead: the answers that it gets end it. One that
-//!   still hears that its witness was accepted is not over.
-//! - A segment is only appended to, so what can be read up to a mark stays what it is. States are told apart by what can be
-//!   read, and not by how it lies on disk.
-//! - Records are alike: which of them was lost does not matter.
+//! - A command has no effect if its epoch or session has ended, or if it is behind the witness. Nor does a
+//!   late write. [`World::check_stale_actions`] checks both in every state, against the real service and the
+//!   model disk. A fenced owner is therefore equivalent to a dead one, because its next reply ends it. The
+//!   exception is an owner that can still learn that its witness was accepted.
+//! - Segments are append-only, so the records up to a mark never change. States are compared by their
+//!   readable records, not by their disk layout.
+//! - Records are interchangeable, so it does not matter which one was lost.
 //!
-//! `what_is_forgotten_makes_no_difference_to_what_anybody_can_see` explores smaller worlds both ways.
+//! `pruning_preserves_all_observable_states` verifies this by exploring smaller models
+//! with and without pruning.
 
 use std::collections::BTreeMap;
 
@@ -21,11 +22,11 @@ use model::Epoch;
 
 use crate::{BUCKET, Mark, Node, Owner, Proposal, SUBKEY, Segment, Stage, World, decode, hash_of};
 
-/// Gives records other names, in the order in which they are met.
+/// Renumbers records in order of first appearance.
 #[derive(Default)]
-pub(crate) struct Names(BTreeMap<u8, u8>);
+pub(crate) struct RecordRenumbering(BTreeMap<u8, u8>);
 
-impl Names {
+impl RecordRenumbering {
     pub(crate) fn of(&mut self, record: u8) -> u8 {
         let next = self.0.len() as u8 + 1;
         *self.0.entry(record).or_insert(next)
@@ -37,12 +38,12 @@ impl Names {
 }
 
 impl World {
-    /// Forgets what can have no effect any more.
-    pub(crate) fn forget_what_is_over(&mut self) {
+    /// Removes the proposals and nodes that can no longer have an effect.
+    pub(crate) fn prune_obsolete(&mut self) {
         let net = std::mem::take(&mut self.net);
         self.net = net.into_iter().filter(|proposal| self.matters(proposal)).collect();
         for number in 0..self.nodes.len() {
-            if self.is_over(number) {
+            if self.is_obsolete(number) {
                 self.nodes[number] = Node::default();
             }
         }
@@ -60,7 +61,7 @@ impl World {
         }
     }
 
-    /// Whether the owner that sent it still waits for its answer.
+    /// True if the owner that sent the proposal is still waiting for the reply.
     pub(crate) fn is_awaited(&self, proposal: &Proposal) -> bool {
         let node = &self.nodes[proposal.node];
         let owner = node.owner.as_ref().filter(|_| node.session == Some(proposal.session));
@@ -71,15 +72,15 @@ impl World {
         })
     }
 
-    fn is_over(&self, number: usize) -> bool {
+    fn is_obsolete(&self, number: usize) -> bool {
         let node = &self.nodes[number];
         let hears_of_it = matches!(node.owner, Some(Owner { stage: Stage::Answered(_, true), .. }))
             || self.net.iter().any(|proposal| proposal.node == number && self.is_awaited(proposal));
         node.session.is_some() && !self.is_live(number) && !hears_of_it
     }
 
-    /// Does everything that somebody could still do whose time is over, and sees that nothing changes.
-    pub(crate) fn try_what_is_over(&self) -> Result<(), String> {
+    /// Tries every action that a stale owner or session could still take, and checks that none has an effect.
+    pub(crate) fn check_stale_actions(&self) -> Result<(), String> {
         self.write_late()?;
         let mut world = self.clone();
         let (held, witness) = (self.state.bucket(BUCKET), self.state.witness(BUCKET, &SUBKEY));
@@ -104,7 +105,7 @@ impl World {
             commands
                 .push(Command::Witness { records: vec![self.record((held.epoch.get(), 0), 9, counter)?] });
         }
-        // One that is remembered for its bucket, and one that is forgotten.
+        // Try expired sessions that the service keeps for their bucket, and one that it has forgotten.
         let known = self.state.sessions.keys().copied().filter(|session| !self.state.is_live(*session));
         let sessions = known.chain([SessionId(1)]);
         commands.extend(
@@ -112,7 +113,7 @@ impl World {
         );
         for command in commands {
             let said = format!("{command:?}");
-            world.ask(command);
+            world.apply_command(command);
             if world.state.bucket(BUCKET) != held || world.state.witness(BUCKET, &SUBKEY) != witness {
                 return Err(format!("J1: {said} changes something, and {held:?} holds"));
             }
@@ -120,7 +121,7 @@ impl World {
         Ok(())
     }
 
-    /// J4: appends to all segments but those of live owners.
+    /// J4: appends to every segment that has no owner, and checks that the readable records do not change.
     fn write_late(&self) -> Result<(), String> {
         let mut world = self.clone();
         let is_own = |segment: &Segment| {
@@ -142,7 +143,7 @@ impl World {
         Ok(())
     }
 
-    /// What can be read up to a mark.
+    /// Returns the records up to `mark`.
     fn list(&self, mark: Mark) -> Vec<u8> {
         self.read(mark).unwrap_or_default()
     }
@@ -151,9 +152,9 @@ impl World {
         self.state.witness(BUCKET, &SUBKEY).map(|witness| decode(witness.value.as_bytes()))
     }
 
-    /// Names what can still make a difference, with the nodes in this order.
-    pub(crate) fn essence(&self, order: [usize; 2]) -> u128 {
-        let mut names = Names::default();
+    /// Hashes the parts of the state that can still have an effect, with the nodes in the given order.
+    pub(crate) fn pruned_key(&self, order: [usize; 2]) -> u128 {
+        let mut names = RecordRenumbering::default();
         let (held, witnessed) = (self.state.bucket(BUCKET), self.witnessed());
         let holder = match held.holder {
             Holder::Free => 0,

@@ -70,7 +70,7 @@ impl LockClients {
 }
 
 /// The result of one request.
-enum VoterReply {
+enum LockNodeReply {
     Answer(String),
     /// The node responded, but it does not know the outcome.
     Unknown,
@@ -137,19 +137,19 @@ impl<'a> Client<'a> {
         })
     }
 
-    fn request(&mut self, question: &str) -> VoterReply {
+    fn request(&mut self, question: &str) -> LockNodeReply {
         if self.line.is_none() {
             let address = self.arena.addresses.get(self.node);
             self.line = address.and_then(|address| VoterConnection::connect(*address).ok());
         }
         let answer = self.line.as_mut().map(|line| line.request(question));
         match answer {
-            Some(Ok(answer)) if answer.starts_with("unknown") => VoterReply::Unknown,
-            Some(Ok(answer)) => VoterReply::Answer(answer),
+            Some(Ok(answer)) if answer.starts_with("unknown") => LockNodeReply::Unknown,
+            Some(Ok(answer)) => LockNodeReply::Answer(answer),
             Some(Err(_)) | None => {
                 self.line = None;
                 self.node = self.dice.index(self.arena.addresses.len());
-                VoterReply::Lost
+                LockNodeReply::Lost
             }
         }
     }
@@ -172,8 +172,8 @@ impl<'a> Client<'a> {
         }
         let begun = self.arena.recorder.begin(self.number, self.bucket, &op);
         let (outcome, op) = match self.request(question) {
-            VoterReply::Unknown | VoterReply::Lost => (Outcome::Info, op),
-            VoterReply::Answer(answer) => {
+            LockNodeReply::Unknown | LockNodeReply::Lost => (Outcome::Info, op),
+            LockNodeReply::Answer(answer) => {
                 let words: Vec<&str> = answer.split(' ').collect();
                 judge(&words).unwrap_or_else(|| {
                     self.faults.push(format!("{question} was answered {answer}"));

@@ -1,4 +1,4 @@
-//! What a former server left beside the Maildir, and is read where it lies.
+//! Adoption of a previous server's store, which is read in place beside the Maildir.
 
 use std::path::Path;
 use std::time::{Duration, SystemTime};
@@ -12,8 +12,8 @@ use crate::api::fencing::Volume;
 use crate::owner::Owner;
 use crate::owner::open::OpenError;
 
-/// A Maildir that another server had at `~/mail`, with a script beside it.
-fn former_store(world: &World) {
+/// Creates a legacy Maildir at `~/mail`, and a Sieve script.
+fn legacy_store(world: &World) {
     put(world, "/mail/ada/mail/cur/1600000001.M1P1.h:2,S", &wire("old"));
     put(
         world,
@@ -26,8 +26,8 @@ fn former_store(world: &World) {
     world.fs.create_dir_all(Path::new("/mail/ada/sieve")).unwrap();
 }
 
-/// The quota, and of INBOX its GUID, and GUID and POP3 order of the message with UID 7.
-fn noted(world: &World, owner: &Owner) -> String {
+/// Formats the adopted quota, the GUID of INBOX, and the GUID and POP3 order of UID 7.
+fn adopted_metadata(world: &World, owner: &Owner) -> String {
     let snapshot = owner.snapshot();
     let (former, inbox) =
         (&snapshot.metadata.former, snapshot.by_name(&name("INBOX")).unwrap().view.as_ref().unwrap());
@@ -41,11 +41,10 @@ fn noted(world: &World, owner: &Owner) -> String {
     )
 }
 
-const NOTED: &str = "5000S,70C 4048c60bee67026b3a03000083ecc375 1600000001.M1P1.h 3";
+const ADOPTED_METADATA: &str = "5000S,70C 4048c60bee67026b3a03000083ecc375 1600000001.M1P1.h 3";
 
 #[test]
-fn whoever_is_interrupted_while_a_maildir_is_taken_over_keeps_guids_order_quota_subscriptions_and_save_dates()
-{
+fn interrupted_maildir_adoption_keeps_guids_order_quota_subscriptions_and_save_dates() {
     for calls in 0.. {
         let mut world = World::new(Volume::Private);
         world.sim.set_now(SystemTime::UNIX_EPOCH + Duration::from_secs(1_650_000_000));
@@ -59,7 +58,7 @@ fn whoever_is_interrupted_while_a_maildir_is_taken_over_keeps_guids_order_quota_
         let was_killed = world.try_open().map_or(true, |owner| !owner.is_healthy());
         world.sim.crash(calls);
         let owner = world.open();
-        assert_eq!(noted(&world, &owner), NOTED, "killed after {calls}");
+        assert_eq!(adopted_metadata(&world, &owner), ADOPTED_METADATA, "killed after {calls}");
         assert!(owner.snapshot().subscriptions.contains(&name("INBOX")), "killed after {calls}");
         let inbox = owner.snapshot().by_name(&name("INBOX")).unwrap().view.clone().unwrap();
         assert_eq!(inbox.by_uid(uid(7)).unwrap().save_date, 1_650_000_000, "killed after {calls}");
@@ -70,9 +69,9 @@ fn whoever_is_interrupted_while_a_maildir_is_taken_over_keeps_guids_order_quota_
 }
 
 #[test]
-fn what_a_former_server_made_of_file_names_and_guids_for_pop3_is_kept() {
+fn legacy_pop3_uidls_based_on_file_names_and_guids_are_kept() {
     let list = "3 V1234567890 N20\n7 Gits-guid :1.M1P1.h\n8 :2.M2P2.h\n9 Pstored :3.M3P3.h\n";
-    // One that is served itself, and one that is read where it lies.
+    // The first Maildir becomes the live store. The second is only read in place.
     for maildir in ["/mail/ada/Maildir", "/mail/ada/mail"] {
         for (format, wanted) in [
             ("%g", [Some("its-guid"), Some("2.M2P2.h"), Some("stored")]),
@@ -91,7 +90,7 @@ fn what_a_former_server_made_of_file_names_and_guids_for_pop3_is_kept() {
 }
 
 #[test]
-fn a_maildirsize_that_cannot_be_read_is_told_and_keeps_nobody_out() {
+fn an_invalid_maildirsize_is_reported_and_does_not_block_opening() {
     let mut world = World::new(Volume::Private);
     put(&world, "cur/1600000001.M1P1.h:2,S", &wire("in"));
     put(&world, "maildirsize", "5\u{e9}00S\n");
@@ -100,9 +99,9 @@ fn a_maildirsize_that_cannot_be_read_is_told_and_keeps_nobody_out() {
     assert_eq!((picture(&owner).texts("INBOX").len(), owner.snapshot().metadata.former.quota()), (1, None));
 }
 
-/// A store that was released where the clock was ahead, or is taken in where it is behind.
+/// This happens if a store was released on a host with a fast clock, or is adopted on one with a slow clock.
 #[test]
-fn mod_sequences_go_on_above_the_former_servers_unless_no_clock_can_have_given_those() {
+fn modseqs_continue_above_legacy_ones_unless_those_are_implausible() {
     use store::dovecot::release::{Mailbox, Release, ReleaseFormat};
     for (to, root) in
         [(ReleaseFormat::Maildir, "/mail/ada/Maildir"), (ReleaseFormat::Mdbox, "/mail/ada/mdbox")]
@@ -128,7 +127,7 @@ fn mod_sequences_go_on_above_the_former_servers_unless_no_clock_can_have_given_t
             let mut owner = world.open();
             let view = owner.snapshot().by_name(&name("INBOX")).unwrap().view.clone().unwrap();
             assert_eq!(view.highest_modseq.0 == highest, is_credible, "{root}");
-            // What was expunged there before, nobody here knows.
+            // Expunges from before the adoption are unknown.
             assert_eq!(view.vanished_since(model::ModSeq(highest - 1)).is_none(), is_credible, "{root}");
             assert_eq!(
                 format!("{:?}", owner.take_healed()).contains("mod-sequences"),
@@ -144,7 +143,7 @@ fn mod_sequences_go_on_above_the_former_servers_unless_no_clock_can_have_given_t
 }
 
 #[test]
-fn a_former_mailbox_with_a_dot_in_its_name_takes_new_mail_and_is_renamed_whenever_the_power_fails() {
+fn a_legacy_mailbox_with_a_dot_accepts_mail_and_renames_after_a_power_cut_anywhere() {
     for calls in 0.. {
         let mut world = World::new(Volume::Private);
         put(&world, "/mail/ada/mail/v1.2/cur/1600000001.M1P1.h:2,S", &wire("old"));
@@ -154,8 +153,8 @@ fn a_former_mailbox_with_a_dot_in_its_name_takes_new_mail_and_is_renamed_wheneve
         world.sim.crash(calls);
         let mut owner = world.open();
         let append = world.append("v1.2", &["new"]);
-        world.done(&mut owner, append);
-        world.done(&mut owner, Request::Rename { from: name("v1.2"), to: name("v1.3") });
+        world.run(&mut owner, append);
+        world.run(&mut owner, Request::Rename { from: name("v1.2"), to: name("v1.3") });
         drop(owner);
         let found = picture(&world.open());
         assert_eq!(found.mailboxes.keys().collect::<Vec<_>>(), ["INBOX", "v1.3"], "killed after {calls}");
@@ -167,10 +166,10 @@ fn a_former_mailbox_with_a_dot_in_its_name_takes_new_mail_and_is_renamed_wheneve
 }
 
 #[test]
-fn whoever_is_interrupted_while_an_old_store_is_taken_over_has_all_of_it_in_the_end() {
+fn interrupted_adoption_completes_at_the_next_open() {
     let new = || {
         let world = World::new(Volume::Private);
-        former_store(&world);
+        legacy_store(&world);
         sync_all(&world, Path::new("/"));
         world
     };
@@ -184,7 +183,7 @@ fn whoever_is_interrupted_while_an_old_store_is_taken_over_has_all_of_it_in_the_
         let was_killed = world.try_open().map_or(true, |owner| !owner.is_healthy());
         world.sim.crash(calls);
         let owner = world.open();
-        assert_eq!(noted(&world, &owner), NOTED, "killed after {calls}");
+        assert_eq!(adopted_metadata(&world, &owner), ADOPTED_METADATA, "killed after {calls}");
         let found = picture(&owner);
         assert_eq!(found.texts("INBOX"), [(7, "old")], "killed after {calls}");
         assert_eq!(found.mailboxes["INBOX"].uid_validity, 1_234_567_890);
@@ -197,10 +196,10 @@ fn whoever_is_interrupted_while_an_old_store_is_taken_over_has_all_of_it_in_the_
 }
 
 #[test]
-fn of_two_stores_in_one_home_none_is_taken_over_before_the_operator_has_chosen() {
+fn two_stores_in_one_home_block_adoption_until_the_operator_chooses() {
     let mut world = World::new(Volume::Private);
-    former_store(&world);
-    // As `useradd` makes it: nothing is in it.
+    legacy_store(&world);
+    // An empty Maildir, as `useradd` creates it.
     world.fs.create_dir_all(Path::new("/mail/ada/Maildir/cur")).unwrap();
     put(&world, "/mail/ada/Maildir/new/1600000001.M9P1.h", &wire("left behind"));
     for _ in ["first", "again"] {
@@ -212,9 +211,9 @@ fn of_two_stores_in_one_home_none_is_taken_over_before_the_operator_has_chosen()
 }
 
 #[test]
-fn nor_of_two_that_are_both_an_old_servers() {
+fn two_legacy_stores_in_one_home_block_adoption() {
     let mut world = World::new(Volume::Private);
-    former_store(&world);
+    legacy_store(&world);
     let text = "2 M1e C6b0267f4\n\x01\x02N                  000000000000000A\n0123456789\n\x01\x03\n\n";
     put(&world, "/mail/ada/sdbox/mailboxes/INBOX/dbox-Mails/u.1", text);
     let Err(OpenError::NotStored(refused)) = world.try_open() else { panic!("one was taken") };
@@ -232,11 +231,11 @@ fn a_home_that_is_a_store_itself_is_served_with_all_its_folders() {
 }
 
 #[test]
-fn folders_that_are_directories_in_each_other_are_served_with_the_inbox_above_them() {
+fn nested_folder_directories_below_inbox_are_served() {
     let mut world = World::new(Volume::Private);
     put(&world, "/mail/ada/Maildir/cur/1600000001.M1P1.h:2,S", &wire("in"));
     put(&world, "/mail/ada/Maildir/Work/Plans/cur/1600000001.M1P1.h:2,S", &wire("plan"));
-    // Dots are for levels in the Maildir++ that new mail comes into.
+    // New mail goes to a Maildir++, where a dot is the hierarchy separator.
     put(&world, "/mail/ada/Maildir/john.doe/cur/1600000001.M1P1.h:2,S", &wire("with a dot"));
     put(&world, "/mail/ada/Maildir/john_doe/cur/1600000001.M1P1.h:2,S", &wire("with a line"));
     for _ in ["first", "again"] {
@@ -254,10 +253,10 @@ fn folders_that_are_directories_in_each_other_are_served_with_the_inbox_above_th
 }
 
 #[test]
-fn what_cannot_be_served_is_told_and_never_shown_as_something_else() {
+fn unsupported_messages_and_folders_are_reported_and_not_served() {
     let mut world = World::new(Volume::Private);
     put(&world, "/mail/ada/Maildir/cur/1600000001.M1P1.h:2,S", "CRYPTED\x03\x07 and more");
-    // With an empty level.
+    // A name with an empty hierarchy level.
     put(&world, "/mail/ada/Maildir/.Jobs..2026/cur/1600000001.M1P1.h:2,S", &wire("cv"));
     let mut owner = world.open();
     let told = format!("{:?}", owner.take_healed());
@@ -266,7 +265,7 @@ fn what_cannot_be_served_is_told_and_never_shown_as_something_else() {
 }
 
 #[test]
-fn what_only_looks_like_a_store_keeps_nobody_out() {
+fn files_that_only_resemble_a_store_do_not_block_opening() {
     let mut world = World::new(Volume::Private);
     put(&world, "/mail/ada/Maildir/cur/1600000001.M1P1.h:2,S", &wire("in"));
     put(&world, "/mail/ada/mail/sent", "From ada Mon Jan  1 00:00:00 2024\n\nan mbox\n");

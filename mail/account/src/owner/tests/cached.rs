@@ -1,4 +1,4 @@
-//! The field cache keeps what clients ask for, for as long as they do.
+//! The field cache keeps the fields that clients request, for as long as clients keep requesting them.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use crate::reader::sort::SortSpec;
 const CACHE: &str = "/mail/ada.cache";
 const DAY_S: u64 = 86_400;
 
-/// An INBOX of old messages, whose files count how often they are opened.
+/// An INBOX of old messages, with a counter of message file opens.
 struct Inbox {
     world: World,
     owner: Owner,
@@ -31,7 +31,7 @@ impl Inbox {
         let mut owner = world.open();
         for text in texts {
             let sent = world.append("INBOX", &[text]);
-            world.done(&mut owner, sent);
+            world.run(&mut owner, sent);
         }
         let opened = Arc::new(AtomicUsize::new(0));
         let counter = Arc::clone(&opened);
@@ -45,7 +45,7 @@ impl Inbox {
         inbox
     }
 
-    /// The account is closed then, and opened again.
+    /// Advances the clock, then closes and reopens the account.
     fn after_days(&mut self, days: u64) {
         self.world.later(days * DAY_S);
         self.owner.close(self.world.now);
@@ -54,7 +54,7 @@ impl Inbox {
         self.owner = Owner::open(setup, self.world.now).unwrap();
     }
 
-    /// How many files are opened for it.
+    /// Returns the number of message files that `ask` opens.
     fn files_for(&self, ask: impl FnOnce(&crate::Reader, model::MailboxId, &[crate::MessageView])) -> usize {
         let view = self.owner.snapshot().by_name(&name("INBOX")).unwrap().view.clone().unwrap();
         let before = self.opened.load(Ordering::Relaxed);
@@ -96,9 +96,9 @@ fn header(name: &str, contains: &str) -> Query {
 }
 
 #[test]
-fn sort_thread_and_header_search_run_from_what_one_of_them_has_read() {
+fn sort_thread_and_header_search_share_cached_fields() {
     let mut inbox = Inbox::of(&numbered(150));
-    assert_eq!(inbox.cache_bytes(), 0, "nobody has asked for anything");
+    assert_eq!(inbox.cache_bytes(), 0, "no field was requested yet");
     assert_eq!(inbox.search(&header("Subject", "number 77.")), (vec![77], 150));
     inbox.after_days(0);
     assert_eq!(inbox.search(&header("From", "")), (vec![], 0));
@@ -107,13 +107,13 @@ fn sort_thread_and_header_search_run_from_what_one_of_them_has_read() {
         assert!(places.iter().all(Result::is_ok));
     });
     assert_eq!(threads, 0);
-    assert_eq!(inbox.fetch(Fields::STRUCTURE), 150, "nobody had asked for that");
+    assert_eq!(inbox.fetch(Fields::STRUCTURE), 150, "this field was not cached");
     assert_eq!(inbox.search(&header("Subject", "number 7.")), (vec![7], 0), "and the rest is still there");
     assert_eq!([Fields::ENVELOPE, Fields::STRUCTURE].map(|fields| inbox.fetch(fields)), [150, 0]);
 }
 
 #[test]
-fn bodies_are_searched_only_where_the_header_does_not_decide_and_nothing_is_kept_of_them() {
+fn bodies_are_searched_only_when_needed_and_are_not_cached() {
     let inbox = Inbox::of(&numbered(150));
     let body = || Query::Body("is number 14".to_owned());
     assert_eq!(inbox.search(&body()), ([14].into_iter().chain(140..150).collect(), 150));
@@ -123,7 +123,7 @@ fn bodies_are_searched_only_where_the_header_does_not_decide_and_nothing_is_kept
 }
 
 #[test]
-fn a_header_is_found_to_its_end_however_long_it_is() {
+fn header_search_reads_long_headers_to_the_end() {
     let long = |lines: usize| format!("long{}\r\nTo: the last", "\r\nX-Filler: 0123456789".repeat(lines));
     let inbox = Inbox::of(&[0, 369, 370, 371, 372, 900, 5000].map(long));
     for query in [header("To", "the last"), header("X-Unknown", "")] {
@@ -134,7 +134,7 @@ fn a_header_is_found_to_its_end_however_long_it_is() {
 }
 
 #[test]
-fn what_was_asked_once_goes_after_a_week_and_what_is_asked_again_when_nobody_does_any_more() {
+fn fields_used_once_expire_after_a_week_and_reused_fields_expire_when_idle() {
     let mut inbox = Inbox::of(&numbered(20));
     assert_eq!(inbox.fetch(Fields::ENVELOPE | Fields::STRUCTURE), 20);
     assert_eq!(inbox.fetch(Fields::ENVELOPE), 0);

@@ -1,4 +1,5 @@
-//! Whatever the moment at which a node dies: what was acknowledged is there, once, and nothing else.
+//! Crashes the node at every filesystem operation. Afterwards every acknowledged change is present exactly
+//! once, and no refused change is present.
 
 use std::sync::Arc;
 
@@ -11,7 +12,7 @@ use crate::owner::{Now, Owner};
 
 const STEPS: u32 = 15;
 
-/// One request of the history. Its answer depends on what came before only, so every run makes the same.
+/// Builds request `number` of the history. It depends only on earlier steps, so all runs are identical.
 fn step(world: &mut World, owner: &Owner, number: u32) -> nfs_compat::Result<Request> {
     let inbox = id_of(owner, "INBOX");
     let edit = |numbers: &[u32], flag: &str| {
@@ -42,12 +43,12 @@ fn step(world: &mut World, owner: &Owner, number: u32) -> nfs_compat::Result<Req
     })
 }
 
-/// What an interrupted run leaves.
+/// How far a run got before it was interrupted.
 struct Interrupted {
     acknowledged: usize,
-    /// The step that was not acknowledged said that nothing was done.
+    /// True if the failed step was definitely refused, as opposed to having an unknown outcome.
     refused_cleanly: bool,
-    /// Every step was carried out.
+    /// True if every step completed.
     complete: bool,
 }
 
@@ -55,7 +56,8 @@ fn now_of(number: u32) -> Now {
     Now { unix_us: START_US + u64::from(number) * 10_000_000 }
 }
 
-/// Runs the history until it is killed or done. `pictures` is filled with what clients see after each step.
+/// Runs the history until it completes or the node is killed. `pictures` receives the client-visible state
+/// after each step.
 fn run(world: &mut World, mut pictures: Option<&mut Vec<Picture>>) -> Interrupted {
     let mut interrupted = Interrupted { acknowledged: 0, refused_cleanly: false, complete: false };
     world.now = now_of(0);
@@ -65,9 +67,9 @@ fn run(world: &mut World, mut pictures: Option<&mut Vec<Picture>>) -> Interrupte
     }
     for number in 0..STEPS {
         world.now = now_of(number + 1);
-        // Killed while the message was spooled: nobody was asked anything.
+        // Killed while spooling the message, so the owner got no request.
         let Ok(request) = step(world, &owner, number) else { return interrupted };
-        match world.ask(&mut owner, request) {
+        match world.try_run(&mut owner, request) {
             Ok(_) => interrupted.acknowledged += 1,
             Err(refused) => {
                 interrupted.refused_cleanly = !matches!(refused, Refused::Unknown);
@@ -84,8 +86,8 @@ fn run(world: &mut World, mut pictures: Option<&mut Vec<Picture>>) -> Interrupte
     interrupted
 }
 
-/// What the checker finds wrong with what is there after a crash.
-fn wrong(found: &Picture, pictures: &[Picture], interrupted: &Interrupted) -> Option<String> {
+/// Checks the state found after a crash, and describes any violation.
+fn violation(found: &Picture, pictures: &[Picture], interrupted: &Interrupted) -> Option<String> {
     let before = &pictures[interrupted.acknowledged];
     if found == before {
         return None;
@@ -102,7 +104,7 @@ fn world_with((kind, volume): (StoreKind, Volume), wrap: fn(Arc<dyn Fs>) -> Arc<
     world
 }
 
-/// Kills the node after every operation on the volume in turn. Returns what was found wrong.
+/// Crashes the node after every `stride`-th filesystem operation in turn. Returns the violations.
 fn crash_everywhere(
     on: (StoreKind, Volume),
     stride: usize,
@@ -138,25 +140,26 @@ fn crash_everywhere(
             || found.mailboxes["INBOX"].uid_validity == pictures[0].mailboxes["INBOX"].uid_validity
         {
             found_wrong.extend(
-                wrong(&found, &pictures, &interrupted)
+                violation(&found, &pictures, &interrupted)
                     .map(|wrong| format!("killed after {at} of {operations}: {wrong}")),
             );
         }
         found_wrong.extend(
-            goes_on(&mut world, &mut owner, &found).map(|wrong| format!("killed after {at}, then: {wrong}")),
+            check_usable(&mut world, &mut owner, &found)
+                .map(|wrong| format!("killed after {at}, then: {wrong}")),
         );
     }
     found_wrong
 }
 
-/// The account takes more mail, looks around, and is the same after another start.
-fn goes_on(world: &mut World, owner: &mut Owner, before: &Picture) -> Option<String> {
+/// Checks that the account accepts new mail, rescans, and is unchanged after another restart.
+fn check_usable(world: &mut World, owner: &mut Owner, before: &Picture) -> Option<String> {
     let next = before.mailboxes["INBOX"].uid_next;
     let request = world.append("INBOX", &["after"]);
-    if let Err(refused) = world.ask(owner, request) {
+    if let Err(refused) = world.try_run(owner, request) {
         return Some(format!("{refused}"));
     }
-    if let Err(refused) = world.ask(owner, Request::Observe { mailbox: None }) {
+    if let Err(refused) = world.try_run(owner, Request::Observe { mailbox: None }) {
         return Some(format!("{refused}"));
     }
     let mut expected = before.clone();
@@ -181,19 +184,19 @@ fn same(fs: Arc<dyn Fs>) -> Arc<dyn Fs> {
 
 #[test]
 #[ignore = "soak: the gate does the same on a shared volume and in dbox stores"]
-fn what_was_acknowledged_survives_a_crash_at_every_operation_of_a_private_volume() {
+fn acknowledged_changes_survive_a_crash_at_every_operation_on_a_private_volume() {
     let wrong = crash_everywhere((StoreKind::Maildir, Volume::Private), 1, same);
     assert!(wrong.is_empty(), "{} wrong, first: {}", wrong.len(), wrong[0]);
 }
 
 #[test]
-fn what_was_acknowledged_survives_a_crash_at_every_operation_of_a_shared_volume() {
+fn acknowledged_changes_survive_a_crash_at_every_operation_on_a_shared_volume() {
     let wrong = crash_everywhere((StoreKind::Maildir, Volume::Shared), 1, same);
     assert!(wrong.is_empty(), "{} wrong, first: {}", wrong.len(), wrong[0]);
 }
 
 #[test]
-fn what_was_acknowledged_survives_a_crash_at_every_operation_of_an_mdbox_or_sdbox() {
+fn acknowledged_changes_survive_a_crash_at_every_operation_in_mdbox_and_sdbox() {
     for on in [
         (StoreKind::Mdbox, Volume::Private),
         (StoreKind::Mdbox, Volume::Shared),
@@ -204,20 +207,20 @@ fn what_was_acknowledged_survives_a_crash_at_every_operation_of_an_mdbox_or_sdbo
     }
 }
 
-/// A disk that says it synced, and did not.
-struct Lying(Arc<dyn Fs>);
+/// A filesystem that reports file syncs as successful without performing them.
+struct FakeSyncFs(Arc<dyn Fs>);
 
-struct LyingFile(Box<dyn File>);
+struct FakeSyncFile(Box<dyn File>);
 
-impl Fs for Lying {
+impl Fs for FakeSyncFs {
     fn open(&self, path: &std::path::Path) -> nfs_compat::Result<Box<dyn File>> {
         self.0.open(path)
     }
     fn open_write(&self, path: &std::path::Path) -> nfs_compat::Result<Box<dyn File>> {
-        self.0.open_write(path).map(|file| Box::new(LyingFile(file)) as Box<dyn File>)
+        self.0.open_write(path).map(|file| Box::new(FakeSyncFile(file)) as Box<dyn File>)
     }
     fn create(&self, path: &std::path::Path) -> nfs_compat::Result<Box<dyn File>> {
-        self.0.create(path).map(|file| Box::new(LyingFile(file)) as Box<dyn File>)
+        self.0.create(path).map(|file| Box::new(FakeSyncFile(file)) as Box<dyn File>)
     }
     fn link(&self, from: &std::path::Path, to: &std::path::Path) -> nfs_compat::Result<()> {
         self.0.link(from, to)
@@ -257,7 +260,7 @@ impl Fs for Lying {
     }
 }
 
-impl File for LyingFile {
+impl File for FakeSyncFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> nfs_compat::Result<usize> {
         self.0.read_at(buffer, offset)
     }
@@ -281,10 +284,10 @@ impl File for LyingFile {
     }
 }
 
-/// A checker that cannot fail is no checker: a disk that does not sync must be caught.
+/// Verifies that the checker can fail.
 #[test]
 fn a_disk_that_does_not_sync_is_caught_by_the_same_check() {
-    let lying = |fs| Arc::new(Lying(fs)) as Arc<dyn Fs>;
+    let lying = |fs| Arc::new(FakeSyncFs(fs)) as Arc<dyn Fs>;
     assert!(!crash_everywhere((StoreKind::Maildir, Volume::Private), 7, lying).is_empty());
     assert!(!crash_everywhere((StoreKind::Maildir, Volume::Shared), 7, lying).is_empty());
 }

@@ -1,11 +1,11 @@
-//! Deleted mailboxes, and how they come back.
+//! Retention and restoration of deleted mailboxes.
 
 use std::path::Path;
 
 use nfs_compat::EntryKind;
 
-use super::external::look;
-use super::sites::{Pair, flagged};
+use super::external::rescan;
+use super::sites::{Pair, add_flag};
 use super::world::*;
 use crate::api::admin::{Restore, Restored, RetainedMailbox};
 use crate::api::fencing::Volume;
@@ -23,13 +23,14 @@ fn undelete(held: &RetainedMailbox, under: &str) -> Request {
     Request::Restore(Restore::Undelete { mailbox: held.mailbox, name: name(under) })
 }
 
-/// A mailbox with the second and the third of three messages, which is deleted.
+/// Creates a mailbox with three messages, expunges the first, and deletes the mailbox. Returns its state
+/// before the deletion.
 fn deleted(world: &mut World, owner: &mut Owner) -> Mailbox {
-    world.done(owner, Request::Create { name: name("A/Box"), special_use: None });
+    world.run(owner, Request::Create { name: name("A/Box"), special_use: None });
     let request = world.append("A/Box", &["one", "two", "three"]);
-    world.done(owner, request);
+    world.run(owner, request);
     let mailbox = id_of(owner, "A/Box");
-    world.done(owner, Request::Expunge { mailbox: mailbox.into(), which: Expunge::Exactly(uids(&[1])) });
+    world.run(owner, Request::Expunge { mailbox: mailbox.into(), which: Expunge::Exactly(uids(&[1])) });
     let edit = crate::api::EditFlags {
         mailbox: mailbox.into(),
         uids: uids(&[3]),
@@ -37,14 +38,14 @@ fn deleted(world: &mut World, owner: &mut Owner) -> Mailbox {
         flags: ["\\Flagged", "work"].map(|flag| model::Flag::parse(flag).unwrap()).to_vec(),
         unchanged_since: None,
     };
-    world.done(owner, Request::EditFlags(edit));
-    look(world, owner);
+    world.run(owner, Request::EditFlags(edit));
+    rescan(world, owner);
     let before = picture(owner).mailboxes["A/Box"].clone();
-    world.done(owner, Request::Delete { name: name("A/Box") });
+    world.run(owner, Request::Delete { name: name("A/Box") });
     before
 }
 
-/// Lazy work goes on, and owners come and go.
+/// Advances the clock day by day, running background work and reopening the account each day.
 pub(super) fn days_pass(world: &mut World, mut owner: Owner, days: u64) -> Owner {
     for _ in 0..days {
         world.later(DAY_S);
@@ -65,21 +66,21 @@ fn a_deleted_mailbox_comes_back_with_its_messages_uids_and_flags() {
         world.kind = kind;
         let mut owner = world.open();
         let before = deleted(&mut world, &mut owner);
-        assert_eq!(owner.snapshot().messages, 0, "it counts for no quota");
+        assert_eq!(owner.snapshot().messages, 0, "a deleted mailbox uses no quota");
         let mut owner = days_pass(&mut world, owner, 6);
-        let kept = held(world.done(&mut owner, Request::Restore(Restore::Held)));
+        let kept = held(world.run(&mut owner, Request::Restore(Restore::Held)));
         let [kept] = kept.as_slice() else { panic!("{kept:?}") };
         assert_eq!((kept.name.as_str(), kept.messages), ("A/Box", 2));
         assert_eq!(kept.bytes, (wire("two").len() + wire("three").len()) as u64);
-        world.done(&mut owner, undelete(kept, "A/Box"));
+        world.run(&mut owner, undelete(kept, "A/Box"));
         let after = picture(&owner).mailboxes["A/Box"].clone();
         assert_eq!((&after.messages, after.uid_next), (&before.messages, before.uid_next));
-        assert!(after.uid_validity > before.uid_validity, "clients were told that it was gone");
-        assert_eq!(held(world.done(&mut owner, Request::Restore(Restore::Held))), []);
+        assert!(after.uid_validity > before.uid_validity, "clients saw the deletion");
+        assert_eq!(held(world.run(&mut owner, Request::Restore(Restore::Held))), []);
         let mut owner = days_pass(&mut world, owner, 9);
-        assert_eq!(picture(&owner).mailboxes["A/Box"], after, "what is back stays");
+        assert_eq!(picture(&owner).mailboxes["A/Box"], after, "restored mail stays");
         let request = world.append("A/Box", &["four"]);
-        world.done(&mut owner, request);
+        world.run(&mut owner, request);
         assert_eq!(picture(&owner).texts("A/Box").last(), Some(&(4, "four")));
     }
 }
@@ -89,11 +90,11 @@ fn a_mailbox_whose_name_is_taken_comes_back_under_another() {
     let mut world = World::new(Volume::Private);
     let mut owner = world.open();
     let before = deleted(&mut world, &mut owner);
-    world.done(&mut owner, Request::Create { name: name("A/Box"), special_use: None });
-    let kept = held(world.done(&mut owner, Request::Restore(Restore::Held)));
-    let refused = world.ask(&mut owner, undelete(&kept[0], "A/Box"));
+    world.run(&mut owner, Request::Create { name: name("A/Box"), special_use: None });
+    let kept = held(world.run(&mut owner, Request::Restore(Restore::Held)));
+    let refused = world.try_run(&mut owner, undelete(&kept[0], "A/Box"));
     assert!(matches!(refused, Err(Refused::MailboxExists(_))), "{refused:?}");
-    world.done(&mut owner, undelete(&kept[0], "Old"));
+    world.run(&mut owner, undelete(&kept[0], "Old"));
     assert_eq!(picture(&owner).mailboxes["Old"].messages, before.messages);
     assert_eq!(picture(&owner).texts("A/Box"), []);
 }
@@ -108,34 +109,34 @@ pub(super) fn files(world: &World, directory: &Path) -> usize {
 }
 
 #[test]
-fn after_its_time_it_is_gone_and_its_room_is_free() {
+fn a_deleted_mailbox_is_purged_after_its_retention_period() {
     let mut world = World::new(Volume::Private);
     let mut owner = world.open();
     deleted(&mut world, &mut owner);
     let mut owner = days_pass(&mut world, owner, 1);
-    let kept = held(world.done(&mut owner, Request::Restore(Restore::Held)));
+    let kept = held(world.run(&mut owner, Request::Restore(Restore::Held)));
     let hold = Path::new("/mail/ada/.roost/hold");
     assert_eq!(files(&world, hold), 2, "its messages, and not the one that was removed before");
     let mut owner = days_pass(&mut world, owner, 7);
-    assert_eq!(held(world.done(&mut owner, Request::Restore(Restore::Held))), []);
-    let refused = world.ask(&mut owner, undelete(&kept[0], "A/Box"));
+    assert_eq!(held(world.run(&mut owner, Request::Restore(Restore::Held))), []);
+    let refused = world.try_run(&mut owner, undelete(&kept[0], "A/Box"));
     assert!(matches!(refused, Err(Refused::MailboxGone)), "{refused:?}");
     assert_eq!(files(&world, hold), 0);
 }
 
 #[test]
-fn a_mailbox_that_one_site_deleted_is_brought_back_at_the_other_for_both() {
+fn a_mailbox_deleted_at_one_site_can_be_restored_for_both_at_the_other() {
     let mut pair = Pair::new(Volume::Private);
-    pair.a.done(Request::Create { name: name("Box"), special_use: None });
+    pair.a.run(Request::Create { name: name("Box"), special_use: None });
     let sent = pair.a.world.append("Box", &["one", "two"]);
-    pair.a.done(sent);
+    pair.a.run(sent);
     pair.agree();
-    flagged(&mut pair.b, "Box", 2, "\\Flagged");
+    add_flag(&mut pair.b, "Box", 2, "\\Flagged");
     let before = pair.agree().mailboxes["Box"].clone();
-    pair.a.done(Request::Delete { name: name("Box") });
+    pair.a.run(Request::Delete { name: name("Box") });
     assert!(!pair.agree().mailboxes.contains_key("Box"));
-    let kept = held(pair.b.done(Request::Restore(Restore::Held)));
-    pair.b.done(undelete(&kept[0], "Box"));
+    let kept = held(pair.b.run(Request::Restore(Restore::Held)));
+    pair.b.run(undelete(&kept[0], "Box"));
     assert_eq!(pair.agree().mailboxes["Box"].messages, before.messages);
-    assert_eq!(held(pair.a.done(Request::Restore(Restore::Held))), []);
+    assert_eq!(held(pair.a.run(Request::Restore(Restore::Held))), []);
 }

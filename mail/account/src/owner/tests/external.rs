@@ -1,4 +1,4 @@
-//! Other programs deliver into the store, rename in it, and remove from it.
+//! External changes: other programs deliver, rename and remove files in the store.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -37,16 +37,16 @@ fn rename(world: &World, directory: &str, from: &str, to: &str) {
     world.fs.rename(&directory.join(from), &directory.join(to)).unwrap();
 }
 
-/// Other programs' time goes on as ours does.
-fn pass(world: &mut World) {
+/// Advances both the owner's clock and the filesystem's.
+fn advance(world: &mut World) {
     world.later(5);
     world.sim.set_now(SystemTime::UNIX_EPOCH + Duration::from_micros(world.now.unix_us));
 }
 
-pub(super) fn look(world: &mut World, owner: &mut Owner) {
-    pass(world);
-    world.done(owner, Request::Observe { mailbox: None });
-    pass(world);
+pub(super) fn rescan(world: &mut World, owner: &mut Owner) {
+    advance(world);
+    world.run(owner, Request::Observe { mailbox: None });
+    advance(world);
 }
 
 fn set_seen(world: &mut World, owner: &mut Owner, number: u32) {
@@ -57,47 +57,47 @@ fn set_seen(world: &mut World, owner: &mut Owner, number: u32) {
         flags: vec![model::Flag::parse("\\Seen").unwrap()],
         unchanged_since: None,
     };
-    world.done(owner, Request::EditFlags(edit));
+    world.run(owner, Request::EditFlags(edit));
 }
 
 fn with_message(volume: Volume) -> (World, Owner) {
     let mut world = World::new(volume);
     let mut owner = world.open();
     let request = world.append("INBOX", &["one"]);
-    world.done(&mut owner, request);
-    look(&mut world, &mut owner);
+    world.run(&mut owner, request);
+    rescan(&mut world, &mut owner);
     (world, owner)
 }
 
 #[test]
-fn what_others_deliver_becomes_mail_in_the_order_of_its_names() {
+fn external_deliveries_get_uids_in_file_name_order() {
     let (mut world, mut owner) = with_message(Volume::Private);
     put(&world, "new/1600000002.M5P1.h", &wire("third"));
     put(&world, "cur/1600000001.M9P1.h:2,FS", &wire("second"));
     put(&world, "tmp/1600000000.M1P1.h", &wire("half written"));
-    look(&mut world, &mut owner);
+    rescan(&mut world, &mut owner);
     let seen = picture(&owner);
     assert_eq!(seen.texts("INBOX"), [(1, "one"), (2, "second"), (3, "third")]);
     assert_eq!(seen.flags("INBOX", 2), ["\\Flagged", "\\Seen"]);
     let snapshot = owner.snapshot();
     let view = snapshot.by_name(&name("INBOX")).unwrap().view.as_ref().unwrap();
     assert_eq!(view.by_uid(uid(2)).unwrap().internal_date, 1_600_000_000);
-    look(&mut world, &mut owner);
+    rescan(&mut world, &mut owner);
     drop(owner);
     world.sim.crash(1);
     assert_eq!(picture(&world.open()), seen);
 }
 
 #[test]
-fn a_flag_changed_in_a_name_is_changed_for_all() {
+fn an_external_rename_changes_flags() {
     let (mut world, mut owner) = with_message(Volume::Private);
     let file = files(&world, "new").remove(0);
     let base = PathBuf::from(ROOT);
     world.fs.rename(&base.join("new").join(&file), &base.join("cur").join(format!("{file}:2,FS"))).unwrap();
-    look(&mut world, &mut owner);
+    rescan(&mut world, &mut owner);
     assert_eq!(picture(&owner).flags("INBOX", 1), ["\\Flagged", "\\Seen"]);
     rename(&world, "cur", &format!("{file}:2,FS"), &format!("{file}:2,S"));
-    look(&mut world, &mut owner);
+    rescan(&mut world, &mut owner);
     assert_eq!(picture(&owner).flags("INBOX", 1), ["\\Seen"]);
 }
 
@@ -106,22 +106,22 @@ fn a_file_that_others_removed_is_expunged() {
     let (mut world, mut owner) = with_message(Volume::Private);
     let file = files(&world, "new").remove(0);
     world.fs.unlink(&Path::new(ROOT).join("new").join(file)).unwrap();
-    look(&mut world, &mut owner);
+    rescan(&mut world, &mut owner);
     assert_eq!(picture(&owner).texts("INBOX"), []);
 }
 
-/// A client of NFSv3 goes by the time of a directory, in ticks of the server: what changes in the tick in which it has read the
-/// names it never sees by itself.
+/// An NFSv3 client validates a cached listing by the directory's timestamp, which has the granularity of the
+/// server's clock tick. On its own, it never notices a change made in the same tick as the listing.
 #[test]
-fn a_message_that_another_host_moves_while_we_look_is_not_taken_for_removed() {
+fn a_file_moved_by_another_host_during_a_rescan_is_not_expunged() {
     let mut world = World::new(Volume::Shared);
     world.fs = Arc::new(NfsClient::mount(&world.sim, NfsOptions::default_of(NfsVersion::V3)));
     let mut owner = world.open();
     for text in ["one", "two"] {
         let request = world.append("INBOX", &[text]);
-        world.done(&mut owner, request);
+        world.run(&mut owner, request);
     }
-    look(&mut world, &mut owner);
+    rescan(&mut world, &mut owner);
     let server = world.sim.clone();
     let read = |name: &std::ffi::OsStr| {
         let name = name.to_str().unwrap();
@@ -131,10 +131,10 @@ fn a_message_that_another_host_moves_while_we_look_is_not_taken_for_removed() {
     let fresh = server.read_dir(&Path::new(ROOT).join("new")).unwrap();
     let [first, second] = fresh.as_slice() else { panic!("{fresh:?}") };
     read(&first.name);
-    world.done(&mut owner, Request::Observe { mailbox: None });
+    world.run(&mut owner, Request::Observe { mailbox: None });
     read(&second.name);
     for _ in 0..30 {
-        look(&mut world, &mut owner);
+        rescan(&mut world, &mut owner);
         owner.tick(world.now);
     }
     let seen = picture(&owner);
@@ -143,45 +143,45 @@ fn a_message_that_another_host_moves_while_we_look_is_not_taken_for_removed() {
 }
 
 #[test]
-fn a_message_that_is_restored_from_a_backup_or_copied_by_hand_is_a_message() {
+fn a_restored_or_hand_copied_file_becomes_a_message() {
     let (mut world, mut owner) = with_message(Volume::Private);
     let file = files(&world, "new").remove(0);
-    world.done(&mut owner, Request::Create { name: name("Box"), special_use: None });
+    world.run(&mut owner, Request::Create { name: name("Box"), special_use: None });
     put(&world, &format!(".Box/cur/{file}:2,S"), &wire("one"));
-    look(&mut world, &mut owner);
+    rescan(&mut world, &mut owner);
     assert_eq!(picture(&owner).texts("Box"), [(1, "one")]);
     assert_eq!(picture(&owner).texts("INBOX"), [(1, "one")]);
     let inbox = id_of(&owner, "INBOX");
     let gone = Request::Expunge { mailbox: inbox.into(), which: crate::api::Expunge::Exactly(uids(&[1])) };
-    world.done(&mut owner, gone);
-    look(&mut world, &mut owner);
+    world.run(&mut owner, gone);
+    rescan(&mut world, &mut owner);
     put(&world, &format!("cur/{file}:2,"), &wire("one"));
-    look(&mut world, &mut owner);
+    rescan(&mut world, &mut owner);
     assert_eq!(picture(&owner).texts("INBOX"), [(2, "one")]);
     owner.close(world.now);
     drop(owner);
     let mut owner = world.open();
-    look(&mut world, &mut owner);
+    rescan(&mut world, &mut owner);
     assert_eq!(picture(&owner).texts("INBOX"), [(2, "one")]);
     assert_eq!(picture(&owner).texts("Box"), [(1, "one")]);
 }
 
 #[test]
-fn a_message_that_a_script_moves_by_its_file_is_moved() {
+fn moving_a_file_moves_the_message() {
     let (mut world, mut owner) = with_message(Volume::Private);
-    world.done(&mut owner, Request::Create { name: name("Archive"), special_use: None });
-    look(&mut world, &mut owner);
+    world.run(&mut owner, Request::Create { name: name("Archive"), special_use: None });
+    rescan(&mut world, &mut owner);
     let file = files(&world, "new").remove(0);
     let root = Path::new(ROOT);
     world.fs.rename(&root.join("new").join(&file), &root.join(format!(".Archive/cur/{file}:2,S"))).unwrap();
-    look(&mut world, &mut owner);
+    rescan(&mut world, &mut owner);
     let seen = picture(&owner);
     assert_eq!((seen.texts("INBOX"), seen.texts("Archive")), (vec![], vec![(1, "one")]));
     assert_eq!(seen.flags("Archive", 1), ["\\Seen"]);
 }
 
 #[test]
-fn flags_are_written_into_names_for_others_to_see() {
+fn flags_are_written_back_to_file_names() {
     let (mut world, mut owner) = with_message(Volume::Private);
     set_seen(&mut world, &mut owner, 1);
     world.later(10);
@@ -190,9 +190,9 @@ fn flags_are_written_into_names_for_others_to_see() {
     assert!(files(&world, "new").is_empty());
 }
 
-/// Names are written some seconds after the journal.
+/// File names are updated a few seconds after the journal.
 #[test]
-fn a_flag_that_another_program_sets_before_ours_is_in_the_name_stays() {
+fn an_external_flag_set_before_write_back_is_kept() {
     for volume in [Volume::Private, Volume::Shared] {
         let (mut world, mut owner) = with_message(volume);
         let base = files(&world, "new").remove(0);
@@ -212,15 +212,16 @@ fn a_flag_that_another_program_sets_before_ours_is_in_the_name_stays() {
 }
 
 #[test]
-fn a_name_that_a_crash_left_behind_is_no_users_wish() {
-    // L-OB1: the journal held "no flags" lately, so a name without letters is late, not somebody's change.
+fn a_stale_file_name_after_a_crash_is_not_a_user_change() {
+    // L-OB1: the journal recently had no flags for this message, so a name without flags is stale and not an
+    // external change.
     for volume in [Volume::Private, Volume::Shared] {
         let (mut world, mut owner) = with_message(volume);
         set_seen(&mut world, &mut owner, 1);
         drop(owner);
         world.sim.crash(3);
         let mut owner = world.open();
-        look(&mut world, &mut owner);
+        rescan(&mut world, &mut owner);
         assert_eq!(picture(&owner).flags("INBOX", 1), ["\\Seen"]);
         owner.close(world.now);
         assert!(files(&world, "cur")[0].ends_with(":2,S"));
@@ -228,32 +229,32 @@ fn a_name_that_a_crash_left_behind_is_no_users_wish() {
 }
 
 #[test]
-fn a_deposed_owners_late_rename_is_no_users_wish() {
+fn a_fenced_owners_late_rename_is_not_a_user_change() {
     let (mut world, mut owner) = with_message(Volume::Shared);
     let base = files(&world, "new").remove(0);
     set_seen(&mut world, &mut owner, 1);
     owner.close(world.now);
     let mut new = world.open();
-    look(&mut world, &mut new);
-    // The old owner's write of the flags that it knew before arrives only now.
+    rescan(&mut world, &mut new);
+    // The old owner's rename, with its outdated flags, arrives only now.
     rename(&world, "cur", &format!("{base}:2,S"), &format!("{base}:2,"));
-    look(&mut world, &mut new);
+    rescan(&mut world, &mut new);
     assert_eq!(picture(&new).flags("INBOX", 1), ["\\Seen"]);
-    // A user's change in another program still counts.
+    // A real change by another program is still applied.
     new.close(world.now);
     let file = files(&world, "cur").remove(0);
-    pass(&mut world);
+    advance(&mut world);
     rename(&world, "cur", &file, &format!("{base}:2,FS"));
-    look(&mut world, &mut new);
+    rescan(&mut world, &mut new);
     assert_eq!(picture(&new).flags("INBOX", 1), ["\\Flagged", "\\Seen"]);
 }
 
 #[test]
-fn a_mailbox_that_others_made_is_taken_over() {
+fn an_externally_created_mailbox_is_adopted() {
     let (mut world, mut owner) = with_message(Volume::Private);
     put(&world, ".Work.Projects/cur/1600000001.M9P1.h:2,", &wire("plan"));
     world.fs.create_dir(&Path::new(ROOT).join(".Work.Projects/new")).unwrap();
-    look(&mut world, &mut owner);
+    rescan(&mut world, &mut owner);
     assert_eq!(picture(&owner).texts("Work/Projects"), [(1, "plan")]);
     assert!(owner.snapshot().by_name(&name("Work")).unwrap().view.is_none());
 }
@@ -279,14 +280,14 @@ pub(super) fn dovecot_store(world: &World) {
 }
 
 #[test]
-fn a_dovecot_store_keeps_its_numbers_flags_keywords_uidls_and_subscriptions() {
+fn a_dovecot_store_keeps_its_uids_flags_keywords_uidls_and_subscriptions() {
     let mut world = World::new(Volume::Private);
     dovecot_store(&world);
     let owner = world.open();
     let seen = picture(&owner);
     let inbox = &seen.mailboxes["INBOX"];
     assert_eq!((inbox.uid_validity, inbox.uid_next), (1_234_567_890, 21));
-    // What stands in no list comes after every number that the list may have given out.
+    // A file missing from `dovecot-uidlist` gets a UID above all that Dovecot may have assigned.
     assert_eq!(seen.texts("INBOX"), [(3, "first"), (7, "second"), (20, "unlisted")]);
     assert_eq!(seen.flags("INBOX", 3), ["\\Seen"]);
     assert_eq!(seen.flags("INBOX", 7), ["\\Flagged", "work"]);
@@ -296,14 +297,14 @@ fn a_dovecot_store_keeps_its_numbers_flags_keywords_uidls_and_subscriptions() {
     let view = snapshot.by_name(&name("INBOX")).unwrap().view.as_ref().unwrap();
     assert_eq!(view.by_uid(uid(3)).unwrap().uidl.as_deref(), Some("0abc"));
     assert_eq!(view.by_uid(uid(7)).unwrap().uidl, None);
-    // Two copies of one message are two entries of it.
+    // Two copies share a message id but are separate entries.
     let sent = snapshot.by_name(&name("Sent")).unwrap().view.as_ref().unwrap();
     let (here, there) = (view.by_uid(uid(3)).unwrap(), sent.by_uid(uid(1)).unwrap());
     assert!(here.message == there.message && here.entry != there.entry);
 }
 
 #[test]
-fn only_what_nobody_has_looked_at_is_recent_in_a_store_that_is_taken_over() {
+fn only_messages_in_new_are_recent_after_adoption() {
     let mut world = World::new(Volume::Private);
     dovecot_store(&world);
     put(&world, ".Old/cur/1600000001.M1P1.h:2,", &wire("never listed"));
@@ -317,9 +318,9 @@ fn only_what_nobody_has_looked_at_is_recent_in_a_store_that_is_taken_over() {
     assert_eq!((recent("INBOX"), recent("Sent"), recent("Old")), (vec![20], vec![], vec![]));
 }
 
-/// What one of them costs must not grow with the others: people have thousands.
+/// Users can have thousands of mailboxes, so the cost per mailbox must not grow with their number.
 #[test]
-fn a_change_of_one_mailbox_looks_at_no_other() {
+fn changing_one_mailbox_scans_no_other() {
     let mut world = World::new(Volume::Private);
     for number in 0..60 {
         put(&world, &format!(".Folder {number}/cur/1600000001.M{number}P1.h:2,S"), &wire("old"));
@@ -329,26 +330,27 @@ fn a_change_of_one_mailbox_looks_at_no_other() {
     let each = (world.sim.operations() - before) / 60;
     assert!(each < 400, "{each} calls for each mailbox that is taken over");
     let before = world.sim.operations();
-    world.done(&mut owner, Request::Create { name: name("New"), special_use: None });
+    world.run(&mut owner, Request::Create { name: name("New"), special_use: None });
     let calls = world.sim.operations() - before;
     assert!(calls < 60, "{calls} calls for one new mailbox");
     world.later(5000);
-    world.done(&mut owner, Request::Discover);
+    world.run(&mut owner, Request::Discover);
     let before = world.sim.operations();
-    world.done(&mut owner, Request::Discover);
+    world.run(&mut owner, Request::Discover);
     let calls = world.sim.operations() - before;
     assert!(calls < 20, "{calls} calls to learn that there is no other mailbox");
 }
 
-/// A power cut makes an owner doubt what left since its last checkpoint, and not what somebody put elsewhere.
+/// After a power cut, the owner distrusts files that were removed since its last checkpoint. That must not
+/// apply to files that another program moved.
 #[test]
 fn mail_that_another_program_filed_stays_filed_after_a_power_cut() {
     let mut world = World::new(Volume::Private);
     let mut owner = world.open();
-    world.done(&mut owner, Request::Create { name: name("Lists"), special_use: None });
+    world.run(&mut owner, Request::Create { name: name("Lists"), special_use: None });
     let request = world.append("INBOX", &["filed"]);
-    world.done(&mut owner, request);
-    look(&mut world, &mut owner);
+    world.run(&mut owner, request);
+    rescan(&mut world, &mut owner);
     owner.tick(world.now);
     let file =
         ["new", "cur"].into_iter().find_map(|part| Some(format!("{part}/{}", files(&world, part).pop()?)));
@@ -356,29 +358,29 @@ fn mail_that_another_program_filed_stays_filed_after_a_power_cut() {
     let to = format!(".Lists/cur/{}", file.split_once('/').unwrap().1);
     rename(&world, "", &file, &to);
     sync_all(&world, Path::new(ROOT));
-    // As for a client that has only this one selected.
-    pass(&mut world);
+    // Rescan only INBOX, as for a client that has it selected.
+    advance(&mut world);
     let inbox = id_of(&owner, "INBOX");
-    world.done(&mut owner, Request::Observe { mailbox: Some(inbox) });
+    world.run(&mut owner, Request::Observe { mailbox: Some(inbox) });
     drop(owner);
     world.sim.crash(3);
     let mut owner = world.open();
-    look(&mut world, &mut owner);
+    rescan(&mut world, &mut owner);
     for _ in 0..3 {
         world.later(700);
         owner.tick(world.now);
     }
-    look(&mut world, &mut owner);
+    rescan(&mut world, &mut owner);
     let found = picture(&owner);
     assert_eq!((found.texts("INBOX").len(), found.texts("Lists")[0].1), (0, "filed"));
 }
 
 #[test]
-fn taking_a_store_over_survives_a_crash_at_every_operation() {
+fn adoption_survives_a_crash_at_every_operation() {
     survives_crashes(|| World::new(Volume::Private));
 }
 
-/// Makes a world with a store in it, and kills whoever takes that over, again and again.
+/// Crashes the adoption of a Dovecot store at every operation in turn, and checks the result after reopening.
 pub(super) fn survives_crashes(new: impl Fn() -> World) {
     let mut whole = new();
     dovecot_store(&whole);
@@ -416,17 +418,17 @@ fn moving_an_imported_message_to_where_its_copy_is_keeps_both() {
     dovecot_store(&world);
     let mut owner = world.open();
     let inbox = id_of(&owner, "INBOX");
-    world.done(&mut owner, Request::Move { from: inbox.into(), uids: uids(&[3, 7]), to: name("Sent") });
+    world.run(&mut owner, Request::Move { from: inbox.into(), uids: uids(&[3, 7]), to: name("Sent") });
     assert_eq!(picture(&owner).texts("Sent"), [(1, "first"), (2, "first"), (3, "second")]);
-    look(&mut world, &mut owner);
+    rescan(&mut world, &mut owner);
     assert_eq!(picture(&owner).texts("Sent"), [(1, "first"), (2, "first"), (3, "second")]);
     assert_eq!(picture(&owner).texts("INBOX"), [(20, "unlisted")]);
 }
 
 #[test]
-fn the_lists_are_complete_after_a_clean_stop() {
+fn uidlist_and_subscriptions_are_complete_after_a_clean_close() {
     let (mut world, mut owner) = with_message(Volume::Private);
-    world.done(&mut owner, Request::Subscribe { name: name("INBOX"), on: true });
+    world.run(&mut owner, Request::Subscribe { name: name("INBOX"), on: true });
     owner.close(world.now);
     let read =
         |path: &str| String::from_utf8(world.fs.read(&Path::new(ROOT).join(path), 10_000).unwrap()).unwrap();
@@ -441,18 +443,18 @@ fn the_lists_are_complete_after_a_clean_stop() {
 }
 
 #[test]
-fn files_that_could_not_be_taken_over_get_their_uids_at_the_next_look_though_nothing_has_changed() {
+fn files_whose_adoption_failed_get_their_uids_at_the_next_rescan() {
     let mut world = World::new(Volume::Private);
     for directory in ["cur", "new", "tmp", ".old/new", ".old/tmp"] {
         world.fs.create_dir_all(&Path::new(ROOT).join(directory)).unwrap();
     }
     put(&world, ".old/cur/1600000001.M1P1.h:2,S", &wire("one"));
     put(&world, ".old/dovecot-uidlist", "3 V1234 N9\n7 :1600000001.M1P1.h\n");
-    pass(&mut world);
+    advance(&mut world);
     world.sim.fail_when(nfs_compat::ErrorKind::Failed, |call| call.path.to_string_lossy().contains("guids"));
     let mut owner = world.open();
     assert_eq!(picture(&owner).texts("old"), []);
     world.sim.clear_faults();
-    world.done(&mut owner, Request::Observe { mailbox: None });
+    world.run(&mut owner, Request::Observe { mailbox: None });
     assert_eq!(picture(&owner).texts("old"), [(7, "one")]);
 }

@@ -1,4 +1,5 @@
-//! After a failed commit, the owner's memory holds operations that the journal lacks. They must reach no later owner.
+//! After a failed commit, the owner's memory holds operations that the journal lacks. No later owner may see
+//! them.
 
 use std::path::{Path, PathBuf};
 
@@ -23,7 +24,7 @@ fn files(world: &World, directory: &str) -> Vec<PathBuf> {
 fn fence_during_write_back(world: &mut World) -> (Owner, Owner) {
     let mut stale = world.open();
     let append = world.append("INBOX", &["one"]);
-    world.done(&mut stale, append);
+    world.run(&mut stale, append);
     let edit = EditFlags {
         mailbox: id_of(&stale, "INBOX").into(),
         uids: uids(&[1]),
@@ -31,13 +32,13 @@ fn fence_during_write_back(world: &mut World) -> (Owner, Owner) {
         flags: vec![model::Flag::parse("\\Seen").unwrap()],
         unchanged_since: None,
     };
-    world.done(&mut stale, Request::EditFlags(edit));
+    world.run(&mut stale, Request::EditFlags(edit));
     let successor = world.open();
     let message = files(world, "/mail/ada/Maildir/cur").remove(0);
     let flagged = message.to_str().unwrap().replace(":2,", ":2,F");
     world.fs.rename(&message, Path::new(&flagged)).unwrap();
     world.later(5);
-    assert!(world.ask(&mut stale, Request::Settle).is_err());
+    assert!(world.try_run(&mut stale, Request::Settle).is_err());
     assert!(!stale.is_healthy());
     (stale, successor)
 }
@@ -49,14 +50,14 @@ fn an_owner_whose_commit_fails_during_write_back_writes_no_checkpoint() {
     assert_eq!(files(&world, CHECKPOINTS), [] as [PathBuf; 0]);
 }
 
-/// Version 0.1.0 can have left such a checkpoint.
+/// Version 0.1.0 could write such a checkpoint.
 #[test]
 fn a_checkpoint_with_uncommitted_operations_does_not_replace_a_lost_one() {
     let mut world = World::new(Volume::Shared);
     let (stale, mut successor) = fence_during_write_back(&mut world);
     let append = world.append("INBOX", &["two", "three", "four"]);
-    world.done(&mut successor, append);
-    world.done(&mut successor, Request::Settle);
+    world.run(&mut successor, append);
+    world.run(&mut successor, Request::Settle);
     drop(successor);
     files(&world, CHECKPOINTS).iter().for_each(|file| world.fs.unlink(file).unwrap());
     let new =

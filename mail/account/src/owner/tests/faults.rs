@@ -1,4 +1,4 @@
-//! Full disks, failing disks, lost witnesses and rivals.
+//! Full disks, I/O errors, lost witness messages and competing owners.
 
 use nfs_compat::ErrorKind;
 use nfs_compat::sim::Operation;
@@ -13,17 +13,19 @@ fn with_message(volume: Volume) -> (World, Owner) {
     let mut world = World::new(volume);
     let mut owner = world.open();
     let request = world.append("INBOX", &["one"]);
-    world.done(&mut owner, request);
+    world.run(&mut owner, request);
     (world, owner)
 }
 
-/// Fails one call of a kind while a message is appended. Whatever the answer, it must be true.
+/// Fails one filesystem call during an append, and checks that the reply matches what was stored.
+///
+/// Returns `None` on success, `Some(true)` for a definite refusal and `Some(false)` for an unknown outcome.
 fn append_with_fault(volume: Volume, operation: Operation, number: u64, kind: ErrorKind) -> Option<bool> {
     let (mut world, mut owner) = with_message(volume);
     let before = picture(&owner);
     let request = world.append("INBOX", &["two"]);
     world.sim.fail(operation, number, kind);
-    let answer = world.ask(&mut owner, request);
+    let answer = world.try_run(&mut owner, request);
     world.sim.clear_faults();
     let sound = owner.is_healthy();
     let refused = match answer {
@@ -41,10 +43,10 @@ fn append_with_fault(volume: Volume, operation: Operation, number: u64, kind: Er
             Some(true)
         }
     };
-    // Nobody is shown anything until another owner has read what counts.
+    // A failed owner refuses all requests. A new owner must first read the committed state.
     if !sound {
         let request = world.append("INBOX", &["never"]);
-        assert!(matches!(world.ask(&mut owner, request), Err(Refused::Unavailable(_))));
+        assert!(matches!(world.try_run(&mut owner, request), Err(Refused::Unavailable(_))));
     }
     drop(owner);
     world.sim.crash(number);
@@ -58,7 +60,7 @@ fn append_with_fault(volume: Volume, operation: Operation, number: u64, kind: Er
     }
     let next = picture(&owner).mailboxes["INBOX"].uid_next;
     let request = world.append("INBOX", &["three"]);
-    world.done(&mut owner, request);
+    world.run(&mut owner, request);
     assert_eq!(picture(&owner).texts("INBOX").last(), Some(&(next, "three")));
     refused
 }
@@ -88,12 +90,12 @@ fn a_failure_at_any_step_refuses_and_leaves_nothing_behind() {
             }
         }
     }
-    // The fault was met: before the journal, and in it.
+    // Make sure that the faults fired, both before and during the journal write.
     assert!(refusals >= 40, "{refusals}");
 }
 
 #[test]
-fn a_journal_that_cannot_be_written_refuses_without_doubt_when_another_segment_can() {
+fn a_failed_journal_write_is_a_definite_refusal_if_a_new_segment_can_be_written() {
     for volume in [Volume::Private, Volume::Shared] {
         for operation in [Operation::Write, Operation::Sync] {
             let refused = append_with_fault(volume, operation, 1, ErrorKind::NoSpace);
@@ -103,10 +105,10 @@ fn a_journal_that_cannot_be_written_refuses_without_doubt_when_another_segment_c
 }
 
 #[test]
-fn a_volume_that_is_full_to_the_last_byte_refuses_without_doubt() {
+fn a_completely_full_volume_causes_a_definite_refusal() {
     let (mut world, mut owner) = with_message(Volume::Private);
     let before = picture(&owner);
-    // Long enough for the segment to need more room.
+    // Large enough that the segment must allocate more space.
     let names: Vec<_> = (0..200).map(|number| name(&format!("{number:0100}"))).collect();
     let batch = names.into_iter().map(|name| Request::Subscribe { name, on: true }).collect();
     world.sim.fail_when(ErrorKind::OverQuota, |call| {
@@ -125,68 +127,68 @@ fn on_a_full_volume_mail_is_refused_and_can_still_be_deleted() {
     world.later(1);
     let request = world.append("INBOX", &["two"]);
     world.sim.full_after(Some(100_000));
-    assert!(matches!(world.ask(&mut owner, request), Err(Refused::NoSpace(_))));
+    assert!(matches!(world.try_run(&mut owner, request), Err(Refused::NoSpace(_))));
     assert!(owner.is_healthy());
     let inbox = id_of(&owner, "INBOX");
-    world.done(&mut owner, Request::Expunge { mailbox: inbox.into(), which: Expunge::Exactly(uids(&[1])) });
+    world.run(&mut owner, Request::Expunge { mailbox: inbox.into(), which: Expunge::Exactly(uids(&[1])) });
     assert_eq!(picture(&owner).texts("INBOX"), []);
 }
 
 #[test]
-fn deposed_owner_acknowledges_nothing() {
+fn a_fenced_owner_acknowledges_nothing() {
     let (mut world, mut old) = with_message(Volume::Shared);
     let mut new = world.open();
     let request = world.append("INBOX", &["of the new owner"]);
-    world.done(&mut new, request);
+    world.run(&mut new, request);
     let before = picture(&old);
     let request = world.append("INBOX", &["of the deposed owner"]);
-    assert!(matches!(world.ask(&mut old, request), Err(Refused::Unknown)));
+    assert!(matches!(world.try_run(&mut old, request), Err(Refused::Unknown)));
     assert_eq!(picture(&old), before);
     assert!(!old.is_healthy());
     let request = world.append("INBOX", &["again"]);
-    assert!(matches!(world.ask(&mut old, request), Err(Refused::Unavailable(_))));
+    assert!(matches!(world.try_run(&mut old, request), Err(Refused::Unavailable(_))));
     drop(old);
     for mut owner in [new, world.open()] {
-        world.ask(&mut owner, Request::Observe { mailbox: None }).ok();
+        world.try_run(&mut owner, Request::Observe { mailbox: None }).ok();
         assert_eq!(picture(&owner).texts("INBOX"), [(1, "one"), (2, "of the new owner")]);
     }
 }
 
 #[test]
-fn a_lost_answer_of_the_witness_is_asked_for_again() {
+fn a_lost_witness_request_or_reply_is_retried() {
     let (mut world, mut owner) = with_message(Volume::Shared);
     world.keeper.lose_replies(2);
     let request = world.append("INBOX", &["two"]);
-    world.done(&mut owner, request);
-    world.keeper.lose_questions(1);
+    world.run(&mut owner, request);
+    world.keeper.lose_requests(1);
     let request = world.append("INBOX", &["three"]);
-    world.done(&mut owner, request);
+    world.run(&mut owner, request);
     assert_eq!(picture(&owner).texts("INBOX").len(), 3);
 }
 
 #[test]
-fn a_delivery_whose_witness_got_no_answer_is_stored_once_when_it_is_tried_again() {
+fn a_delivery_retried_after_a_witness_timeout_is_stored_once() {
     for counts in [false, true] {
         let (mut world, mut owner) = with_message(Volume::Shared);
         if counts {
             world.keeper.lose_replies(10);
         } else {
-            world.keeper.lose_questions(10);
+            world.keeper.lose_requests(10);
         }
         let request = world.deliver("two", 5);
-        assert!(matches!(world.ask(&mut owner, request), Err(Refused::Unknown)));
+        assert!(matches!(world.try_run(&mut owner, request), Err(Refused::Unknown)));
         world.keeper.lose_replies(0);
-        world.keeper.lose_questions(0);
+        world.keeper.lose_requests(0);
         drop(owner);
         let mut owner = world.open();
         let request = world.deliver("two", 5);
-        world.done(&mut owner, request);
-        assert_eq!(picture(&owner).texts("INBOX"), [(1, "one"), (2, "two")], "the first counted: {counts}");
+        world.run(&mut owner, request);
+        assert_eq!(picture(&owner).texts("INBOX"), [(1, "one"), (2, "two")], "first committed: {counts}");
     }
 }
 
 #[test]
-fn a_journal_shorter_than_its_witness_is_not_gone_on_with() {
+fn a_journal_shorter_than_its_witness_is_not_opened() {
     for volume in [Volume::Private, Volume::Shared] {
         let (mut world, owner) = with_message(volume);
         drop(owner);
@@ -195,7 +197,7 @@ fn a_journal_shorter_than_its_witness_is_not_gone_on_with() {
         world.sim.restart();
         let whole = world.fs.read(&path, 1 << 20).unwrap();
         world.fs.unlink(&path).unwrap();
-        // On a shared volume it may be this host's view that is old; the volume of one node has no such excuse.
+        // On a shared volume the host's cache may be stale. On a private volume the data must be lost.
         let is_refused = |world: &mut World| match world.try_open() {
             Err(OpenError::Durability(_)) => volume == Volume::Private,
             Err(OpenError::Behind(shortfall)) => volume == Volume::Shared && shortfall.file == path,

@@ -1,5 +1,7 @@
-//! How often a volume is asked for something. On NFS each of these is a request to the file server, or several, but for the
-//! sync of a directory: what comes to more than here is to have a reason.
+//! Pins the filesystem calls that common operations make.
+//!
+//! On NFS, every call except a directory sync costs at least one request to the file server. A change that
+//! adds calls needs a reason.
 
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
@@ -14,15 +16,15 @@ use crate::api::fencing::Volume;
 use crate::api::{Append, EditFlags, Expunge, FlagEdit, Request};
 use crate::owner::Owner;
 
-/// An account that is open, with what it asks for.
-struct Asked {
+/// An open account that records its filesystem calls.
+struct TracedAccount {
     world: World,
     owner: Owner,
     heard: Arc<Mutex<Vec<Operation>>>,
 }
 
-impl Asked {
-    /// With so many messages in INBOX, in which each request was made once before.
+impl TracedAccount {
+    /// Creates an account with `count` messages in INBOX, and warms it up with each kind of request.
     fn with_messages(count: usize) -> Self {
         let mut world = World::new(Volume::Shared);
         let owner = world.open();
@@ -34,31 +36,31 @@ impl Asked {
         });
         let mut asked = Self { world, owner, heard };
         (0..=count).for_each(|_| drop(asked.deliver()));
-        asked.look();
+        asked.rescan();
         asked.flag(&[1], "\\Seen");
         asked.tick();
         asked.expunge(1);
         asked
     }
 
-    fn by(&mut self, act: impl FnOnce(&mut World, &mut Owner)) -> Vec<Operation> {
+    fn trace(&mut self, act: impl FnOnce(&mut World, &mut Owner)) -> Vec<Operation> {
         self.heard.lock().unwrap().clear();
         act(&mut self.world, &mut self.owner);
         std::mem::take(&mut self.heard.lock().unwrap())
     }
 
-    /// What is asked for after the message lies in the spool.
+    /// Returns the calls that a delivery makes after the message is spooled.
     fn deliver(&mut self) -> Vec<Operation> {
         let mut message = self.world.message("mail", &[]);
         message.internal_date = None;
         let append = Append { mailbox: name("INBOX"), create: true, messages: vec![message], delivery: None };
-        self.by(|world, owner| drop(world.done(owner, Request::Append(append))))
+        self.trace(|world, owner| drop(world.run(owner, Request::Append(append))))
     }
 
-    fn look(&mut self) -> Vec<Operation> {
-        self.pass(3);
+    fn rescan(&mut self) -> Vec<Operation> {
+        self.advance(3);
         let mailbox = Some(id_of(&self.owner, "INBOX"));
-        self.by(|world, owner| drop(world.done(owner, Request::Observe { mailbox })))
+        self.trace(|world, owner| drop(world.run(owner, Request::Observe { mailbox })))
     }
 
     fn flag(&mut self, numbers: &[u32], flag: &str) -> Vec<Operation> {
@@ -69,21 +71,21 @@ impl Asked {
             flags: vec![model::Flag::parse(flag).unwrap()],
             unchanged_since: None,
         };
-        self.by(|world, owner| drop(world.done(owner, Request::EditFlags(edit))))
+        self.trace(|world, owner| drop(world.run(owner, Request::EditFlags(edit))))
     }
 
     fn expunge(&mut self, number: u32) -> Vec<Operation> {
         let which = Expunge::Exactly(uids(&[number]));
         let request = Request::Expunge { mailbox: id_of(&self.owner, "INBOX").into(), which };
-        self.by(|world, owner| drop(world.done(owner, request)))
+        self.trace(|world, owner| drop(world.run(owner, request)))
     }
 
     fn tick(&mut self) -> Vec<Operation> {
-        self.pass(3);
-        self.by(|world, owner| owner.tick(world.now))
+        self.advance(3);
+        self.trace(|world, owner| owner.tick(world.now))
     }
 
-    fn pass(&mut self, seconds: u64) {
+    fn advance(&mut self, seconds: u64) {
         self.world.later(seconds);
         let now = SystemTime::UNIX_EPOCH + Duration::from_micros(self.world.now.unix_us);
         self.world.sim.set_now(now);
@@ -91,41 +93,41 @@ impl Asked {
 }
 
 #[test]
-fn a_delivery_asks_for_two_names_and_one_write() {
-    let mut asked = Asked::with_messages(1);
-    // Nobody has looked at the mailbox for long: nobody is told apart from us.
-    asked.pass(600);
+fn a_delivery_costs_one_link_one_rename_and_one_write() {
+    let mut asked = TracedAccount::with_messages(1);
+    // Without a recent rescan, the owner makes no calls to tell its own changes from external ones.
+    asked.advance(600);
     assert_eq!(asked.deliver(), [Space, Link, Unlink, SyncDir, Write, Sync, Rename]);
 }
 
 #[test]
-fn a_look_at_a_mailbox_that_nobody_changed_asks_for_two_times_also_after_changes_of_ours() {
-    let mut asked = Asked::with_messages(3);
-    asked.pass(20);
-    asked.look();
-    assert_eq!(asked.look(), [Metadata, Metadata]);
+fn a_rescan_without_external_changes_costs_two_stats_even_after_own_changes() {
+    let mut asked = TracedAccount::with_messages(3);
+    asked.advance(20);
+    asked.rescan();
+    assert_eq!(asked.rescan(), [Metadata, Metadata]);
     asked.deliver();
     asked.flag(&[2], "\\Seen");
-    assert_eq!(asked.look(), [Metadata, Metadata]);
-    // Somebody else's change can hide among ours, and not for long.
-    asked.pass(20);
-    assert!(asked.look().contains(&ReadDir));
+    assert_eq!(asked.rescan(), [Metadata, Metadata]);
+    // The owner's changes can mask an external change, so the directory is soon listed anyway.
+    asked.advance(20);
+    assert!(asked.rescan().contains(&ReadDir));
 }
 
 #[test]
-fn flags_ask_for_one_write_and_later_for_one_name_each() {
-    let mut asked = Asked::with_messages(3);
+fn a_flag_change_costs_one_write_and_later_one_rename_per_message() {
+    let mut asked = TracedAccount::with_messages(3);
     assert_eq!(asked.flag(&[2, 3], "\\Seen"), [Write, Sync]);
     asked.tick();
-    asked.look();
+    asked.rescan();
     assert_eq!(asked.flag(&[2, 3], "\\Flagged"), [Write, Sync]);
     assert_eq!(asked.tick(), [Metadata, Rename, Rename, Metadata]);
     assert_eq!(asked.tick(), []);
 }
 
 #[test]
-fn an_expunged_message_asks_for_one_write_and_one_name() {
-    let mut asked = Asked::with_messages(3);
-    asked.look();
+fn an_expunge_costs_one_write_and_one_rename() {
+    let mut asked = TracedAccount::with_messages(3);
+    asked.rescan();
     assert_eq!(asked.expunge(2), [Write, Sync, Metadata, Metadata, Rename, Metadata]);
 }

@@ -1,11 +1,11 @@
-//! Messages that cannot be read, and what verification says of files that are gone.
+//! Healing of unreadable messages, and how verification reports missing files.
 
 use std::path::{Path, PathBuf};
 
 use store::heal::DamageKind;
 
-use super::external::{look, put};
-use super::sites::{Pair, Place};
+use super::external::{put, rescan};
+use super::sites::{Pair, SimSite};
 use super::world::*;
 use crate::api::Request;
 use crate::api::admin::Restore;
@@ -22,11 +22,11 @@ fn with_three(volume: Volume, kind: StoreKind) -> (World, Owner) {
     let mut world = World { kind, ..World::new(volume) };
     let mut owner = world.open();
     let request = world.append("INBOX", &["one", "two", "six"]);
-    world.done(&mut owner, request);
+    world.run(&mut owner, request);
     (world, owner)
 }
 
-/// The file that has this message, all that is in it, and where in that the message's text begins.
+/// Returns the path and contents of the file that holds the message, and the offset of the message's text.
 fn file_of(world: &World, text: &str) -> (PathBuf, Vec<u8>, usize) {
     let directory = Path::new(match world.kind {
         StoreKind::Maildir => NEW,
@@ -61,19 +61,19 @@ fn healed(owner: &mut Owner) -> Vec<DamageKind> {
 }
 
 #[test]
-fn a_message_that_is_cut_off_comes_from_the_other_site_once_somebody_wanted_to_read_it() {
+fn a_truncated_message_is_fetched_from_the_peer_after_a_failed_read() {
     for kind in KINDS {
         let mut pair = Pair::new(Volume::Private);
         pair.a.world.kind = kind;
         let sent = pair.a.world.deliver("one", 1);
-        pair.a.done(sent);
+        pair.a.run(sent);
         let before = pair.agree();
         let (path, octets, at) = file_of(&pair.a.world, "one");
         replace_file(&pair.a.world, &path, &octets[..at]);
-        // It has the old file open.
+        // The owner still has the old file open.
         pair.a.owner = None;
         assert_eq!(open(pair.a.owner(), 1), Err(ReadError::Gone), "{kind:?}");
-        let Place { world, owner, .. } = &mut pair.a;
+        let SimSite { world, owner, .. } = &mut pair.a;
         let owner = owner.as_mut().unwrap();
         owner.tick(world.now);
         assert_eq!(healed(owner), [DamageKind::BodyDamaged], "{kind:?}");
@@ -82,7 +82,7 @@ fn a_message_that_is_cut_off_comes_from_the_other_site_once_somebody_wanted_to_r
 }
 
 #[test]
-fn without_another_site_it_is_told_once_and_is_whole_again_when_its_file_is() {
+fn without_a_peer_damage_is_reported_once_and_clears_when_the_file_is_restored() {
     for kind in KINDS {
         let (mut world, mut owner) = with_three(Volume::Private, kind);
         let (path, octets, at) = file_of(&world, "six");
@@ -95,19 +95,19 @@ fn without_another_site_it_is_told_once_and_is_whole_again_when_its_file_is() {
         }
         let found = verified(&mut owner, world.now).problems;
         assert!(matches!(found[..], [Problem::Missing { uid: 3, .. }]), "{kind:?}: {found:?}");
-        look(&mut world, &mut owner);
+        rescan(&mut world, &mut owner);
         world.fs.open_write(&path).unwrap().write_at(&octets, 0).unwrap();
         assert_eq!(verified(&mut owner, world.now).problems, [], "{kind:?}");
     }
 }
 
 #[test]
-fn an_owner_that_goes_mends_its_journal_unless_messages_are_gone_with_it() {
+fn closing_repairs_a_lost_journal_unless_messages_are_lost_too() {
     for volume in [Volume::Private, Volume::Shared] {
         for is_set_back in [false, true] {
             let (mut world, mut owner) = with_three(volume, StoreKind::Maildir);
-            // Nothing is left for which it would write a checkpoint.
-            world.done(&mut owner, Request::Settle);
+            // Flush first, so that closing has no other reason to write a checkpoint.
+            world.run(&mut owner, Request::Settle);
             let journal = owner.setup.home.journal();
             world.fs.unlink(&journal.join(owner.log.mark().unwrap().name().to_string())).unwrap();
             if is_set_back {
@@ -125,7 +125,7 @@ fn an_owner_that_goes_mends_its_journal_unless_messages_are_gone_with_it() {
 }
 
 #[test]
-fn a_message_that_lies_where_a_former_server_put_it_is_missed_too() {
+fn damage_to_messages_in_a_legacy_store_is_detected() {
     let old = |number: u32| PathBuf::from(format!("/mail/ada/mail/cur/160000000{number}.M1P1.h:2,S"));
     let mut world = World::new(Volume::Private);
     (1..=2).for_each(|number| put(&world, old(number).to_str().unwrap(), &wire("old")));
@@ -141,7 +141,7 @@ fn a_message_that_lies_where_a_former_server_put_it_is_missed_too() {
 }
 
 #[test]
-fn on_a_shared_volume_nothing_is_lost_before_this_hosts_view_is_sure_to_be_new() {
+fn on_a_shared_volume_a_body_is_reported_missing_only_after_caches_expire() {
     for (comes_back, told) in [(true, &[][..]), (false, &[DamageKind::BodyGone])] {
         let (mut world, mut owner) = with_three(Volume::Shared, StoreKind::Sdbox);
         let (path, ..) = file_of(&world, "two");
@@ -162,18 +162,18 @@ fn on_a_shared_volume_nothing_is_lost_before_this_hosts_view_is_sure_to_be_new()
 }
 
 #[test]
-fn a_file_that_is_shorter_for_its_line_ends_is_served() {
+fn a_file_shortened_by_line_ending_conversion_is_served() {
     let mut world = World::new(Volume::Private);
     let path = format!("{NEW}/1600000001.M1P1.h");
     let mut owner = world.open();
     put(&world, &path, &wire("one").replace('\n', "\r\n"));
-    look(&mut world, &mut owner);
+    rescan(&mut world, &mut owner);
     replace_file(&world, Path::new(&path), wire("one").as_bytes());
     assert_eq!(open(&owner, 1), Ok(()));
 }
 
 #[test]
-fn a_repair_finds_messages_behind_garbage_and_takes_none_for_another_of_its_size() {
+fn repair_finds_messages_after_garbage_without_confusing_those_of_equal_size() {
     let (mut world, mut owner) = with_three(Volume::Private, StoreKind::Mdbox);
     let (path, mut octets, at) = file_of(&world, "one");
     let next = at + octets[at..].windows(3).position(|some| some == b"\x01\x02N").unwrap();
@@ -181,17 +181,17 @@ fn a_repair_finds_messages_behind_garbage_and_takes_none_for_another_of_its_size
     replace_file(&world, &path, &octets);
     assert_eq!(verified(&mut owner, world.now).problems.len(), 2);
     let damaged = [2, 3].map(|number| (name("INBOX"), uid(number)));
-    world.done(&mut owner, Request::Restore(Restore::Fetch(damaged.into())));
+    world.run(&mut owner, Request::Restore(Restore::Fetch(damaged.into())));
     assert_eq!(healed(&mut owner), [DamageKind::BodyFound]);
     drop(owner);
     assert_eq!(picture(&world.open()).texts("INBOX"), [(1, "one"), (2, "two"), (3, "six")]);
 }
 
 #[test]
-fn verification_names_a_message_whose_file_has_left_and_not_one_that_was_moved() {
+fn verification_reports_a_removed_file_but_not_a_moved_one() {
     let (mut world, mut owner) = with_three(Volume::Private, StoreKind::Maildir);
-    world.done(&mut owner, Request::Create { name: name("Box"), special_use: None });
-    look(&mut world, &mut owner);
+    world.run(&mut owner, Request::Create { name: name("Box"), special_use: None });
+    rescan(&mut world, &mut owner);
     world.fs.unlink(&file_of(&world, "two").0).unwrap();
     let moved = Path::new("/mail/ada/Maildir/.Box/new/1600000001.M1P1.h");
     world.fs.rename(&file_of(&world, "six").0, moved).unwrap();
@@ -201,7 +201,7 @@ fn verification_names_a_message_whose_file_has_left_and_not_one_that_was_moved()
 }
 
 #[test]
-fn a_mailbox_that_cannot_be_listed_is_not_put_right() {
+fn an_unlistable_mailbox_is_reported_and_not_healed() {
     let (world, mut owner) = with_three(Volume::Shared, StoreKind::Maildir);
     world.fs.rename(Path::new("/mail/ada/Maildir/cur"), Path::new("/mail/aside")).unwrap();
     put(&world, "/mail/ada/Maildir/cur", "no directory");
@@ -215,11 +215,11 @@ fn a_mailbox_that_cannot_be_listed_is_not_put_right() {
 }
 
 #[test]
-fn verification_tells_of_a_checkpoint_that_the_next_owner_will_miss() {
+fn verification_reports_a_missing_checkpoint() {
     let (mut world, mut owner) = with_three(Volume::Private, StoreKind::Mdbox);
-    world.done(&mut owner, Request::Settle);
+    world.run(&mut owner, Request::Settle);
     let request = world.append("INBOX", &["ten"]);
-    world.done(&mut owner, request);
+    world.run(&mut owner, request);
     let checkpoints = Path::new("/mail/ada/.roost/c");
     for entry in world.fs.read_dir(checkpoints).unwrap() {
         world.fs.unlink(&checkpoints.join(entry.name)).unwrap();
@@ -232,7 +232,7 @@ fn verification_tells_of_a_checkpoint_that_the_next_owner_will_miss() {
 }
 
 #[test]
-fn whoever_goes_on_with_a_verification_reads_nothing_sound_again_and_finds_every_problem() {
+fn a_resumed_verification_skips_verified_messages_and_finds_every_problem() {
     let (world, mut owner) = with_three(Volume::Private, StoreKind::Mdbox);
     let (path, _, at) = file_of(&world, "two");
     world.fs.open_write(&path).unwrap().write_at(b"Garbage", at as u64).unwrap();

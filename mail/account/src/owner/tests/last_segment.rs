@@ -10,7 +10,7 @@ use crate::api::fencing::Volume;
 use crate::owner::Owner;
 use crate::owner::open::OpenError;
 
-/// What is left of a file, if anything.
+/// Maps a file's contents to the damaged contents. `None` deletes the file.
 type Damage = fn(Vec<u8>) -> Option<Vec<u8>>;
 
 const LOSSES: [Damage; 3] = [|_| None, |_| Some(Vec::new()), |all| Some(all[..40].to_vec())];
@@ -19,7 +19,7 @@ const VOLUMES: [Volume; 2] = [Volume::Private, Volume::Shared];
 
 fn add(world: &mut World, owner: &mut Owner, text: &str) {
     let request = world.append("INBOX", &[text]);
-    world.done(owner, request);
+    world.run(owner, request);
 }
 
 /// An account with two checkpoints, the second of which holds everything.
@@ -28,7 +28,7 @@ fn settled(volume: Volume, kind: StoreKind) -> (World, Owner) {
     let mut owner = world.open();
     for text in ["one", "two"] {
         add(&mut world, &mut owner, text);
-        world.done(&mut owner, Request::Settle);
+        world.run(&mut owner, Request::Settle);
     }
     (world, owner)
 }
@@ -91,13 +91,13 @@ fn an_account_stays_offline_if_the_segment_had_a_record_or_the_checkpoint_is_gon
     }
 }
 
-/// On a private volume a power cut can take the newest witness.
+/// On a private volume, a power cut can lose the newest witness.
 #[test]
-fn records_after_a_late_witness_are_not_dropped_with_a_garbled_header() {
+fn records_after_a_stale_witness_are_not_dropped_with_a_garbled_header() {
     let (mut world, mut owner) = settled(Volume::Private, StoreKind::Mdbox);
     let witness = world.keeper.last();
     add(&mut world, &mut owner, "three");
-    world.keeper.put_back(witness);
+    world.keeper.restore(witness);
     damage_segment(&mut world, |all| Some([&[0; 8], &all[8..]].concat()));
     assert_eq!(picture(&world.open()).texts("INBOX").len(), 3);
 }

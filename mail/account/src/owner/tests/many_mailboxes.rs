@@ -1,4 +1,4 @@
-//! In an account with many mailboxes, a change costs what it touches.
+//! The cost of a change depends on the mailboxes that it touches, not on how many mailboxes the account has.
 
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
@@ -18,11 +18,11 @@ fn store(owner: &Owner, mailbox: &str, edit: FlagEdit, flag: &str) -> Request {
     Request::EditFlags(EditFlags { mailbox, uids: uids(&[1]), edit, flags, unchanged_since: None })
 }
 
-/// For each kind of change, the calls to the file system and the entries of the snapshot that were made anew.
+/// For each kind of change, returns the number of filesystem calls and of rebuilt snapshot entries.
 fn costs(volume: Volume, mailboxes: usize) -> Vec<(u64, usize)> {
     let mut world = World::new(volume);
     let mut owner = world.open();
-    (0..mailboxes).for_each(|number| _ = world.done(&mut owner, create(&format!("Projects/{number}"))));
+    (0..mailboxes).for_each(|number| _ = world.run(&mut owner, create(&format!("Projects/{number}"))));
     let requests = [
         world.append("INBOX", &["one"]),
         store(&owner, "INBOX", FlagEdit::Add, "\\Seen"),
@@ -33,7 +33,7 @@ fn costs(volume: Volume, mailboxes: usize) -> Vec<(u64, usize)> {
     ];
     let cost = |request| {
         let (before, calls) = (owner.snapshot(), world.sim.operations());
-        let after = world.ask(&mut owner, request).unwrap().snapshot;
+        let after = world.try_run(&mut owner, request).unwrap().snapshot;
         let is_shared = |(name, entry): (_, &MailboxEntry)| {
             before.by_name(name).is_some_and(|old| std::ptr::eq(old, entry))
         };
@@ -43,7 +43,7 @@ fn costs(volume: Volume, mailboxes: usize) -> Vec<(u64, usize)> {
 }
 
 #[test]
-fn a_change_costs_the_same_beside_ten_times_the_mailboxes() {
+fn a_change_costs_the_same_with_ten_times_as_many_mailboxes() {
     for volume in [Volume::Private, Volume::Shared] {
         assert_eq!(costs(volume, 10), costs(volume, 100));
     }
@@ -56,11 +56,11 @@ fn list_compares_the_store_with_the_journal_only_after_a_change() {
         world.kind = kind;
         let mut owner = world.open();
         for mailbox in ["One", "Two"] {
-            world.done(&mut owner, create(mailbox));
+            world.run(&mut owner, create(mailbox));
             assert_eq!(owner.image.building.checked_listing, None, "{kind:?}");
             let [_, first, second] = [10, 10, 0].map(|seconds| {
                 world.later(seconds);
-                world.done(&mut owner, Request::Discover);
+                world.run(&mut owner, Request::Discover);
                 owner.image.building.checked_listing.clone().unwrap()
             });
             assert!(std::sync::Arc::ptr_eq(&first, &second), "{kind:?}");
@@ -71,7 +71,7 @@ fn list_compares_the_store_with_the_journal_only_after_a_change() {
 
 /// The test build also compares each update of the name index with a full computation.
 #[test]
-fn random_changes_of_the_tree_show_what_a_new_owner_shows() {
+fn the_tree_after_random_changes_is_the_same_after_reopening() {
     for seed in testkit::seeds(10) {
         let (mut random, mut world) = (StdRng::seed_from_u64(seed), World::new(Volume::Private));
         let mut owner = world.open();
@@ -99,22 +99,22 @@ fn random_changes_of_the_tree_show_what_a_new_owner_shows() {
 }
 
 #[test]
-fn the_keyword_limit_counts_what_all_mailboxes_have_now() {
+fn the_keyword_limit_counts_keywords_in_use_across_all_mailboxes() {
     let mut world = World::new(Volume::Private);
     world.limits.keywords = 2;
     let mut owner = world.open();
     for (mailbox, keyword) in [("A", "one"), ("B", "two")] {
         let request = world.try_append(mailbox, &[mailbox], Some(u64::from(mailbox == "A"))).unwrap();
-        world.done(&mut owner, request);
+        world.run(&mut owner, request);
         let request = store(&owner, mailbox, FlagEdit::Add, keyword);
-        world.done(&mut owner, request);
+        world.run(&mut owner, request);
     }
     owner.close(world.now);
     drop(owner);
     let mut owner = world.open();
     let mut ask = |mailbox, edit, keyword| {
         let request = store(&owner, mailbox, edit, keyword);
-        world.ask(&mut owner, request).map(drop)
+        world.try_run(&mut owner, request).map(drop)
     };
     assert!(matches!(ask("A", FlagEdit::Add, "three"), Err(Refused::Limit { limit: 2, .. })));
     ask("B", FlagEdit::Remove, "two").unwrap();

@@ -1,4 +1,4 @@
-//! Accounts in an mdbox.
+//! Accounts stored in mdbox format.
 
 use std::time::Duration;
 
@@ -7,16 +7,16 @@ use crate::api::fencing::Volume;
 use crate::api::{Expunge, Request};
 
 #[test]
-fn what_left_with_its_mailbox_is_read_for_five_minutes_by_who_still_sees_it() {
+fn messages_of_a_deleted_mailbox_stay_readable_from_old_snapshots_for_five_minutes() {
     let mut world = World { kind: StoreKind::Mdbox, ..World::new(Volume::Shared) };
-    // Its room is wanted back as soon as can be.
+    // Reclaim the space of deleted mailboxes as early as possible.
     world.limits.hold = Duration::ZERO;
     let mut owner = world.open();
-    world.done(&mut owner, Request::Create { name: name("old"), special_use: None });
+    world.run(&mut owner, Request::Create { name: name("old"), special_use: None });
     let large = |letter: &str| letter.repeat(2 << 20);
     for (mailbox, text) in [("INBOX", large("a")), ("old", large("b")), ("INBOX", "last".to_owned())] {
         let request = world.append(mailbox, &[&text]);
-        world.done(&mut owner, request);
+        world.run(&mut owner, request);
     }
     // The next owner writes into another file, so this one can be purged.
     drop(owner);
@@ -26,9 +26,9 @@ fn what_left_with_its_mailbox_is_read_for_five_minutes_by_who_still_sees_it() {
     let message = view.by_uid(uid(1)).unwrap();
     world.later(400);
     let inbox = id_of(&owner, "INBOX");
-    world.done(&mut owner, Request::Expunge { mailbox: inbox.into(), which: Expunge::Exactly(uids(&[1])) });
+    world.run(&mut owner, Request::Expunge { mailbox: inbox.into(), which: Expunge::Exactly(uids(&[1])) });
     world.later(200);
-    world.done(&mut owner, Request::Delete { name: name("old") });
+    world.run(&mut owner, Request::Delete { name: name("old") });
     for (later, is_there) in [(200, true), (1000, false)] {
         world.later(later);
         owner.tick(world.now);

@@ -1,4 +1,4 @@
-//! The owner on a simulated volume, with a real journal and a real Maildir.
+//! Tests of the account owner. They run the real journal and store code on a simulated volume.
 
 mod accept_loss;
 mod acl;

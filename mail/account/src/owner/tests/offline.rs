@@ -1,4 +1,4 @@
-//! An account that is read where it lies by somebody who does not own it.
+//! Reading an account in place without owning it.
 
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
@@ -15,14 +15,14 @@ fn read(world: &World) -> Option<OfflineAccount> {
     OfflineAccount::read(&world.fs, Path::new("/mail/ada")).unwrap()
 }
 
-fn picture_there(world: &World) -> Picture {
+fn offline_picture(world: &World) -> Picture {
     let account = read(world).unwrap();
     let open =
         |id, message: &crate::MessageView| account.open(id, message).map_err(|error| error.to_string());
     picture_of(&account.snapshot, &open).unwrap()
 }
 
-/// Every file, with when it was changed and how long it is.
+/// Lists every file with its change time and length.
 fn files(world: &World, directory: &Path) -> Vec<(PathBuf, SystemTime, u64)> {
     let mut files = Vec::new();
     for entry in world.fs.read_dir(directory).unwrap() {
@@ -38,42 +38,42 @@ fn files(world: &World, directory: &Path) -> Vec<(PathBuf, SystemTime, u64)> {
 }
 
 #[test]
-fn it_is_as_its_clients_see_it_and_nothing_there_is_touched() {
+fn an_offline_read_matches_the_client_view_and_modifies_nothing() {
     for kind in [StoreKind::Maildir, StoreKind::Mdbox, StoreKind::Sdbox] {
         let mut world = World { kind, ..World::new(Volume::Private) };
         assert!(read(&world).is_none(), "there is no account yet");
         let mut owner = world.open();
-        world.done(&mut owner, Request::Create { name: name("Work"), special_use: None });
-        world.done(&mut owner, Request::Subscribe { name: name("Work"), on: true });
+        world.run(&mut owner, Request::Create { name: name("Work"), special_use: None });
+        world.run(&mut owner, Request::Subscribe { name: name("Work"), on: true });
         for (mailbox, texts) in [("INBOX", &["one", "two", "three"][..]), ("Work", &["four"])] {
             let request = world.append(mailbox, texts);
-            world.done(&mut owner, request);
+            world.run(&mut owner, request);
         }
-        // Before there is a checkpoint, with one, and with records behind it.
+        // Covers three cases: no checkpoint, a current checkpoint, and records after a checkpoint.
         for flag in ["\\Seen", "work", "\\Flagged"] {
             let request = store(&owner, &[1, 3], FlagEdit::Add, &[flag]);
-            world.done(&mut owner, request);
+            world.run(&mut owner, request);
             let inbox = id_of(&owner, "INBOX").into();
-            world.done(&mut owner, Request::Expunge { mailbox: inbox, which: Expunge::Exactly(uids(&[2])) });
+            world.run(&mut owner, Request::Expunge { mailbox: inbox, which: Expunge::Exactly(uids(&[2])) });
             let before = files(&world, Path::new("/mail/ada"));
-            assert_eq!(picture_there(&world), picture(&owner), "{kind:?}");
+            assert_eq!(offline_picture(&world), picture(&owner), "{kind:?}");
             assert_eq!(files(&world, Path::new("/mail/ada")), before, "{kind:?}");
-            world.done(&mut owner, Request::Settle);
-            assert_eq!(picture_there(&world), picture(&owner), "{kind:?}");
+            world.run(&mut owner, Request::Settle);
+            assert_eq!(offline_picture(&world), picture(&owner), "{kind:?}");
         }
     }
 }
 
 #[test]
-fn what_other_programs_delivered_and_no_owner_has_seen_is_counted() {
+fn an_offline_read_counts_external_deliveries_not_yet_in_the_journal() {
     let mut world = World::new(Volume::Private);
     let mut owner = world.open();
     let request = world.append("INBOX", &["one"]);
-    world.done(&mut owner, request);
+    world.run(&mut owner, request);
     assert_eq!(read(&world).unwrap().unnamed, 0);
     let theirs = world.fs.create(Path::new("/mail/ada/Maildir/new/1767225700.M1P1.mx")).unwrap();
     theirs.write_at(b"Subject: two\n\nx\n", 0).unwrap();
     assert_eq!(read(&world).unwrap().unnamed, 1);
-    world.done(&mut owner, Request::Observe { mailbox: None });
+    world.run(&mut owner, Request::Observe { mailbox: None });
     assert_eq!(read(&world).unwrap().unnamed, 0);
 }

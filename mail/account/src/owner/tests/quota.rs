@@ -1,4 +1,4 @@
-//! What an account may hold.
+//! Quota enforcement.
 
 use std::collections::BTreeMap;
 
@@ -13,41 +13,41 @@ fn is_over<T>(answer: &Result<T, Refused>, what: &str) -> bool {
 }
 
 #[test]
-fn a_new_limit_counts_from_the_next_message_on() {
+fn a_new_limit_applies_to_the_next_message() {
     let mut world = World::new(Volume::Private);
     let mut owner = world.open();
     let first = world.append("INBOX", &[&"x".repeat(100)]);
-    world.done(&mut owner, first);
+    world.run(&mut owner, first);
     let limit = |messages| Quota { messages: Some(messages), ..Quota::default() };
     world.quota.set(limit(1));
     let second = world.append("INBOX", &["2"]);
-    assert!(is_over(&world.ask(&mut owner, second), "messages"));
-    // Whoever reads a snapshot sees it too.
+    assert!(is_over(&world.try_run(&mut owner, second), "messages"));
+    // Snapshots show the new limit too.
     assert_eq!(*owner.snapshot().quota.current(), limit(1));
     world.quota.set(limit(2));
     let second = world.append("INBOX", &["2"]);
-    world.done(&mut owner, second);
+    world.run(&mut owner, second);
 }
 
 #[test]
-fn the_last_message_that_is_delivered_may_be_too_much() {
+fn the_last_delivery_may_exceed_the_quota_by_the_grace() {
     let mut world = World::new(Volume::Private);
     world.quota.set(Quota { bytes: Some(200), grace_bytes: 20, ..Quota::default() });
     let mut owner = world.open();
     let first = world.append("INBOX", &[&"x".repeat(83)]);
-    world.done(&mut owner, first);
+    world.run(&mut owner, first);
     let from_client = world.append("INBOX", &["yy"]);
-    assert!(is_over(&world.ask(&mut owner, from_client), "bytes"));
+    assert!(is_over(&world.try_run(&mut owner, from_client), "bytes"));
     let larger = world.deliver("yyyy", 1);
-    assert!(is_over(&world.ask(&mut owner, larger), "bytes"));
+    assert!(is_over(&world.try_run(&mut owner, larger), "bytes"));
     let last = world.deliver("yy", 2);
-    world.done(&mut owner, last);
+    world.run(&mut owner, last);
     let next = world.deliver("z", 3);
-    assert!(is_over(&world.ask(&mut owner, next), "bytes"));
+    assert!(is_over(&world.try_run(&mut owner, next), "bytes"));
 }
 
 #[test]
-fn mailboxes_may_have_more_room_or_not_count() {
+fn a_mailbox_can_have_extra_quota_or_be_exempt() {
     let mut world = World::new(Volume::Private);
     let more = MailboxAllowance::More(QuotaAmount { bytes: 100, messages: 0 });
     let mailboxes = BTreeMap::from([(name("Trash"), more), (name("Spam"), MailboxAllowance::Uncounted)]);
@@ -55,9 +55,9 @@ fn mailboxes_may_have_more_room_or_not_count() {
     world.quota.set(quota.clone());
     let mut owner = world.open();
     for mailbox in ["Trash", "Spam"] {
-        world.done(&mut owner, Request::Create { name: name(mailbox), special_use: None });
+        world.run(&mut owner, Request::Create { name: name(mailbox), special_use: None });
     }
-    // 90 octets, with what is around it.
+    // The whole message is 90 bytes.
     let text = "x".repeat(33);
     for (mailbox, fits) in [
         ("Spam", true),
@@ -68,44 +68,44 @@ fn mailboxes_may_have_more_room_or_not_count() {
         ("Trash", false),
     ] {
         let append = world.append(mailbox, &[&text]);
-        let answer = world.ask(&mut owner, append);
+        let answer = world.try_run(&mut owner, append);
         assert_eq!(answer.is_ok(), fits, "{mailbox}: {answer:?}");
     }
     for _ in 0..3 {
         let append = world.append("Spam", &[&text]);
-        world.done(&mut owner, append);
+        world.run(&mut owner, append);
     }
     let snapshot = owner.snapshot();
     assert_eq!((snapshot.messages, quota.used(&snapshot).messages), (7, 3));
     assert_eq!(quota.used(&snapshot).bytes, snapshot.used_bytes / 7 * 3);
-    // What did not count does when it goes where it would.
+    // A message moved out of an exempt mailbox counts towards the quota.
     let spam = id_of(&owner, "Spam");
     let request = Request::Move { from: spam.into(), uids: uids(&[1]), to: name("INBOX") };
-    assert!(is_over(&world.ask(&mut owner, request), "bytes"));
+    assert!(is_over(&world.try_run(&mut owner, request), "bytes"));
 }
 
-/// Its mail gets no numbers before a client asks for them, and takes room from the first moment on.
+/// These messages get no UIDs until a client needs them, but count towards the quota immediately.
 #[test]
-fn an_account_is_full_also_where_its_mail_is_numbered_by_a_site_that_does_not_answer() {
+fn quota_is_enforced_while_the_home_site_is_unreachable() {
     let mut pair = Pair::new(Volume::Shared);
-    pair.b.done(Request::Create { name: name("Spam"), special_use: None });
+    pair.b.run(Request::Create { name: name("Spam"), special_use: None });
     pair.agree();
     let mailboxes = BTreeMap::from([(name("Spam"), MailboxAllowance::Uncounted)]);
     pair.b.world.quota.set(Quota { messages: Some(3), mailboxes, ..Quota::default() });
     pair.link(false);
     for number in 0..6 {
         let next = pair.b.world.append("Spam", &["spam"]);
-        pair.b.done(next);
+        pair.b.run(next);
         let next = pair.b.world.deliver(&format!("{number}"), number);
-        assert_eq!(pair.b.ask(next).is_ok(), number < 3, "{number}");
+        assert_eq!(pair.b.try_run(next).is_ok(), number < 3, "{number}");
     }
     pair.link(true);
     assert_eq!(pair.agree().texts("INBOX").len(), 3);
 }
 
-/// Row 35 of the conflict table: what another site took in is never refused for quota.
+/// Row 35 of the conflict table: a message that a peer site accepted is never refused for quota.
 #[test]
-fn two_sites_that_each_took_the_last_message_while_the_link_was_cut_keep_both_and_take_no_more() {
+fn sites_that_both_filled_the_quota_in_a_partition_keep_all_mail_and_refuse_more() {
     let mut pair = Pair::new(Volume::Shared);
     for place in [&mut pair.a, &mut pair.b] {
         place.world.quota.set(Quota { messages: Some(1), ..Quota::default() });
@@ -114,12 +114,12 @@ fn two_sites_that_each_took_the_last_message_while_the_link_was_cut_keep_both_an
     pair.link(false);
     for (place, text) in [(&mut pair.a, "at a"), (&mut pair.b, "at b")] {
         let last = place.world.deliver(text, 1);
-        place.done(last);
+        place.run(last);
     }
     pair.link(true);
     assert_eq!(pair.agree().texts("INBOX").len(), 2);
     for place in [&mut pair.a, &mut pair.b] {
         let next = place.world.append("INBOX", &["next"]);
-        assert!(is_over(&place.ask(next), "messages"));
+        assert!(is_over(&place.try_run(next), "messages"));
     }
 }

@@ -1,4 +1,5 @@
-//! After damage: nothing that can be proved is lost, nothing is numbered twice, and the operator is told.
+//! Recovery from damaged journals and checkpoints. All verifiable data is kept, no UID is reused, and the
+//! damage is reported to the operator.
 
 use std::path::{Path, PathBuf};
 
@@ -27,30 +28,30 @@ fn history(world: &mut World) -> Owner {
     let mut owner = world.open();
     for text in ["one", "two", "three", "four"] {
         let request = world.append("INBOX", &[text]);
-        world.done(&mut owner, request);
+        world.run(&mut owner, request);
     }
     let inbox = id_of(&owner, "INBOX");
-    world.done(&mut owner, Request::Expunge { mailbox: inbox.into(), which: Expunge::Exactly(uids(&[2])) });
+    world.run(&mut owner, Request::Expunge { mailbox: inbox.into(), which: Expunge::Exactly(uids(&[2])) });
     owner
 }
 
 #[test]
-fn a_garbled_checkpoint_costs_nothing() {
+fn a_garbled_checkpoint_loses_no_data() {
     for volume in [Volume::Private, Volume::Shared] {
         let mut world = World::new(volume);
         let mut owner = history(&mut world);
         owner.close(world.now);
         let request = world.append("INBOX", &["five"]);
-        world.done(&mut owner, request);
+        world.run(&mut owner, request);
         owner.close(world.now);
         let request = world.append("INBOX", &["six"]);
-        world.done(&mut owner, request);
+        world.run(&mut owner, request);
         let before = picture(&owner);
         drop(owner);
         let newest = paths(&world, "c").pop().unwrap();
         garble(&world, &newest, 40);
         assert_eq!(picture(&world.open()), before, "{volume:?}");
-        // And the next start does not even need the old one.
+        // The next open no longer needs the older checkpoint.
         assert_eq!(picture(&world.open()), before, "{volume:?}");
         for path in paths(&world, "c") {
             garble(&world, &path, 40);
@@ -62,7 +63,7 @@ fn a_garbled_checkpoint_costs_nothing() {
 }
 
 #[test]
-fn a_missing_checkpoint_of_a_young_account_is_made_again_from_its_journal() {
+fn a_missing_checkpoint_of_a_young_account_is_rebuilt_from_the_journal() {
     let mut world = World::new(Volume::Private);
     let mut owner = history(&mut world);
     owner.close(world.now);
@@ -75,7 +76,7 @@ fn a_missing_checkpoint_of_a_young_account_is_made_again_from_its_journal() {
 }
 
 #[test]
-fn a_garbled_journal_gives_back_every_message_and_no_number_twice() {
+fn recovery_from_a_garbled_journal_keeps_every_message_and_reuses_no_uid() {
     for kind in [StoreKind::Maildir, StoreKind::Mdbox] {
         garble_everywhere(kind);
     }
@@ -95,9 +96,9 @@ fn garble_everywhere(kind: StoreKind) {
         let segment = paths(&world, "j").pop().unwrap();
         garble(&world, &segment, at);
         let mut owner = world.open();
-        assert!(!owner.take_healed().is_empty(), "at {at}: the operator is told");
+        assert!(!owner.take_healed().is_empty(), "at {at}: the damage is reported");
         world.later(10);
-        world.done(&mut owner, Request::Observe { mailbox: None });
+        world.run(&mut owner, Request::Observe { mailbox: None });
         let found = picture(&owner);
         let texts: Vec<_> = found.texts("INBOX").into_iter().map(|(_, text)| text.to_owned()).collect();
         for text in ["one", "three", "four"] {
@@ -106,14 +107,14 @@ fn garble_everywhere(kind: StoreKind) {
         let old = &before.mailboxes["INBOX"];
         let new = &found.mailboxes["INBOX"];
         for (uid, (text, _)) in &new.messages {
-            // One that was removed can be back, as what it was.
+            // An expunged message may reappear under its old UID.
             let same = ["one", "two", "three", "four"].get(*uid as usize - 1).is_some_and(|was| was == text);
             let fresh = new.uid_validity != old.uid_validity || *uid > old.uid_next;
             assert!(same || fresh, "at {at}: UID {uid} is {text}");
         }
         assert!(new.uid_validity > old.uid_validity || new.uid_next > old.uid_next + 60_000, "at {at}");
         let request = world.append("INBOX", &["after"]);
-        world.done(&mut owner, request);
+        world.run(&mut owner, request);
         let after = picture(&owner);
         drop(owner);
         let mut owner = world.open();
@@ -123,14 +124,14 @@ fn garble_everywhere(kind: StoreKind) {
 }
 
 #[test]
-fn one_wrong_bit_at_the_beginning_of_a_file_of_ours_locks_nobody_out() {
+fn a_flipped_bit_in_a_journal_or_checkpoint_header_does_not_block_opening() {
     for (directory, bytes, rests) in [("c", 30, false), ("j", 90, false), ("j", 60, true)] {
         for at in 0..bytes {
             let mut world = World::new(Volume::Private);
             let mut owner = history(&mut world);
             owner.close(world.now);
             let request = world.append("INBOX", &["after the checkpoint"]);
-            world.done(&mut owner, request);
+            world.run(&mut owner, request);
             if rests {
                 owner.close(world.now);
             }
@@ -144,9 +145,9 @@ fn one_wrong_bit_at_the_beginning_of_a_file_of_ours_locks_nobody_out() {
             drop(file);
             let opened = world.try_open();
             let mut owner = opened.unwrap_or_else(|error| panic!("{directory}, octet {at}: {error}"));
-            // What a record no longer names is found by a look.
+            // A rescan finds the messages whose records were lost.
             world.later(10);
-            world.done(&mut owner, Request::Observe { mailbox: None });
+            world.run(&mut owner, Request::Observe { mailbox: None });
             let texts = texts_of(&owner, "INBOX");
             for text in ["one", "three", "four", "after the checkpoint"] {
                 assert!(texts.iter().any(|found| found == text), "{directory}, octet {at}: {texts:?}");
@@ -156,7 +157,7 @@ fn one_wrong_bit_at_the_beginning_of_a_file_of_ours_locks_nobody_out() {
 }
 
 #[test]
-fn an_account_that_lost_everything_but_its_messages_is_made_again() {
+fn an_account_that_lost_everything_but_its_maildir_is_rebuilt() {
     let mut world = World::new(Volume::Private);
     let mut owner = history(&mut world);
     owner.close(world.now);
@@ -165,7 +166,7 @@ fn an_account_that_lost_everything_but_its_messages_is_made_again() {
     let request = {
         let mut owner = world.open();
         let request = world.append("INBOX", &["after the lists were written"]);
-        world.done(&mut owner, request)
+        world.run(&mut owner, request)
     };
     drop(request);
     for part in ["j", "c"] {
@@ -181,17 +182,17 @@ fn an_account_that_lost_everything_but_its_messages_is_made_again() {
     let texts = found.texts("INBOX");
     assert_eq!(texts[..3], before.texts("INBOX")[..]);
     assert_eq!(texts[3].1, "after the lists were written");
-    // It may have been shown under any number above the list's.
+    // Clients may have seen this message under any UID above those in `dovecot-uidlist`.
     assert!(texts[3].0 > 65_536);
 }
 
 #[test]
-fn an_mdbox_that_lost_its_journal_is_made_again_from_its_messages() {
+fn an_mdbox_that_lost_its_journal_is_rebuilt_from_its_messages() {
     let mut world = World { kind: StoreKind::Mdbox, ..World::new(Volume::Private) };
     let mut owner = history(&mut world);
-    world.done(&mut owner, Request::Create { name: name("Archive/2026"), special_use: None });
+    world.run(&mut owner, Request::Create { name: name("Archive/2026"), special_use: None });
     let request = world.append("Archive/2026", &["old"]);
-    world.done(&mut owner, request);
+    world.run(&mut owner, request);
     owner.close(world.now);
     let before = picture(&owner);
     drop(owner);
@@ -203,7 +204,7 @@ fn an_mdbox_that_lost_its_journal_is_made_again_from_its_messages() {
     let mut owner = world.open();
     assert!(!owner.take_healed().is_empty());
     let found = picture(&owner);
-    // One that was removed is there until it is purged.
+    // The expunged message reappears, because it was not purged yet.
     let texts = |name| found.texts(name).into_iter().map(|(_, text)| text).collect::<Vec<_>>();
     assert_eq!(texts("INBOX"), ["one", "two", "three", "four"]);
     assert_eq!(texts("Archive/2026"), ["old"]);
@@ -211,20 +212,20 @@ fn an_mdbox_that_lost_its_journal_is_made_again_from_its_messages() {
     assert_eq!(picture(&world.open()), found);
 }
 
-/// Loses the journal of an mdbox with these messages, but not what the coordination service knows.
+/// Builds an mdbox account, then deletes its journal and checkpoints but keeps its witness.
 fn mdbox_without_journal(volume: Volume) -> World {
     let mut world = World { kind: StoreKind::Mdbox, ..World::new(volume) };
     let mut owner = world.open();
     for text in ["one", "two"] {
         let request = world.append("INBOX", &[text]);
-        world.done(&mut owner, request);
+        world.run(&mut owner, request);
     }
-    // One that is renamed, and another that takes its name.
+    // One mailbox is renamed, and a second reuses its name.
     for (text, then) in [("last year's", "Sent 2025"), ("this year's", "Sent 2026")] {
-        world.done(&mut owner, Request::Create { name: name("Sent"), special_use: None });
+        world.run(&mut owner, Request::Create { name: name("Sent"), special_use: None });
         let request = world.append("Sent", &[text]);
-        world.done(&mut owner, request);
-        world.done(&mut owner, Request::Rename { from: name("Sent"), to: name(then) });
+        world.run(&mut owner, request);
+        world.run(&mut owner, Request::Rename { from: name("Sent"), to: name(then) });
     }
     owner.close(world.now);
     drop(owner);
@@ -243,7 +244,7 @@ fn texts_of(owner: &Owner, mailbox: &str) -> Vec<String> {
     texts
 }
 
-fn is_all_there(owner: &Owner, at: &str) {
+fn assert_all_present(owner: &Owner, at: &str) {
     assert_eq!(texts_of(owner, "INBOX"), ["one", "two"], "{at}");
     assert_eq!(texts_of(owner, "Sent"), ["last year's", "this year's"], "{at}");
 }
@@ -256,29 +257,29 @@ fn an_mdbox_whose_operator_accepts_the_loss_of_its_journal_has_all_its_messages(
         let missing = LossReport::assess(&setup).unwrap().unwrap();
         assert_eq!(missing.unnamed, 4, "{volume:?}");
         let mut owner = missing.accept(setup, world.now).unwrap();
-        is_all_there(&owner, "accepted");
-        // Nor is what was found taken for room to be given back.
+        assert_all_present(&owner, "accepted");
+        // A purge must not treat the recovered messages as free space.
         let request = world.append("INBOX", &["new"]);
-        world.done(&mut owner, request);
+        world.run(&mut owner, request);
         let all = picture(&owner).mailboxes["INBOX"].messages.clone();
         let new = all.iter().find(|(_, (text, _))| text == "new").map(|(uid, _)| *uid).unwrap();
         let mailbox = id_of(&owner, "INBOX");
         let which = Expunge::Exactly(uids(&[new]));
-        world.done(&mut owner, Request::Expunge { mailbox: mailbox.into(), which });
+        world.run(&mut owner, Request::Expunge { mailbox: mailbox.into(), which });
         for _ in 0..4 {
             world.later(700);
             owner.tick(world.now);
         }
-        is_all_there(&owner, "purged");
+        assert_all_present(&owner, "purged");
         drop(owner);
-        is_all_there(&world.open(), "opened again");
+        assert_all_present(&world.open(), "opened again");
     }
 }
 
-/// Messages that no record names show in no listing of an mdbox: whoever is killed while they are searched for must have the next
-/// owner search again.
+/// A normal mdbox listing omits messages that have no journal record. If an owner is killed while searching
+/// for them, the next owner must repeat the search.
 #[test]
-fn an_mdbox_is_made_again_from_its_messages_however_often_that_is_interrupted() {
+fn an_mdbox_rebuild_survives_a_crash_at_every_operation() {
     for calls in 0.. {
         let mut world = mdbox_without_journal(Volume::Private);
         world.keeper = std::sync::Arc::default();
@@ -287,9 +288,9 @@ fn an_mdbox_is_made_again_from_its_messages_however_often_that_is_interrupted() 
         let was_killed = world.try_open().map_or(true, |owner| !owner.is_healthy());
         world.sim.crash(calls);
         let owner = world.open();
-        is_all_there(&owner, &format!("killed after {calls}"));
+        assert_all_present(&owner, &format!("killed after {calls}"));
         drop(owner);
-        is_all_there(&world.open(), "opened again");
+        assert_all_present(&world.open(), "opened again");
         if !was_killed {
             assert!(calls > 20, "nothing was killed");
             break;
@@ -298,12 +299,12 @@ fn an_mdbox_is_made_again_from_its_messages_however_often_that_is_interrupted() 
 }
 
 #[test]
-fn what_a_garbled_journal_of_an_mdbox_no_longer_names_is_found_at_once_and_not_when_somebody_looks() {
+fn mdbox_messages_lost_from_a_garbled_journal_are_recovered_at_open() {
     let mut world = World { kind: StoreKind::Mdbox, ..World::new(Volume::Private) };
     drop(history(&mut world));
     let segment = paths(&world, "j").pop().unwrap();
     garble(&world, &segment, 400);
-    // Whoever opens it does not look into any mailbox, and is killed.
+    // This owner is killed without scanning any mailbox.
     drop(world.open());
     let owner = world.open();
     let texts = texts_of(&owner, "INBOX");
@@ -313,20 +314,20 @@ fn what_a_garbled_journal_of_an_mdbox_no_longer_names_is_found_at_once_and_not_w
 }
 
 #[test]
-fn a_checkpoint_comes_after_many_records_and_old_segments_go() {
+fn many_records_trigger_a_checkpoint_and_old_segments_are_removed() {
     let mut world = World::new(Volume::Private);
     let mut owner = world.open();
     for round in 0..4 {
         for number in 0..800 {
             let on = number % 2 == 0;
-            world.done(&mut owner, Request::Subscribe { name: name(&format!("s{round}")), on });
+            world.run(&mut owner, Request::Subscribe { name: name(&format!("s{round}")), on });
         }
         owner.tick(world.now);
     }
     owner.close(world.now);
-    world.done(&mut owner, Request::Subscribe { name: name("x"), on: true });
+    world.run(&mut owner, Request::Subscribe { name: name("x"), on: true });
     owner.close(world.now);
-    world.done(&mut owner, Request::Subscribe { name: name("y"), on: true });
+    world.run(&mut owner, Request::Subscribe { name: name("y"), on: true });
     owner.close(world.now);
     assert!(paths(&world, "c").len() <= 2, "{:?}", paths(&world, "c"));
     assert!(paths(&world, "j").len() <= 4, "{:?}", paths(&world, "j"));
@@ -335,12 +336,12 @@ fn a_checkpoint_comes_after_many_records_and_old_segments_go() {
     assert_eq!(picture(&world.open()), before);
 }
 
-/// What the last owner had done is not done again, over what other programs did since.
-fn others_work_after(world: &mut World, leave: fn(&mut Owner, Now)) {
+/// Checks that replay does not repeat the last owner's file operations and so undo later external changes.
+fn assert_external_changes_survive(world: &mut World, leave: fn(&mut Owner, Now)) {
     let mut owner = world.open();
-    world.done(&mut owner, Request::Create { name: name("Archive"), special_use: None });
+    world.run(&mut owner, Request::Create { name: name("Archive"), special_use: None });
     let request = world.append("INBOX", &["to be filed", "to be read"]);
-    world.done(&mut owner, request);
+    world.run(&mut owner, request);
     let flagged = |owner: &Owner, text: &str| {
         let inbox = picture(owner).mailboxes["INBOX"].messages.clone();
         inbox.into_iter().find_map(|(uid, (found, flags))| (found == text).then_some((uid, flags)))
@@ -352,7 +353,7 @@ fn others_work_after(world: &mut World, leave: fn(&mut Owner, Now)) {
         flags: vec![model::Flag::parse("\\Flagged").unwrap()],
         unchanged_since: None,
     };
-    world.done(&mut owner, Request::EditFlags(edit));
+    world.run(&mut owner, Request::EditFlags(edit));
     world.later(10);
     leave(&mut owner, world.now);
     drop(owner);
@@ -370,10 +371,10 @@ fn others_work_after(world: &mut World, leave: fn(&mut Owner, Now)) {
     world.fs.rename(&filed, &root.join(".Archive/cur").join(filed.file_name().unwrap())).unwrap();
     let base = read.file_name().unwrap().to_str().unwrap().split(':').next().unwrap().to_owned();
     world.fs.rename(&read, &root.join("cur").join(format!("{base}:2,FS"))).unwrap();
-    // Somebody delivers, and is killed: nobody has looked at anything.
+    // An owner delivers a message and is killed before any rescan.
     let mut owner = world.open();
     let request = world.append("INBOX", &["later"]);
-    world.done(&mut owner, request);
+    world.run(&mut owner, request);
     drop(owner);
     let mut owner = world.open();
     for _ in 0..2 {
@@ -382,7 +383,7 @@ fn others_work_after(world: &mut World, leave: fn(&mut Owner, Now)) {
         world
             .sim
             .set_now(std::time::SystemTime::UNIX_EPOCH + std::time::Duration::from_micros(world.now.unix_us));
-        world.done(&mut owner, Request::Observe { mailbox: None });
+        world.run(&mut owner, Request::Observe { mailbox: None });
     }
     assert_eq!(texts_of(&owner, "Archive"), ["to be filed"]);
     assert_eq!(flagged(&owner, "to be filed"), None);
@@ -393,7 +394,7 @@ fn others_work_after(world: &mut World, leave: fn(&mut Owner, Now)) {
     );
 }
 
-/// Its checkpoint is too long to be written for a few changes.
+/// Builds an account whose checkpoint is too large to rewrite for a few changes.
 fn large_account() -> (World, Owner) {
     let mut world = World::new(Volume::Private);
     world.limits.whole_checkpoint_bytes = 10_000;
@@ -401,37 +402,38 @@ fn large_account() -> (World, Owner) {
     for number in 0..2 {
         let texts: Vec<_> = (0..100).map(|message| format!("{number} {message}")).collect();
         let request = world.append("INBOX", &texts.iter().map(String::as_str).collect::<Vec<_>>());
-        world.done(&mut owner, request);
+        world.run(&mut owner, request);
     }
-    world.done(&mut owner, Request::Settle);
+    world.run(&mut owner, Request::Settle);
     (world, owner)
 }
 
-/// Another node opens it at once, with records to read that the last owner had carried out.
+/// The next node opens the account immediately and replays records that the last owner had already written
+/// back.
 #[test]
-fn a_large_account_that_is_handed_over_leaves_what_other_programs_did_meanwhile() {
+fn handover_of_a_large_account_preserves_later_external_changes() {
     let (mut world, mut owner) = large_account();
     let written = paths(&world, "c");
     for number in 0..250 {
-        world.done(&mut owner, Request::Subscribe { name: name("s"), on: number % 2 == 0 });
+        world.run(&mut owner, Request::Subscribe { name: name("s"), on: number % 2 == 0 });
     }
     drop(owner);
-    others_work_after(&mut world, |owner, now| {
-        // Writes the names; what flags have changed since is the next owner's to write.
+    assert_external_changes_survive(&mut world, |owner, now| {
+        // The tick writes flags back to file names. Later flag changes are left to the next owner.
         owner.tick(now);
         owner.hand_over(now);
     });
     assert_eq!(paths(&world, "c"), written);
 }
 
-/// What little has changed in a large account is read from the journal, and not written again with all the rest.
+/// A few changes to a large account are replayed from the journal instead of triggering a checkpoint.
 #[test]
-fn a_checkpoint_of_a_large_account_waits_until_it_is_worth_it() {
+fn a_large_account_is_checkpointed_only_after_enough_changes() {
     let (mut world, mut owner) = large_account();
     let written = paths(&world, "c");
     for number in 0..50 {
         let request = world.append("INBOX", &["one more"]);
-        world.done(&mut owner, request);
+        world.run(&mut owner, request);
         if number % 10 == 0 {
             owner.close(world.now);
             drop(owner);
@@ -443,20 +445,20 @@ fn a_checkpoint_of_a_large_account_waits_until_it_is_worth_it() {
     owner.close(world.now);
     drop(owner);
     assert_eq!(picture(&world.open()), before);
-    others_work_after(&mut world, Owner::close);
-    // Until what has changed is a part of it that counts.
+    assert_external_changes_survive(&mut world, Owner::close);
+    // A checkpoint is written once the changes are a significant share of the account.
     let mut owner = world.open();
     for number in 0..2500 {
         let on = number % 2 == 0;
-        world.done(&mut owner, Request::Subscribe { name: name("s"), on });
+        world.run(&mut owner, Request::Subscribe { name: name("s"), on });
     }
     owner.tick(world.now);
     assert_ne!(paths(&world, "c"), written);
 }
 
-/// I6: what configuration creates has a modseq of its own, and a change after a restart comes after it.
+/// I6: creating a configured mailbox uses a modseq, and a change after a restart must get a greater one.
 #[test]
-fn a_change_after_a_restart_has_a_greater_modseq_even_if_the_clock_stands() {
+fn a_change_after_a_restart_has_a_greater_modseq_even_if_the_clock_is_frozen() {
     let mut world = World::new(Volume::Private);
     world.configured = vec![created("Archive", Some(model::SpecialUse::Archive))];
     drop(world.open());
@@ -468,19 +470,19 @@ fn a_change_after_a_restart_has_a_greater_modseq_even_if_the_clock_stands() {
     };
     let before = highest(&owner);
     let request = world.append("INBOX", &["one"]);
-    // Not by `World::ask`, which lets time pass.
+    // Avoid `World::try_run`, which advances the clock.
     owner.commit(world.now, vec![request]).remove(0).unwrap();
     assert!(highest(&owner) > before);
 }
 
-/// A message that is moved into a mailbox which is deleted in the same turn leaves nothing behind where it was.
+/// The move must leave no file in the source mailbox for a rescan to find.
 #[test]
-fn a_message_deleted_on_its_way_does_not_come_back() {
+fn a_message_moved_to_a_mailbox_deleted_in_the_same_batch_does_not_reappear() {
     let mut world = World::new(Volume::Private);
     let mut owner = world.open();
     let request = world.append("INBOX", &["one"]);
-    world.done(&mut owner, request);
-    world.done(&mut owner, Request::Create { name: name("Gone"), special_use: None });
+    world.run(&mut owner, request);
+    world.run(&mut owner, Request::Create { name: name("Gone"), special_use: None });
     let from = id_of(&owner, "INBOX");
     let batch = vec![
         Request::Move { from: from.into(), uids: uids(&[1]), to: name("Gone") },
@@ -489,6 +491,6 @@ fn a_message_deleted_on_its_way_does_not_come_back() {
     for answer in owner.commit(world.now, batch) {
         answer.unwrap();
     }
-    world.done(&mut owner, Request::Observe { mailbox: None });
+    world.run(&mut owner, Request::Observe { mailbox: None });
     assert!(picture(&owner).texts("INBOX").is_empty());
 }

@@ -1,4 +1,4 @@
-//! A client with a cache that goes from site to site and asks each only for what it lacks (`replication.md` §2.1).
+//! A caching client that moves between sites and resynchronizes incrementally at each one.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,7 @@ use bincode::Options;
 use model::{EntryId, Keyword, MailboxId, ModSeq, Stamp, SystemFlags, UidValidity};
 
 use super::sites::three::Trio;
-use super::sites::{Pair, Place, edited, flagged, ship, take_state};
+use super::sites::{Pair, SimSite, add_flag, edit_flag, send, send_state};
 use super::world::*;
 use crate::api::fencing::Volume;
 use crate::api::{Expunge, FlagEdit, Reply, Request};
@@ -14,15 +14,15 @@ use crate::owner::replica::modseq_map::OldModSeqMap;
 use crate::owner::state::AccountImage;
 use crate::snapshot::{MailboxView, MessageView};
 
-/// It knows QRESYNC (RFC 7162 §3.2.5).
+/// A client that uses QRESYNC (RFC 7162 §3.2.5).
 #[derive(Default)]
 pub(super) struct Roamer {
-    mailboxes: BTreeMap<MailboxId, Known>,
-    /// Messages that it was told of when it looked last.
+    mailboxes: BTreeMap<MailboxId, RoamerMailbox>,
+    /// Number of messages reported as changed in the last resynchronization.
     told: usize,
 }
 
-struct Known {
+struct RoamerMailbox {
     uid_validity: UidValidity,
     highest_modseq: ModSeq,
     messages: BTreeMap<u32, Message>,
@@ -30,14 +30,14 @@ struct Known {
 
 type Message = (EntryId, SystemFlags, Vec<Keyword>);
 
-fn as_known(message: MessageView) -> (u32, Message) {
+fn cache_entry(message: MessageView) -> (u32, Message) {
     let keywords = message.keywords.as_deref().unwrap_or_default().to_vec();
     (message.uid.get(), (message.entry, message.flags, keywords))
 }
 
 impl Roamer {
-    /// Brings all that it knows up to what this site shows: then it is just that.
-    pub(super) fn look(&mut self, place: &mut Place) {
+    /// Resynchronizes every mailbox and asserts that the cache then matches the site.
+    pub(super) fn sync(&mut self, place: &mut SimSite) {
         self.told = 0;
         let selectable = place.owner().snapshot();
         let ids: Vec<_> =
@@ -48,8 +48,8 @@ impl Roamer {
         }
     }
 
-    fn select(&mut self, place: &mut Place, id: MailboxId) {
-        let view = |place: &mut Place| {
+    fn select(&mut self, place: &mut SimSite, id: MailboxId) {
+        let view = |place: &mut SimSite| {
             let snapshot = place.owner().snapshot();
             std::sync::Arc::clone(snapshot.by_id(id).unwrap().1.view.as_ref().unwrap())
         };
@@ -61,11 +61,11 @@ impl Roamer {
             let mut since = Some(told);
             if Stamp::from_u64(told.0).site() != place.world.site {
                 let translate = Request::Translate { mailbox: id, told, opens: true };
-                let Reply::Translated { known_to } = place.done(translate) else { panic!("not translated") };
+                let Reply::Translated { known_to } = place.run(translate) else { panic!("not translated") };
                 since = known_to;
                 shown = view(place);
             }
-            // What a client says is followed only so far ahead of the time.
+            // A site follows a client's modseq only up to a limit ahead of its own clock.
             let ahead_ms = Stamp::from_u64(told.0).unix_ms().saturating_sub(place.world.now.unix_ms());
             assert!(shown.highest_modseq >= told || ahead_ms > 0, "HIGHESTMODSEQ falls");
             messages = known.messages;
@@ -73,10 +73,10 @@ impl Roamer {
         } else {
             self.resynchronise(&mut messages, &shown, None);
         }
-        let really: BTreeMap<_, _> = shown.iter().map(as_known).collect();
+        let really: BTreeMap<_, _> = shown.iter().map(cache_entry).collect();
         assert_eq!(messages, really, "a client that went to site {} (I6)", place.world.site);
         let (uid_validity, highest_modseq) = (shown.uid_validity, shown.highest_modseq);
-        self.mailboxes.insert(id, Known { uid_validity, highest_modseq, messages });
+        self.mailboxes.insert(id, RoamerMailbox { uid_validity, highest_modseq, messages });
     }
 
     fn resynchronise(
@@ -93,83 +93,84 @@ impl Roamer {
             None => messages.retain(|number, _| shown.by_uid(uid(*number)).is_some()),
         }
         let since = since.unwrap_or_default();
-        let changed: Vec<_> = shown.iter().filter(|message| message.modseq > since).map(as_known).collect();
+        let changed: Vec<_> =
+            shown.iter().filter(|message| message.modseq > since).map(cache_entry).collect();
         self.told += changed.len();
         messages.extend(changed);
     }
 }
 
-/// Both sites have an INBOX of so many messages, and have told each other so.
+/// Returns two synced sites with `messages` messages in INBOX.
 fn pair_with(messages: u64) -> Pair {
     let mut pair = Pair::new(Volume::Shared);
     for number in 0..messages {
         let sent = pair.a.world.deliver(&format!("m{number}"), number);
-        pair.a.done(sent);
+        pair.a.run(sent);
     }
     pair.agree();
     pair
 }
 
 #[test]
-fn a_client_that_changes_sites_is_told_what_changed_and_little_else() {
+fn a_client_that_changes_sites_receives_little_more_than_the_changes() {
     let mut pair = pair_with(40);
     let mut client = Roamer::default();
-    client.look(&mut pair.a);
-    client.look(&mut pair.b);
+    client.sync(&mut pair.a);
+    client.sync(&mut pair.b);
     for round in 1..6 {
-        flagged(&mut pair.a, "INBOX", round, "\\Seen");
-        flagged(&mut pair.b, "INBOX", round + 10, "\\Flagged");
+        add_flag(&mut pair.a, "INBOX", round, "\\Seen");
+        add_flag(&mut pair.b, "INBOX", round + 10, "\\Flagged");
         let inbox = id_of(pair.b.owner(), "INBOX");
-        pair.b.done(Request::Expunge { mailbox: inbox.into(), which: Expunge::Exactly(uids(&[round + 20])) });
+        pair.b.run(Request::Expunge { mailbox: inbox.into(), which: Expunge::Exactly(uids(&[round + 20])) });
         pair.agree();
-        client.look(&mut pair.a);
+        client.sync(&mut pair.a);
         assert!(client.told <= 4, "round {round}: {} messages", client.told);
-        client.look(&mut pair.b);
+        client.sync(&mut pair.b);
         assert!(client.told <= 2, "round {round}: {} messages", client.told);
     }
 }
 
 #[test]
-fn what_a_site_knows_of_the_other_survives_its_restart() {
+fn the_modseq_map_survives_a_restart() {
     let mut pair = pair_with(40);
     let mut client = Roamer::default();
-    client.look(&mut pair.a);
-    client.look(&mut pair.b);
+    client.sync(&mut pair.a);
+    client.sync(&mut pair.b);
     pair.agree();
-    client.look(&mut pair.a);
+    client.sync(&mut pair.a);
     pair.agree();
     let now = pair.b.world.now;
     pair.b.owner.take().unwrap().close(now);
-    client.look(&mut pair.b);
+    client.sync(&mut pair.b);
     assert!(client.told <= 2, "{} messages", client.told);
 }
 
-/// The client knows a change of which site b has not heard.
+/// The client has seen a change that site b has not received.
 #[test]
-fn a_client_that_knows_more_than_a_site_is_told_everything_there() {
+fn a_client_that_is_ahead_of_a_site_gets_a_full_resync() {
     let mut pair = pair_with(10);
     let mut client = Roamer::default();
-    client.look(&mut pair.b);
+    client.sync(&mut pair.b);
     pair.agree();
     let inbox = id_of(pair.a.owner(), "INBOX");
-    pair.a.done(Request::Expunge { mailbox: inbox.into(), which: Expunge::Exactly(uids(&[3])) });
-    client.look(&mut pair.a);
-    client.look(&mut pair.b);
+    pair.a.run(Request::Expunge { mailbox: inbox.into(), which: Expunge::Exactly(uids(&[3])) });
+    client.sync(&mut pair.a);
+    client.sync(&mut pair.b);
     assert_eq!(client.told, 10);
     pair.agree();
-    client.look(&mut pair.a);
-    client.look(&mut pair.b);
+    client.sync(&mut pair.a);
+    client.sync(&mut pair.b);
 }
 
 #[test]
-fn what_a_client_was_told_elsewhere_is_not_told_again_after_a_crash() {
+fn highestmodseq_reported_to_a_roaming_client_survives_a_crash() {
     let mut pair = pair_with(1);
     let mut client = Roamer::default();
-    client.look(&mut pair.b);
-    flagged(&mut pair.b, "INBOX", 1, "\\Seen");
+    client.sync(&mut pair.b);
+    add_flag(&mut pair.b, "INBOX", 1, "\\Seen");
     pair.agree();
-    client.look(&mut pair.a);
-    client.look(&mut pair.b);
+    client.sync(&mut pair.a);
+    client.sync(&mut pair.b);
     let told =
         pair.b.owner().snapshot().by_name(&name("INBOX")).unwrap().view.clone().unwrap().highest_modseq;
     pair.b.owner = None;
@@ -185,42 +186,42 @@ fn an_absurd_mod_sequence_does_not_move_the_clock() {
     let before = pair.a.owner().image.state.clock().last();
     for told in [u64::MAX >> 1, (1 << 53) - 15, before.get() + (1 << 30) + 1] {
         let translate = Request::Translate { mailbox: inbox, told: ModSeq(told), opens: true };
-        assert_eq!(pair.a.done(translate), Reply::Translated { known_to: None });
+        assert_eq!(pair.a.run(translate), Reply::Translated { known_to: None });
         assert_eq!(pair.a.owner().image.state.clock().last(), before);
     }
-    ship(&mut pair.a, &mut pair.b, usize::MAX);
+    send(&mut pair.a, &mut pair.b, usize::MAX);
 }
 
-/// All have an INBOX of so many messages, and have told each other so.
+/// Returns three synced sites with `messages` messages in INBOX.
 fn trio_with(messages: u64) -> Trio {
     let mut trio = Trio::new(Volume::Shared);
     for number in 0..messages {
         let sent = trio.places[0].world.deliver(&format!("m{number}"), number);
-        trio.places[0].done(sent);
+        trio.places[0].run(sent);
     }
     trio.agree();
     trio
 }
 
 #[test]
-fn a_client_that_goes_round_three_sites_is_told_what_is_new_and_nothing_else() {
+fn a_client_that_cycles_through_three_sites_receives_only_new_changes() {
     let mut trio = trio_with(40);
     let mut client = Roamer::default();
     for place in 0..3 {
-        client.look(&mut trio.places[place]);
+        client.sync(&mut trio.places[place]);
         trio.agree();
     }
     for round in 1..8 {
-        // Of each site one change; it was at the last one when they were made.
+        // Each site makes one change while the client is at the last site.
         for (place, flag) in trio.places.iter_mut().zip(["\\Seen", "\\Flagged"]) {
-            flagged(place, "INBOX", round, flag);
+            add_flag(place, "INBOX", round, flag);
         }
         let last = &mut trio.places[2];
         let inbox = id_of(last.owner(), "INBOX");
-        last.done(Request::Expunge { mailbox: inbox.into(), which: Expunge::Exactly(uids(&[round + 20])) });
+        last.run(Request::Expunge { mailbox: inbox.into(), which: Expunge::Exactly(uids(&[round + 20])) });
         trio.agree();
         let told = [0, 1, 2].map(|place| {
-            client.look(&mut trio.places[place]);
+            client.sync(&mut trio.places[place]);
             trio.agree();
             client.told
         });
@@ -228,51 +229,53 @@ fn a_client_that_goes_round_three_sites_is_told_what_is_new_and_nothing_else() {
     }
 }
 
-/// Each site has something that the others did not know of when they did theirs, and what comes last is hidden by what came before.
+/// The sites make concurrent changes. The change that arrives last is overridden by an earlier arrival, so it
+/// has no visible effect there.
 #[test]
-fn a_client_is_told_what_changed_nothing_where_it_came() {
+fn a_client_is_corrected_when_a_change_that_it_saw_loses_a_conflict() {
     let mut trio = trio_with(3);
     let mut client = Roamer::default();
-    flagged(&mut trio.places[1], "INBOX", 2, "\\Flagged");
-    trio.ship(1, 0, usize::MAX);
-    edited(&mut trio.places[0], "INBOX", 2, FlagEdit::Remove, "\\Flagged");
-    client.look(&mut trio.places[0]);
-    // Later than that, and without knowing of it.
+    add_flag(&mut trio.places[1], "INBOX", 2, "\\Flagged");
+    trio.send(1, 0, usize::MAX);
+    edit_flag(&mut trio.places[0], "INBOX", 2, FlagEdit::Remove, "\\Flagged");
+    client.sync(&mut trio.places[0]);
+    // This change is concurrent with the removal and has a later timestamp.
     trio.places[2].world.later(1);
-    flagged(&mut trio.places[2], "INBOX", 2, "\\Flagged");
-    trio.ship(2, 1, usize::MAX);
-    trio.ship(0, 1, usize::MAX);
-    client.look(&mut trio.places[1]);
+    add_flag(&mut trio.places[2], "INBOX", 2, "\\Flagged");
+    trio.send(2, 1, usize::MAX);
+    trio.send(0, 1, usize::MAX);
+    client.sync(&mut trio.places[1]);
     assert_eq!(client.told, 1);
 }
 
-/// One site deleted it, and had not heard that the other had renamed it: there it lives, with all that was in it.
+/// One site deletes a mailbox while the other renames it. At the renaming site, the mailbox survives with all
+/// its messages.
 #[test]
-fn a_client_is_told_of_messages_that_were_deleted_where_it_comes_from_and_not_where_it_goes() {
+fn a_client_receives_messages_deleted_at_its_old_site_but_kept_at_the_new_one() {
     let mut pair = pair_with(0);
-    pair.b.done(Request::Create { name: name("p"), special_use: None });
+    pair.b.run(Request::Create { name: name("p"), special_use: None });
     let sent = pair.b.world.append("p", &["old", "older"]);
-    pair.b.done(sent);
+    pair.b.run(sent);
     pair.agree();
     let mut client = Roamer::default();
-    client.look(&mut pair.a);
+    client.sync(&mut pair.a);
     let sent = pair.b.world.append("p", &["new"]);
-    pair.b.done(sent);
-    pair.b.done(Request::Rename { from: name("p"), to: name("q") });
-    pair.a.done(Request::Delete { name: name("p") });
-    // Of the two that comes first which keeps the mailbox there.
-    ship(&mut pair.b, &mut pair.a, 1);
-    client.look(&mut pair.a);
-    ship(&mut pair.a, &mut pair.b, usize::MAX);
-    client.look(&mut pair.b);
+    pair.b.run(sent);
+    pair.b.run(Request::Rename { from: name("p"), to: name("q") });
+    pair.a.run(Request::Delete { name: name("p") });
+    // Send only the first of the two changes, the append, which keeps the mailbox alive at site a.
+    send(&mut pair.b, &mut pair.a, 1);
+    client.sync(&mut pair.a);
+    send(&mut pair.a, &mut pair.b, usize::MAX);
+    client.sync(&mut pair.b);
 }
 
-/// It says what it knew of one other site, and what had come since was not told as it is now.
+/// The old format tracks only one peer site, and later changes were recorded differently than they are now.
 #[test]
-fn a_checkpoint_of_the_release_before_is_read_and_clients_are_told_everything_once() {
+fn a_checkpoint_of_the_previous_release_is_read_and_causes_one_full_resync() {
     let mut pair = pair_with(3);
     let mut client = Roamer::default();
-    client.look(&mut pair.b);
+    client.sync(&mut pair.b);
     pair.agree();
     let (b, shown) = (pair.b.world.site, pair.b.owner().snapshot().shown.clone().unwrap());
     let image = &pair.a.owner().image;
@@ -289,33 +292,34 @@ fn a_checkpoint_of_the_release_before_is_read_and_clients_are_told_everything_on
     let former: OldModSeqMap = (Some((b, shown)), vec![(ModSeq(0), all)], all, ModSeq(0));
     checkpoint.extend(options().serialize(&former).unwrap());
     pair.a.owner().image = AccountImage::decode(&checkpoint).unwrap();
-    client.look(&mut pair.a);
+    client.sync(&mut pair.a);
     assert_eq!(client.told, 3);
     for place in [true, false, true] {
         pair.agree();
-        client.look(if place { &mut pair.b } else { &mut pair.a });
+        client.sync(if place { &mut pair.b } else { &mut pair.a });
     }
     assert_eq!(client.told, 0);
 }
 
-/// What it was told there after the backup was gone before it came back, and only a whole state came.
+/// The client saw a message that arrived after the backup and was later expunged. The restored site receives
+/// only a full state, so it never sees the expunge.
 #[test]
-fn a_client_of_a_site_that_was_put_back_to_a_backup_keeps_nothing_that_is_gone() {
+fn a_client_of_a_site_restored_from_backup_keeps_no_expunged_message() {
     let mut pair = pair_with(2);
     pair.a.owner = None;
     let (disk, witness) = (pair.a.world.sim.snapshot(), pair.a.world.keeper.last());
     let sent = pair.b.world.deliver("gone soon", 7);
-    pair.b.done(sent);
+    pair.b.run(sent);
     pair.agree();
     let mut client = Roamer::default();
-    client.look(&mut pair.a);
+    client.sync(&mut pair.a);
     let inbox = id_of(pair.b.owner(), "INBOX");
-    pair.b.done(Request::Expunge { mailbox: inbox.into(), which: Expunge::Exactly(uids(&[3])) });
+    pair.b.run(Request::Expunge { mailbox: inbox.into(), which: Expunge::Exactly(uids(&[3])) });
     pair.a.owner = None;
     pair.a.world.sim.restore(&disk);
-    pair.a.world.keeper.put_back(witness);
+    pair.a.world.keeper.restore(witness);
     pair.a.world.later(60);
-    take_state(&mut pair.b, &mut pair.a);
-    client.look(&mut pair.a);
-    client.look(&mut pair.b);
+    send_state(&mut pair.b, &mut pair.a);
+    client.sync(&mut pair.a);
+    client.sync(&mut pair.b);
 }

@@ -1,4 +1,4 @@
-//! What Sieve scripts did before.
+//! The stored history of Sieve actions.
 
 use super::sites::Pair;
 use super::world::*;
@@ -14,10 +14,10 @@ fn memory(list: u8, number: u8, until_s: i64) -> SieveHistoryEntry {
 }
 
 #[test]
-fn what_scripts_did_is_known_at_every_site_until_its_time_is_over() {
+fn sieve_history_is_replicated_and_expires() {
     let mut pair = Pair::new(Volume::Private);
     let [long, short] = [memory(1, 0, i64::MAX), memory(2, 0, i64::MAX - 1)];
-    pair.a.done(Request::Remember(vec![long, short]));
+    pair.a.run(Request::Remember(vec![long, short]));
     pair.agree();
     for place in [&mut pair.a, &mut pair.b] {
         let snapshot = place.owner().snapshot();
@@ -28,14 +28,14 @@ fn what_scripts_did_is_known_at_every_site_until_its_time_is_over() {
 }
 
 #[test]
-fn of_too_much_that_is_remembered_the_oldest_is_forgotten() {
+fn a_full_sieve_history_drops_its_oldest_entry() {
     let mut world = World::new(Volume::Private);
     let mut owner = world.open();
     let last = u8::try_from(LIST_MAX).unwrap();
     for number in 0..=last {
-        world.done(&mut owner, Request::Remember(vec![memory(3, number, i64::MAX)]));
+        world.run(&mut owner, Request::Remember(vec![memory(3, number, i64::MAX)]));
     }
-    // The next owner knows it, too.
+    // The history survives a restart.
     drop(owner);
     let snapshot = world.open().snapshot();
     let holds = |number| snapshot.scripts.remembered.contains(memory(3, number, 0).key, 0);

@@ -1,4 +1,4 @@
-//! A new owner whose host goes by an old view of the volume (`locking.md` §6.2, J5).
+//! A new owner whose host has a stale cached view of the volume (J5).
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -15,15 +15,16 @@ use crate::owner::open::OpenError;
 
 const MINUTE: Duration = Duration::from_secs(60);
 
-/// An account with two segments and a checkpoint between them, and a host that never saw it.
+/// Builds an account with two segments and a checkpoint between them, and a host that has not accessed it
+/// yet.
 fn written() -> (World, SimClient) {
     let mut world = World::new(Volume::Shared);
     let mut owner = world.open();
     let request = world.append("INBOX", &["one", "two"]);
-    world.done(&mut owner, request);
-    world.done(&mut owner, Request::Settle);
+    world.run(&mut owner, request);
+    world.run(&mut owner, Request::Settle);
     let request = world.append("INBOX", &["three"]);
-    world.done(&mut owner, request);
+    world.run(&mut owner, request);
     let host = SimClient::new(world.sim.clone());
     world.fs = Arc::new(host.clone());
     (world, host)
@@ -47,7 +48,7 @@ fn shortfall(world: &mut World) -> Shortfall {
 }
 
 #[test]
-fn a_segment_that_is_missing_short_or_blank_is_a_shortfall_and_looking_again_mends_it() {
+fn a_missing_short_or_blank_segment_is_a_shortfall_until_revalidation() {
     let (mut world, host) = written();
     let segment = files(&world, "j").pop().unwrap();
     let length = world.sim.metadata(&segment).unwrap().length;
@@ -69,7 +70,7 @@ fn a_segment_that_is_missing_short_or_blank_is_a_shortfall_and_looking_again_men
 }
 
 #[test]
-fn a_host_that_cannot_be_made_to_look_again_sees_everything_when_its_time_is_over() {
+fn a_host_that_ignores_revalidation_catches_up_when_its_cache_expires() {
     let (mut world, host) = written();
     let segment = files(&world, "j").pop().unwrap();
     host.inject_stale(&segment, StaleFileView::Shorter(100), MINUTE, true);
@@ -83,11 +84,11 @@ fn a_host_that_cannot_be_made_to_look_again_sees_everything_when_its_time_is_ove
 }
 
 #[test]
-fn a_checkpoint_that_is_not_seen_is_done_without_or_looked_at_again() {
+fn an_invisible_checkpoint_falls_back_to_the_journal_or_is_a_shortfall() {
     let (mut world, host) = written();
     let checkpoint = files(&world, "c").pop().unwrap();
     host.inject_stale(&checkpoint, StaleFileView::Missing, MINUTE, false);
-    // All records since the account began are still there to go by.
+    // The journal still has every record since the account was created.
     let owner = world.open();
     assert_eq!(picture(&owner).texts("INBOX").len(), 3);
     for segment in files(&world, "j") {
@@ -97,7 +98,7 @@ fn a_checkpoint_that_is_not_seen_is_done_without_or_looked_at_again() {
 }
 
 #[test]
-fn what_is_truly_lost_is_a_shortfall_for_ever() {
+fn a_segment_that_is_really_lost_remains_a_shortfall() {
     let (mut world, host) = written();
     let segment = files(&world, "j").pop().unwrap();
     world.sim.unlink(&segment).unwrap();

@@ -1,4 +1,4 @@
-//! A volume that stood still, and may have come back with less than it had promised (`locking.md` §8).
+//! A volume that stalled and may have lost synced data by the time it recovers.
 
 use std::path::{Path, PathBuf};
 
@@ -10,17 +10,18 @@ use crate::api::fencing::Volume;
 use crate::owner::Owner;
 use crate::owner::open::OpenError;
 
-/// An account with a message, and the file in which that counts.
+/// Returns an account with one message, and the journal segment that committed it.
 fn written() -> (World, Owner, PathBuf) {
     let mut world = World::new(Volume::Shared);
     let mut owner = world.open();
     let request = world.append("INBOX", &["one"]);
-    world.done(&mut owner, request);
+    world.run(&mut owner, request);
     let mark = world.keeper.last().unwrap().mark();
     (world, owner, PathBuf::from(format!("/mail/ada/.roost/j/{}", mark.name())))
 }
 
-/// The server that took over never had the end of the file. Returns that.
+/// Simulates a failover to a file server that lacks the end of the file. Returns the lost bytes and their
+/// offset.
 fn lose_the_end(world: &World, path: &Path) -> (Vec<u8>, u64) {
     let whole = world.sim.read(path, 1 << 20).unwrap();
     let at = whole.len() - 40;
@@ -29,23 +30,23 @@ fn lose_the_end(world: &World, path: &Path) -> (Vec<u8>, u64) {
 }
 
 #[test]
-fn an_owner_goes_on_after_a_stall_that_cost_nothing() {
+fn an_owner_continues_after_a_stall_without_data_loss() {
     let (mut world, mut owner, _) = written();
     world.stall();
     let request = world.append("INBOX", &["two"]);
-    world.done(&mut owner, request);
+    world.run(&mut owner, request);
     assert_eq!(owner.stalls(), 1);
     drop(owner);
-    // Its own segment is not begun yet: what counts stands in its predecessor's.
+    // This owner has no segment yet, so the commit point is in its predecessor's segment.
     let mut owner = world.open();
     world.stall();
     let request = world.append("INBOX", &["three"]);
-    world.done(&mut owner, request);
+    world.run(&mut owner, request);
     assert_eq!(picture(&owner).texts("INBOX").len(), 3);
 }
 
 #[test]
-fn a_server_that_comes_back_with_less_is_found_out_before_anything_more_is_acknowledged() {
+fn data_loss_in_a_stall_is_detected_before_the_next_acknowledgement() {
     for is_reopened in [false, true] {
         let (mut world, mut owner, path) = written();
         if is_reopened {
@@ -54,16 +55,16 @@ fn a_server_that_comes_back_with_less_is_found_out_before_anything_more_is_ackno
         let (end, at) = lose_the_end(&world, &path);
         world.stall();
         let request = world.append("INBOX", &["two"]);
-        assert!(matches!(world.ask(&mut owner, request), Err(Refused::NotStored(_))));
+        assert!(matches!(world.try_run(&mut owner, request), Err(Refused::NotStored(_))));
         assert!(!owner.is_healthy());
         assert!(matches!(world.try_open(), Err(OpenError::Behind(shortfall)) if shortfall.file == path));
         world.sim.open_write(&path).unwrap().write_at(&end, at).unwrap();
-        assert_eq!(picture(&world.open()).texts("INBOX"), [(1, "one")], "what was refused is not there");
+        assert_eq!(picture(&world.open()).texts("INBOX"), [(1, "one")], "a refused message must not appear");
     }
 }
 
 #[test]
-fn it_is_found_out_although_nobody_changes_anything() {
+fn data_loss_in_a_stall_is_detected_in_an_idle_account() {
     let (mut world, mut owner, path) = written();
     lose_the_end(&world, &path);
     owner.tick(world.now);

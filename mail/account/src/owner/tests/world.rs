@@ -1,4 +1,4 @@
-//! A volume, a witness keeper and one account on them.
+//! The shared test fixture: one account on a simulated volume, with an in-memory witness.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -26,19 +26,19 @@ pub(super) use store::dovecot::StoreKind;
 
 pub(super) const START_US: u64 = 1_767_225_600_000_000;
 
-/// Keeps one account's witness, and fails when a test says so.
+/// Stores one account's witness. Tests can make it drop requests or replies.
 #[derive(Default)]
-pub(super) struct Keeper(Mutex<Kept>);
+pub(super) struct FakeWitness(Mutex<FakeWitnessState>);
 
 #[derive(Default)]
-struct Kept {
+struct FakeWitnessState {
     last: Option<Witnessed>,
     holder: Option<Epoch>,
     lose_questions: u32,
     lose_replies: u32,
 }
 
-impl Keeper {
+impl FakeWitness {
     pub(super) fn grant(&self, epoch: Epoch) {
         self.0.lock().unwrap().holder = Some(epoch);
     }
@@ -47,12 +47,12 @@ impl Keeper {
         self.0.lock().unwrap().lose_replies = count;
     }
 
-    pub(super) fn lose_questions(&self, count: u32) {
+    pub(super) fn lose_requests(&self, count: u32) {
         self.0.lock().unwrap().lose_questions = count;
     }
 
-    /// It knows again what it knew then.
-    pub(super) fn put_back(&self, last: Option<Witnessed>) {
+    /// Rolls the witness back to an earlier value.
+    pub(super) fn restore(&self, last: Option<Witnessed>) {
         self.0.lock().unwrap().last = last;
     }
 
@@ -61,7 +61,7 @@ impl Keeper {
     }
 }
 
-impl Witness for Keeper {
+impl Witness for FakeWitness {
     fn read(&self, _: AccountId) -> Result<Option<Witnessed>, WitnessError> {
         Ok(self.last())
     }
@@ -92,13 +92,13 @@ impl Witness for Keeper {
     }
 }
 
-/// Looks at the volume whenever it is asked.
-pub(super) struct Looks {
+/// A volume monitor that queries the simulator on every call.
+pub(super) struct FakeMonitor {
     sim: SimFs,
     stalls: AtomicU64,
 }
 
-impl WatchedVolume for Looks {
+impl WatchedVolume for FakeMonitor {
     fn stalls(&self) -> u64 {
         self.stalls.load(Ordering::Relaxed)
     }
@@ -110,10 +110,10 @@ impl WatchedVolume for Looks {
 
 pub(super) struct World {
     pub(super) sim: SimFs,
-    /// What the owner is given: the simulator, or something around it.
+    /// The filesystem given to the owner: the simulator or a wrapper around it.
     pub(super) fs: Arc<dyn Fs>,
-    pub(super) keeper: Arc<Keeper>,
-    pub(super) looks: Arc<Looks>,
+    pub(super) keeper: Arc<FakeWitness>,
+    pub(super) looks: Arc<FakeMonitor>,
     pub(super) volume: Volume,
     pub(super) epoch: u32,
     pub(super) now: Now,
@@ -123,14 +123,14 @@ pub(super) struct World {
     pub(super) site: SiteId,
     pub(super) sites: Arc<dyn PeerTopology>,
     pub(super) past: Arc<RollbackState>,
-    /// How the account keeps its messages.
+    /// The account's store format.
     pub(super) kind: StoreKind,
     pub(super) runs: u64,
-    /// On a disk of its own.
+    /// Paging settings. The page file is on a separate simulated disk.
     pub(super) spilling: PagingOptions,
 }
 
-/// The same message, in the place of this one.
+/// Turns an append into a request that replaces UID `number` in mailbox `from`.
 pub(super) fn replace(append: Request, from: MailboxId, number: u32) -> Request {
     let Request::Append(append) = append else { panic!("{append:?} brings no message") };
     Request::Replace { from: from.into(), uid: uid(number), append }
@@ -140,7 +140,7 @@ impl World {
     pub(super) fn new(volume: Volume) -> Self {
         let sim = SimFs::new(7);
         let fs: Arc<dyn Fs> = Arc::new(sim.clone());
-        let looks = Arc::new(Looks { sim: sim.clone(), stalls: AtomicU64::new(0) });
+        let looks = Arc::new(FakeMonitor { sim: sim.clone(), stalls: AtomicU64::new(0) });
         Self {
             sim,
             fs,
@@ -161,7 +161,7 @@ impl World {
         }
     }
 
-    /// The volume stands still for a while.
+    /// Simulates a volume stall.
     pub(super) fn stall(&self) {
         self.looks.stalls.fetch_add(1, Ordering::Relaxed);
     }
@@ -206,19 +206,20 @@ impl World {
         self.try_open().unwrap()
     }
 
-    /// A message in the spool.
+    /// Spools a message.
     pub(super) fn try_spool(&mut self, text: &str) -> nfs_compat::Result<Arc<Spooled>> {
         self.spool_octets(text.as_bytes())
     }
 
     pub(super) fn spool_octets(&mut self, octets: &[u8]) -> nfs_compat::Result<Arc<Spooled>> {
         self.runs += 1;
-        // Each message comes from a spool of its own node number, so that none is swept by the next.
+        // Use a different node number for each message, so that opening the next spool does not sweep it
+        // away.
         let node = (self.runs % 250) as u8;
         let spool = Spool::open(Arc::clone(&self.fs), Path::new("/mail"), node, self.runs);
         let mut incoming = spool.begin();
         incoming.write(octets)?;
-        // As a node has them: in memory when they come alone.
+        // A real node keeps a single message in memory. Alternate between that and a spool file.
         if self.runs.is_multiple_of(2) { incoming.complete() } else { incoming.finish() }.map(Arc::new)
     }
 
@@ -240,7 +241,7 @@ impl World {
         self.try_append("INBOX", &[text], Some(key)).unwrap()
     }
 
-    /// With a delivery key it is a delivery, which creates the mailbox.
+    /// Builds an append. With a `key` it is a delivery, which creates the mailbox if needed.
     pub(super) fn try_append(
         &mut self,
         mailbox: &str,
@@ -252,17 +253,21 @@ impl World {
         Ok(Request::Append(Append { mailbox: name(mailbox), create, messages, delivery }))
     }
 
-    pub(super) fn ask(&mut self, owner: &mut Owner, request: Request) -> Result<AccountResponse, Refused> {
+    pub(super) fn try_run(
+        &mut self,
+        owner: &mut Owner,
+        request: Request,
+    ) -> Result<AccountResponse, Refused> {
         self.now.unix_us += 1_000;
         let mut answers = owner.commit(self.now, vec![request]);
         assert_eq!(answers.len(), 1);
-        // Whatever can leave memory does.
+        // Evict every evictable page, so that all tests exercise paging.
         (0..2).for_each(|_| owner.image.pageable().for_each(|pages| pages.sweep(&mut Default::default())));
         answers.remove(0)
     }
 
-    pub(super) fn done(&mut self, owner: &mut Owner, request: Request) -> Reply {
-        self.ask(owner, request).unwrap().reply
+    pub(super) fn run(&mut self, owner: &mut Owner, request: Request) -> Reply {
+        self.try_run(owner, request).unwrap().reply
     }
 
     pub(super) fn later(&mut self, seconds: u64) {
@@ -278,7 +283,7 @@ pub(super) fn name(text: &str) -> MailboxName {
     MailboxName::new(text).unwrap()
 }
 
-/// A mailbox that configuration makes.
+/// Returns the configuration of an automatically created mailbox.
 pub(super) fn created(text: &str, special_use: Option<model::SpecialUse>) -> ConfiguredMailbox {
     ConfiguredMailbox { name: name(text), special_use, create: true }
 }
@@ -300,9 +305,9 @@ pub(super) fn id_of(owner: &Owner, mailbox: &str) -> MailboxId {
 }
 
 /// What a client sees of one message: its text and flags.
-pub(super) type Seen = (String, Vec<String>);
+pub(super) type TextAndFlags = (String, Vec<String>);
 
-/// What a client sees of the account.
+/// The client-visible state of the account.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Picture {
     pub(super) mailboxes: BTreeMap<String, Mailbox>,
@@ -313,10 +318,10 @@ pub(super) struct Picture {
 pub(super) struct Mailbox {
     pub(super) uid_validity: u32,
     pub(super) uid_next: u32,
-    pub(super) messages: BTreeMap<u32, Seen>,
+    pub(super) messages: BTreeMap<u32, TextAndFlags>,
 }
 
-/// Reads everything, bytes included.
+/// Reads the client-visible state of the account, and checks every message body.
 pub(super) fn picture(owner: &Owner) -> Picture {
     try_picture(owner).unwrap()
 }
@@ -375,7 +380,7 @@ impl Picture {
     }
 }
 
-/// Everything that verification finds.
+/// Runs a full verification and returns its result.
 pub(super) fn verified(owner: &mut Owner, now: Now) -> crate::owner::admin::verify::Verified {
     let mut check = owner.verify(now);
     while check.read(10) {}

@@ -1,4 +1,4 @@
-//! A large account is in memory only as far as it is used.
+//! Paging: only the parts of a large account that are in use stay in memory.
 
 mod handover;
 
@@ -19,7 +19,8 @@ use crate::owner::state::paging::{IDLE_US, PageUnreadable};
 
 const MESSAGES: u32 = 1500;
 
-/// Closed, with all but the last hundred of its INBOX seen, and a Maildir that was listed twice. Its pages lie on the other disk.
+/// Builds and closes a large account. All but the last 100 INBOX messages are seen, and INBOX was scanned
+/// twice. The pages are on the returned local disk.
 fn large(kind: StoreKind) -> (World, SimFs, Picture) {
     large_on(Volume::Private, kind)
 }
@@ -29,18 +30,18 @@ fn large_on(volume: Volume, kind: StoreKind) -> (World, SimFs, Picture) {
     (world.kind, world.spilling.fs, world.spilling.messages_min) = (kind, Arc::new(disk.clone()), 1000);
     world.limits.whole_checkpoint_bytes = 10_000;
     let mut owner = world.open();
-    world.done(&mut owner, Request::Create { name: name("other"), special_use: None });
+    world.run(&mut owner, Request::Create { name: name("other"), special_use: None });
     for hundred in 0..MESSAGES / 100 {
         let texts: Vec<_> = (0..100).map(|message| format!("{hundred} {message}")).collect();
         let request = world.append("INBOX", &texts.iter().map(String::as_str).collect::<Vec<_>>());
-        world.done(&mut owner, request);
+        world.run(&mut owner, request);
     }
     flag(&mut world, &mut owner, &(1..=MESSAGES - 100).collect::<Vec<_>>(), "\\Seen");
     flag(&mut world, &mut owner, &[700], "later");
-    world.done(&mut owner, Request::Settle);
+    world.run(&mut owner, Request::Settle);
     for _ in 0..2 {
         world.later(3);
-        look(&mut world, &mut owner);
+        rescan(&mut world, &mut owner);
     }
     owner.close(world.now);
     let picture = picture(&owner);
@@ -50,13 +51,13 @@ fn large_on(volume: Volume, kind: StoreKind) -> (World, SimFs, Picture) {
 fn flag(world: &mut World, owner: &mut Owner, numbers: &[u32], flag: &str) {
     let (mailbox, flags) = (id_of(owner, "INBOX").into(), vec![model::Flag::parse(flag).unwrap()]);
     let edit = EditFlags { mailbox, uids: uids(numbers), edit: FlagEdit::Add, flags, unchanged_since: None };
-    world.done(owner, Request::EditFlags(edit));
+    world.run(owner, Request::EditFlags(edit));
 }
 
-/// As SELECT has it done.
-fn look(world: &mut World, owner: &mut Owner) {
+/// Rescans INBOX, as SELECT does.
+fn rescan(world: &mut World, owner: &mut Owner) {
     let mailbox = Some(id_of(owner, "INBOX"));
-    world.done(owner, Request::Observe { mailbox });
+    world.run(owner, Request::Observe { mailbox });
 }
 
 fn stay_idle(world: &mut World, owner: &mut Owner) {
@@ -68,8 +69,8 @@ fn stay_idle(world: &mut World, owner: &mut Owner) {
     }
 }
 
-/// The files to which this was done meanwhile, each as often as it was.
-fn done_to(disk: &SimFs, operation: Operation, work: impl FnOnce()) -> Vec<PathBuf> {
+/// Runs `work` and returns the path of each `operation` call that it made.
+fn trace_calls(disk: &SimFs, operation: Operation, work: impl FnOnce()) -> Vec<PathBuf> {
     let paths = Arc::new(Mutex::new(Vec::new()));
     let noted = Arc::clone(&paths);
     disk.fail_when(ErrorKind::Stale, move |call| {
@@ -92,14 +93,14 @@ fn garble(fs: &SimFs, path: &Path, from: u64) {
 }
 
 #[test]
-fn opening_and_selecting_read_no_checkpoint_no_directory_of_messages_and_one_page() {
+fn open_and_select_read_one_page_and_no_checkpoint_or_message_directory() {
     for kind in [StoreKind::Maildir, StoreKind::Mdbox] {
         let (mut world, disk, before) = large(kind);
         let (volume, mut owner) = (world.sim.clone(), None);
         let mut select = || {
             let owner = owner.insert(world.open());
             owner.tick(world.now);
-            look(&mut world, owner);
+            rescan(&mut world, owner);
             let inbox = owner.snapshot().by_name(&name("INBOX")).unwrap().view.clone().unwrap();
             assert_eq!(
                 (inbox.len(), inbox.unseen, inbox.first_unseen()),
@@ -107,34 +108,37 @@ fn opening_and_selecting_read_no_checkpoint_no_directory_of_messages_and_one_pag
             );
             assert_eq!((inbox.changed_after(inbox.highest_modseq).count(), inbox.deleted().count()), (0, 0));
         };
-        // The head and what it leads to, for a Maildir twice, and one page. The simulator cuts one read in eight short.
-        let reads = done_to(&disk, Operation::Read, &mut select).len();
+        // Expect the header and the data that it points to (twice for a Maildir), and one page. The simulator
+        // makes one read in eight a short read.
+        let reads = trace_calls(&disk, Operation::Read, &mut select).len();
         assert!((3..=8).contains(&reads), "{kind:?}: {reads}");
         assert!(
-            !done_to(&volume, Operation::Read, &mut select)
+            !trace_calls(&volume, Operation::Read, &mut select)
                 .iter()
                 .any(|path| path.starts_with("/mail/ada/.roost/c"))
         );
-        assert!(!done_to(&volume, Operation::ReadDir, &mut select).contains(&"/mail/ada/Maildir/cur".into()));
+        assert!(
+            !trace_calls(&volume, Operation::ReadDir, &mut select).contains(&"/mail/ada/Maildir/cur".into())
+        );
         assert_eq!(picture(owner.as_ref().unwrap()), before);
     }
 }
 
 #[test]
-fn the_first_client_of_an_mdbox_has_no_names_written_and_no_page_read_for_them() {
+fn claiming_recent_in_an_mdbox_reads_no_page_for_write_back() {
     let (mut world, disk, _) = large(StoreKind::Mdbox);
     let mut owner = world.open();
     assert_eq!(owner.snapshot().by_name(&name("INBOX")).unwrap().view.as_ref().unwrap().claim_recent(), 0);
-    assert_eq!(done_to(&disk, Operation::Read, || owner.tick(world.now)).len(), 0);
+    assert_eq!(trace_calls(&disk, Operation::Read, || owner.tick(world.now)).len(), 0);
 }
 
 #[test]
-fn what_nobody_uses_leaves_memory_also_under_a_reader_who_holds_it() {
+fn idle_pages_are_evicted_even_while_a_reader_holds_the_view() {
     let (mut world, disk, before) = large(StoreKind::Mdbox);
     let mut owner = world.open();
     let inbox = owner.snapshot().by_name(&name("INBOX")).unwrap().view.clone().unwrap();
     let reads =
-        || done_to(&disk, Operation::Read, || assert_eq!(inbox.iter().count() as u32, MESSAGES)).len();
+        || trace_calls(&disk, Operation::Read, || assert_eq!(inbox.iter().count() as u32, MESSAGES)).len();
     let all = 2 * MESSAGES.div_ceil(64) as usize;
     assert!(reads() >= all && reads() == 0);
     stay_idle(&mut world, &mut owner);
@@ -153,15 +157,15 @@ fn a_change_reads_a_few_pages_and_lists_no_directory() {
         Request::Move { from: inbox, uids: uids(&[700]), to: name("other") },
         Request::Copy { from: inbox, uids: uids(&[1450]), to: name("other") },
     ];
-    let listed = done_to(&volume, Operation::ReadDir, || {
+    let listed = trace_calls(&volume, Operation::ReadDir, || {
         for change in changes {
-            let pages = done_to(&disk, Operation::Read, || _ = world.done(&mut owner, change));
+            let pages = trace_calls(&disk, Operation::Read, || _ = world.run(&mut owner, change));
             assert!(pages.len() <= 16, "{}", pages.len());
         }
         flag(&mut world, &mut owner, &[900], "\\Flagged");
         world.later(3);
         owner.tick(world.now);
-        look(&mut world, &mut owner);
+        rescan(&mut world, &mut owner);
     });
     assert!(!listed.contains(&"/mail/ada/Maildir/cur".into()), "{listed:?}");
     let after = picture(&owner);
@@ -175,7 +179,7 @@ fn a_change_reads_a_few_pages_and_lists_no_directory() {
 }
 
 #[test]
-fn what_other_programs_do_to_a_maildir_is_noticed_without_its_names() {
+fn external_maildir_changes_are_detected_while_file_names_are_paged_out() {
     let (mut world, _, _) = large(StoreKind::Maildir);
     let cur = Path::new("/mail/ada/Maildir/cur");
     for (round, is_closed) in [true, false].into_iter().enumerate() {
@@ -192,33 +196,33 @@ fn what_other_programs_do_to_a_maildir_is_noticed_without_its_names() {
         world.fs.unlink(&cur.join(&names[0])).unwrap();
         world.fs.rename(&cur.join(&names[1]), &cur.join(names[1].replace(":2,S", ":2,RS"))).unwrap();
         let mut owner = owner.unwrap_or_else(|| world.open());
-        look(&mut world, &mut owner);
+        rescan(&mut world, &mut owner);
         let inbox = &picture(&owner).mailboxes["INBOX"].messages;
         let answered =
             inbox.values().filter(|(_, flags)| flags.iter().any(|flag| flag == "\\Answered")).count();
         assert_eq!((inbox.len(), answered), (MESSAGES as usize - 1 - round, 1 + round));
         world.later(3);
-        look(&mut world, &mut owner);
+        rescan(&mut world, &mut owner);
         owner.close(world.now);
     }
 }
 
 #[test]
-fn a_keyword_that_another_program_takes_off_is_gone_though_the_names_had_left_memory() {
+fn an_external_keyword_removal_is_detected_after_file_names_were_evicted() {
     let (mut world, disk, _) = large(StoreKind::Maildir);
     disk.unlink(&world.spilling.path).unwrap();
     let (mut owner, cur) = (world.open(), Path::new("/mail/ada/Maildir/cur"));
-    look(&mut world, &mut owner);
+    rescan(&mut world, &mut owner);
     stay_idle(&mut world, &mut owner);
     let mut names = world.fs.read_dir(cur).unwrap().into_iter().map(|file| file.name.into_string().unwrap());
     let name = names.find(|name| name.ends_with(":2,Sa")).unwrap();
     world.fs.rename(&cur.join(&name), &cur.join(name.trim_end_matches('a'))).unwrap();
-    look(&mut world, &mut owner);
+    rescan(&mut world, &mut owner);
     assert_eq!(picture(&owner).flags("INBOX", 700), ["\\Seen"]);
 }
 
 #[test]
-fn flags_alone_do_not_have_the_list_of_uids_written_again() {
+fn flag_changes_do_not_rewrite_the_uidlist() {
     let (mut world, _, _) = large(StoreKind::Maildir);
     let (mut owner, list) = (world.open(), Path::new("/mail/ada/Maildir/dovecot-uidlist"));
     let before = world.fs.metadata(list).unwrap().inode;
@@ -228,7 +232,7 @@ fn flags_alone_do_not_have_the_list_of_uids_written_again() {
 }
 
 #[test]
-fn pages_that_are_garbled_under_a_reader_are_made_again_and_nobody_notices_but_the_operator() {
+fn pages_garbled_under_a_reader_are_rebuilt_transparently_and_reported() {
     for with_checkpoints in [false, true] {
         let (mut world, disk, before) = large(StoreKind::Mdbox);
         let mut owner = world.open();
@@ -248,7 +252,7 @@ fn pages_that_are_garbled_under_a_reader_are_made_again_and_nobody_notices_but_t
 }
 
 #[test]
-fn whichever_part_of_the_file_is_garbled_or_cut_off_the_account_opens_as_it_was() {
+fn the_account_opens_unchanged_wherever_the_page_file_is_garbled_or_truncated() {
     let (mut world, disk, before) = large(StoreKind::Mdbox);
     let (path, sound) = (world.spilling.path.clone(), disk.snapshot());
     let length = disk.metadata(&path).unwrap().length;
@@ -281,32 +285,32 @@ fn pages_do_not_hide_a_checkpoint_that_was_garbled() {
 }
 
 #[test]
-fn pages_of_an_older_checkpoint_are_not_believed() {
+fn pages_of_an_older_checkpoint_are_ignored() {
     let (mut world, disk, _) = large(StoreKind::Maildir);
     let old = disk.snapshot();
     let mut owner = world.open();
     flag(&mut world, &mut owner, &[3], "\\Flagged");
-    world.done(&mut owner, Request::Settle);
+    world.run(&mut owner, Request::Settle);
     let after = picture(&owner);
     drop(owner);
-    // As when another node has had the account.
+    // The local pages are outdated, as if another node had owned the account meanwhile.
     disk.restore(&old);
     assert_eq!(picture(&world.open()), after);
 }
 
 #[test]
-fn a_page_that_is_nowhere_is_never_made_up() {
+fn an_unrecoverable_page_unwinds_and_invalidates_the_page_file() {
     let (mut world, disk, _) = large(StoreKind::Mdbox);
     let owner = world.open();
     garble(&disk, &world.spilling.path, 0);
     [paths(&world, "c"), paths(&world, "j")].concat().iter().for_each(|path| garble(&world.sim, path, 30));
     let unwound = catch_unwind(AssertUnwindSafe(|| picture(&owner))).unwrap_err();
     assert!(unwound.is::<PageUnreadable>());
-    assert_eq!(disk.read(&world.spilling.path, 8).unwrap(), [0; 8], "the next owner believes no pages");
+    assert_eq!(disk.read(&world.spilling.path, 8).unwrap(), [0; 8], "the page file is invalidated");
 }
 
 #[test]
-fn without_room_on_the_nodes_disk_everything_stays_in_memory() {
+fn everything_stays_in_memory_if_the_local_disk_is_full() {
     let (mut world, disk, before) = large(StoreKind::Mdbox);
     disk.unlink(&world.spilling.path).unwrap();
     disk.full_after(Some(1 << 20));

@@ -1,10 +1,10 @@
-//! Mail that another server left at sites of which there are several: its clients notice nothing.
+//! Adoption of a previous server's store in a replicated setup. Clients must not notice the change.
 
 use super::*;
 use crate::owner::tests::external::{dovecot_store, put, survives_crashes};
 
 #[test]
-fn a_store_that_was_there_before_keeps_its_numbers_where_there_is_another_site() {
+fn an_adopted_store_keeps_its_uids_with_a_peer_site() {
     for (has_other_opened, has_other_the_same, link) in [
         (false, false, true),
         (true, false, true),
@@ -22,7 +22,7 @@ fn a_store_that_was_there_before_keeps_its_numbers_where_there_is_another_site()
         if has_other_opened {
             pair.b.owner();
         }
-        let [a, b] = pair.look();
+        let [a, b] = pair.check();
         for site in [Some(&a), Some(&b).filter(|_| has_other_the_same)].into_iter().flatten() {
             assert_eq!(site.mailboxes["INBOX"].uid_validity, 1_234_567_890, "{case}");
             assert_eq!(site.texts("INBOX")[..2], [(3, "first"), (7, "second")], "{case}");
@@ -34,23 +34,23 @@ fn a_store_that_was_there_before_keeps_its_numbers_where_there_is_another_site()
         assert_eq!(inbox[..2], [(3, "first"), (7, "second")], "{case}: {inbox:?}");
         assert!(inbox[2].0 >= 20 && inbox[2].1 == "unlisted" && inbox.len() == 3, "{case}: {inbox:?}");
         assert_eq!(both.texts("Sent"), [(1, "first")], "{case}");
-        // Whoever numbers new mail now gives none of those again.
+        // Neither site reuses an adopted UID for new mail.
         for (number, site) in [&mut pair.a, &mut pair.b].into_iter().enumerate() {
             let sent = site.world.deliver(&format!("new {number}"), 100 + number as u64);
-            site.done(sent);
+            site.run(sent);
         }
         assert_eq!(pair.agree().texts("INBOX")[..3], inbox, "{case}");
     }
 }
 
 #[test]
-fn taking_a_store_over_survives_crashes_where_there_is_another_site() {
-    survives_crashes(|| Place::new(0, Volume::Private).world);
+fn adoption_survives_crashes_with_a_peer_site() {
+    survives_crashes(|| SimSite::new(0, Volume::Private).world);
 }
 
-/// Its replicator gives a copy the same UID and GUID, and a file of another name.
+/// Dovecot's replicator gives a copy the same UID and GUID but a different file name.
 #[test]
-fn what_dovecot_kept_alike_at_two_sites_is_one_account_when_both_take_it_over() {
+fn dovecot_replicas_adopted_at_both_sites_merge_into_one_account() {
     for link in [true, false] {
         let mut pair = Pair::new(Volume::Shared);
         pair.link(link);
@@ -69,7 +69,7 @@ fn what_dovecot_kept_alike_at_two_sites_is_one_account_when_both_take_it_over() 
             "dovecot-uidlist",
             &format!("{header}3 G1600000001.M1P1.a :1600000004.M5P9.b\n7 :1600000005.M7P9.b\n"),
         );
-        pair.look();
+        pair.check();
         pair.link(true);
         let both = pair.agree();
         assert_eq!(both.texts("INBOX"), [(3, "first"), (7, "second")]);

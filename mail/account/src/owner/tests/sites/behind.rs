@@ -1,21 +1,25 @@
-//! What it costs to bring a site up to date that no journal reaches any more.
+//! The cost of catching up a site that is further behind than the journal reaches.
 //!
-//! `ROOST_SITES_MESSAGES=100000 cargo test --release -p account --lib far_behind -- --nocapture` says it for large accounts.
+//! To measure it for a large account, run:
+//!
+//! ```text
+//! ROOST_SITES_MESSAGES=100000 cargo test --release -p account --lib far_behind -- --nocapture
+//! ```
 
 use std::time::{Duration, Instant};
 
 use super::*;
 
-/// Two owners compare an account, and one merges what comes; with each step's time, and what went over the line.
+/// Time and network traffic for one state comparison and merge.
 struct Costs {
-    /// Neither account could do anything else meanwhile.
+    /// How long an owner was blocked: copying the sender's state, copying the receiver's, and merging.
     stood_still: [Duration; 3],
     computed: Duration,
     questions: usize,
     octets: usize,
 }
 
-#[expect(clippy::disallowed_methods, reason = "it says how long things take")]
+#[expect(clippy::disallowed_methods, reason = "the test reports elapsed time")]
 fn timed<T>(time: &mut Duration, act: impl FnOnce() -> T) -> T {
     let began = Instant::now();
     let done = act();
@@ -27,7 +31,7 @@ fn encoded(octets: &mut usize, message: &impl serde::Serialize) {
     *octets += encode_state(message).unwrap().len();
 }
 
-fn bring_up_to_date(from: &mut Place, to: &mut Place) -> Costs {
+fn bring_up_to_date(from: &mut SimSite, to: &mut SimSite) -> Costs {
     let mut costs =
         Costs { stood_still: Default::default(), computed: Duration::ZERO, questions: 0, octets: 0 };
     let ours = timed(&mut costs.stood_still[0], || from.state());
@@ -43,37 +47,37 @@ fn bring_up_to_date(from: &mut Place, to: &mut Place) -> Costs {
     }
     let parts = timed(&mut costs.computed, || Box::new(comparison.into_parts()));
     encoded(&mut costs.octets, &parts);
-    let joined = timed(&mut costs.stood_still[2], || to.told(SyncRequest::Merge(parts)));
+    let joined = timed(&mut costs.stood_still[2], || to.call(SyncRequest::Merge(parts)));
     fill(from, to, joined);
     costs
 }
 
 #[test]
-fn of_an_account_that_is_far_behind_only_what_differs_travels() {
+fn a_site_that_is_far_behind_receives_only_the_differences() {
     let messages = std::env::var("ROOST_SITES_MESSAGES").ok().and_then(|text| text.parse().ok());
     let messages = messages.unwrap_or(2000_u32);
     let mut pair = Pair::new(Volume::Private);
     pair.agree();
-    for first in (1..=messages).step_by(AT_ONCE) {
-        let last = messages.min(first + AT_ONCE as u32 - 1);
+    for first in (1..=messages).step_by(SPOOL_MAX) {
+        let last = messages.min(first + SPOOL_MAX as u32 - 1);
         let texts: Vec<_> = (first..=last).map(|number| format!("m{number}")).collect();
         let texts: Vec<_> = texts.iter().map(String::as_str).collect();
         let sent = pair.a.world.append("INBOX", &texts);
-        pair.a.done(sent);
+        pair.a.run(sent);
     }
-    pair.meet();
+    pair.sync();
     pair.link(false);
     let inbox = id_of(pair.a.owner(), "INBOX");
     let part = messages / 10;
     for (at, place) in [(1, &mut pair.a), (6, &mut pair.b)] {
-        flagged(place, "INBOX", at * part, "\\Seen");
-        flagged(place, "INBOX", (at + 1) * part, "later");
+        add_flag(place, "INBOX", at * part, "\\Seen");
+        add_flag(place, "INBOX", (at + 1) * part, "later");
         for gone in [at + 2, at + 3] {
             let which = Expunge::Exactly(uids(&[gone * part]));
-            place.done(Request::Expunge { mailbox: inbox.into(), which });
+            place.run(Request::Expunge { mailbox: inbox.into(), which });
         }
         let sent = place.world.append("INBOX", &["new"]);
-        place.done(sent);
+        place.run(sent);
     }
     pair.link(true);
     let Pair { a, b, .. } = &mut pair;
@@ -87,13 +91,13 @@ fn of_an_account_that_is_far_behind_only_what_differs_travels() {
 }
 
 #[test]
-fn messages_whose_bytes_come_after_them_lie_together_like_any_others() {
+fn bodies_that_arrive_late_are_packed_into_normal_mdbox_files() {
     let mut pair = Pair::new(Volume::Private);
     pair.b.world.kind = StoreKind::Mdbox;
     let sent = pair.a.world.append("INBOX", &["one", "two", "three"]);
-    pair.a.done(sent);
+    pair.a.run(sent);
     let parts = compared(pair.a.state(), &mut pair.b);
-    let joined = pair.b.told(SyncRequest::Merge(parts));
+    let joined = pair.b.call(SyncRequest::Merge(parts));
     assert_eq!(fill(&mut pair.a, &mut pair.b, joined), 3);
     let lie_together = |pair: &Pair| {
         let entries = pair.b.world.fs.read_dir(std::path::Path::new("/mail/ada/mdbox/storage")).unwrap();
@@ -101,9 +105,9 @@ fn messages_whose_bytes_come_after_them_lie_together_like_any_others() {
         assert!(!names.is_empty() && names.iter().all(|name| name.starts_with("m.")), "{names:?}");
     };
     lie_together(&pair);
-    // What comes next takes nothing out of there again, nor does the next owner.
+    // Neither later changes nor the next owner move the bodies out of those files.
     let sent = pair.a.world.append("INBOX", &["four"]);
-    pair.a.done(sent);
+    pair.a.run(sent);
     assert_eq!(pair.agree().texts("INBOX").len(), 4);
     lie_together(&pair);
     pair.b.owner = None;
@@ -111,9 +115,9 @@ fn messages_whose_bytes_come_after_them_lie_together_like_any_others() {
     lie_together(&pair);
 }
 
-/// R-JR4: else an account grows for a site that is gone.
+/// R-JR4: without a limit, the journal would grow forever for a site that never returns.
 #[test]
-fn a_journal_is_kept_two_weeks_for_a_site_that_is_away() {
+fn the_journal_is_kept_two_weeks_for_an_unreachable_site() {
     for (days, kept) in [(1, true), (16, false)] {
         let mut pair = Pair::new(Volume::Private);
         pair.agree();
@@ -121,22 +125,22 @@ fn a_journal_is_kept_two_weeks_for_a_site_that_is_away() {
         pair.link(false);
         for day in 0..=days {
             let sent = pair.a.world.deliver(&format!("day {day}"), day);
-            pair.a.done(sent);
-            pair.a.done(Request::Settle);
+            pair.a.run(sent);
+            pair.a.run(Request::Settle);
             pair.a.world.later(86_400);
             let now = Duration::from_micros(pair.a.world.now.unix_us);
             pair.a.world.sim.set_now(std::time::SystemTime::UNIX_EPOCH + now);
         }
         pair.a.owner = None;
         let site = pair.b.world.site;
-        let told = pair.a.told(SyncRequest::Missing {
+        let told = pair.a.call(SyncRequest::Missing {
             site,
             seen,
             told: None,
             had: None,
             under_way: SentPositions::default(),
         });
-        let SyncReply::Missing(missing) = told else { panic!("not told") };
+        let SyncReply::Missing(missing) = told else { panic!("bad reply") };
         assert_eq!(matches!(missing, PeerBacklog::Records(_)), kept, "after {days} days: {missing:?}");
         pair.b.world.now = pair.a.world.now;
         pair.link(true);

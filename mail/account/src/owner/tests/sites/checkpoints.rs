@@ -1,4 +1,4 @@
-//! Whatever changes an account, here or at another site, is in the next run of its checkpoint.
+//! Every local or replicated change must appear in the next incremental checkpoint.
 
 use nfs_compat::{Fs, SimFs};
 
@@ -9,29 +9,31 @@ use crate::owner::state::AccountImage;
 use crate::owner::state::paging::PagingOptions;
 use crate::{Owner, Setup};
 
-/// Writes a checkpoint, and reads it. Returns whether it is a run.
-fn is_kept(place: &mut Place) -> bool {
-    place.done(Request::Settle);
+/// Writes a checkpoint, reads it back and compares it with the owner's state. Returns `true` if it was
+/// incremental.
+fn check_checkpoint(place: &mut SimSite) -> bool {
+    place.run(Request::Settle);
     let owner = place.owner.as_ref().unwrap();
     let mut read =
         LoadedAccount::read_committed(&owner.setup.without_paging(), place.world.keeper.last().as_ref())
             .unwrap();
     assert_eq!(read.found.records_since_checkpoint, 0);
     let whole = AccountImage::decode(&owner.image.encode().unwrap()).unwrap();
-    assert!(read.image.state == whole.state, "the state is another");
-    assert!(read.image.building.save() == whole.building.save(), "messages are shown otherwise");
-    is_in_pages(owner, place.world.keeper.last().as_ref(), &read.image);
-    // It goes on without records, too.
+    assert!(read.image.state == whole.state, "the state differs");
+    assert!(read.image.building.save() == whole.building.save(), "the views differ");
+    check_pages(owner, place.world.keeper.last().as_ref(), &read.image);
+    // The clock also advances without records, so exclude it from the comparison.
     *read.image.state.clock_mut() = *whole.state.clock();
     let [read_state, whole_state] = [&read.image, &whole].map(|image| encode_state(&image.state).unwrap());
-    assert!(read_state == whole_state, "what waits to be forgotten differs");
+    assert!(read_state == whole_state, "state awaiting cleanup differs");
     read.image.links.len() > 1
 }
 
-/// The node's pages open as the checkpoint does, and each of them can be made again from that.
-fn is_in_pages(owner: &Owner, witness: Option<&Witnessed>, kept: &AccountImage) {
+/// Asserts that the node's pages load the same state as the checkpoint, and that each page can be rebuilt
+/// from the checkpoint.
+fn check_pages(owner: &Owner, witness: Option<&Witnessed>, kept: &AccountImage) {
     let PagingOptions { fs, path, .. } = owner.setup.spilling.clone().unwrap();
-    // There are none as long as all checkpoints were those of merges.
+    // There is no page file yet if all checkpoints so far were written by merges.
     let (disk, Ok(octets)) = (SimFs::new(1), fs.read(&path, u64::MAX)) else { return };
     disk.create(&path).unwrap().write_at(&octets, 0).unwrap();
     let spilling = Some(PagingOptions::page_everything(Arc::new(disk.clone()), path.clone()));
@@ -62,33 +64,33 @@ fn history(seed: u64) {
     for place in [&mut pair.a, &mut pair.b] {
         (place.world.limits.whole_checkpoint_bytes, place.world.kind) = (0, StoreKind::Mdbox);
     }
-    // So many that a few are a small part of them.
-    pair.a.done(Request::Create { name: name("still"), special_use: None });
+    // Add enough messages that a few changes are a small share of the account.
+    pair.a.run(Request::Create { name: name("still"), special_use: None });
     let still = pair.a.world.append("still", &["k"; 120]);
-    pair.a.done(still);
+    pair.a.run(still);
     pair.agree();
     let (mut sent, mut runs) = (BTreeSet::new(), 0);
     for number in 0..40 {
         let Pair { a, b, .. } = &mut pair;
         let (here, there) = if dice.random_range(0..2) == 0 { (a, b) } else { (b, a) };
         match dice.random_range(0..10) {
-            0 | 1 => _ = ship(there, here, 5),
+            0 | 1 => _ = send(there, here, 5),
             2 => {
                 let parts = compared(there.state(), here);
-                let joined = here.told(SyncRequest::Merge(parts));
+                let joined = here.call(SyncRequest::Merge(parts));
                 fill(there, here, joined);
             }
             3 => here.owner = None,
             _ => act(here, &mut dice, &mut sent, number),
         }
         if dice.random_range(0..2) == 0 {
-            runs += u32::from(is_kept(here));
+            runs += u32::from(check_checkpoint(here));
         }
     }
-    assert!(runs > 0, "this history shows nothing");
+    assert!(runs > 0, "no incremental checkpoint was written");
 }
 
 #[test]
-fn whatever_two_sites_do_a_checkpoint_in_runs_reads_as_a_whole_one() {
+fn incremental_checkpoints_match_full_ones_after_random_two_site_histories() {
     replay(history, 12);
 }

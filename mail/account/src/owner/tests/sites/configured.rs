@@ -1,4 +1,4 @@
-//! Mailboxes that every site makes by itself, because they are configured (R-ID2).
+//! Configured mailboxes, which each site creates independently (R-ID2).
 
 use model::SpecialUse;
 
@@ -8,7 +8,7 @@ use crate::owner::ops::auto_create::ConfiguredMailbox;
 
 /// Row 20 of the conflict table.
 #[test]
-fn a_mailbox_that_both_sites_made_because_it_is_configured_is_one_and_no_conflict() {
+fn a_configured_mailbox_created_at_both_sites_merges_without_conflict() {
     let mut pair = Pair::new(Volume::Shared);
     let sent = Some(SpecialUse::Sent);
     pair.link(false);
@@ -26,8 +26,8 @@ fn a_mailbox_that_both_sites_made_because_it_is_configured_is_one_and_no_conflic
     }
 }
 
-/// From its next opening on, the account is told what these mailboxes are for.
-fn configure(place: &mut Place, uses: &[(&str, SpecialUse)]) {
+/// Configures special uses for these mailboxes and reopens the account.
+fn configure(place: &mut SimSite, uses: &[(&str, SpecialUse)]) {
     let named = |(text, purpose): &(&str, SpecialUse)| ConfiguredMailbox {
         create: false,
         ..created(text, Some(*purpose))
@@ -37,7 +37,7 @@ fn configure(place: &mut Place, uses: &[(&str, SpecialUse)]) {
     place.owner();
 }
 
-fn uses(place: &mut Place) -> Vec<String> {
+fn uses(place: &mut SimSite) -> Vec<String> {
     let snapshot = place.owner().snapshot();
     let all = snapshot.mailboxes.iter();
     all.filter_map(|(name, entry)| Some(format!("{name} {}", entry.special_use?.as_str()))).collect()
@@ -47,15 +47,15 @@ fn uses(place: &mut Place) -> Vec<String> {
 fn a_mailbox_that_never_had_a_special_use_gets_the_configured_one_and_a_users_choice_stays() {
     let mut pair = Pair::new(Volume::Shared);
     for text in ["Sent", "Trash", "Junk", "Drafts"] {
-        pair.a.done(Request::Create { name: name(text), special_use: None });
+        pair.a.run(Request::Create { name: name(text), special_use: None });
     }
-    pair.a.done(Request::Create { name: name("Mine"), special_use: Some(SpecialUse::Drafts) });
+    pair.a.run(Request::Create { name: name("Mine"), special_use: Some(SpecialUse::Drafts) });
     pair.agree();
-    // Site b does not know of these when it gives what is configured, later.
+    // Site b has not received these changes when it later applies the configuration.
     pair.link(false);
     for (text, purpose) in [("Trash", None), ("Junk", Some(SpecialUse::Archive))] {
         let changes = vec![Annotation::SpecialUse(purpose)];
-        pair.a.done(Request::Annotate { mailbox: Some(name(text)), changes });
+        pair.a.run(Request::Annotate { mailbox: Some(name(text)), changes });
     }
     let configured = [
         ("Sent", SpecialUse::Sent),
@@ -69,7 +69,7 @@ fn a_mailbox_that_never_had_a_special_use_gets_the_configured_one_and_a_users_ch
         configure(place, &configured);
     }
     assert_eq!(uses(&mut pair.b), ["Junk \\Junk", "Mine \\Drafts", "Sent \\Sent", "Trash \\Trash"]);
-    pair.b.done(Request::Create { name: name("Sent Items"), special_use: None });
+    pair.b.run(Request::Create { name: name("Sent Items"), special_use: None });
     pair.link(true);
     pair.agree();
     for place in [&mut pair.a, &mut pair.b] {
@@ -87,7 +87,7 @@ fn a_created_mailbox_is_subscribed_unless_its_user_has_unsubscribed_at_any_site(
         place.world.configured = vec![created("Junk", None), created("Lists/Rust", None), unmade];
     }
     assert_eq!(picture(pair.a.owner()).subscriptions, ["Junk", "Lists/Rust"]);
-    pair.a.done(Request::Subscribe { name: name("Junk"), on: false });
+    pair.a.run(Request::Subscribe { name: name("Junk"), on: false });
     pair.b.world.later(600);
     assert_eq!(picture(pair.b.owner()).subscriptions, ["Junk", "Lists/Rust"]);
     pair.link(true);
@@ -100,7 +100,7 @@ fn a_created_mailbox_is_subscribed_unless_its_user_has_unsubscribed_at_any_site(
 }
 
 #[test]
-fn a_former_servers_subscriptions_stay_beside_that_of_a_created_mailbox() {
+fn legacy_subscriptions_are_kept_when_a_configured_mailbox_is_subscribed() {
     let mut world = World::new(Volume::Private);
     crate::owner::tests::external::dovecot_store(&world);
     world.configured = vec![created("Junk", None)];
@@ -114,9 +114,9 @@ fn a_nested_mailbox_that_its_user_removed_is_not_created_again() {
         ["INBOX/Bills", "Lists/Go", "Lists/Rust", "Old/2025/Sent"].map(|text| created(text, None)).into();
     let mut owner = world.open();
     for text in ["INBOX/Bills", "Lists/Go", "Old/2025/Sent"] {
-        world.done(&mut owner, Request::Delete { name: name(text) });
+        world.run(&mut owner, Request::Delete { name: name(text) });
     }
-    world.done(&mut owner, Request::Rename { from: name("Lists/Rust"), to: name("Rust") });
+    world.run(&mut owner, Request::Rename { from: name("Lists/Rust"), to: name("Rust") });
     drop(owner);
     world.configured.push(created("Lists/Lists", None));
     assert_eq!(picture(&world.open()).mailboxes.keys().collect::<Vec<_>>(), ["INBOX", "Lists/Lists", "Rust"]);

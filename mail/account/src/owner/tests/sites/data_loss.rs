@@ -1,4 +1,4 @@
-//! Sites that begin anew with nothing.
+//! Sites that were wiped, lost their journal, or were restored from a backup.
 
 use std::path::Path;
 
@@ -8,100 +8,100 @@ use crate::owner::replica::rollback::RollbackState;
 use crate::owner::tests::recovery::paths;
 
 #[test]
-fn a_site_that_lost_everything_renumbers_nothing_though_new_mail_comes_before_the_old_is_back() {
+fn a_wiped_site_renumbers_nothing_if_new_mail_arrives_before_the_old_bodies() {
     let mut pair = Pair::new(Volume::Shared);
     for number in 0..40 {
         let sent = pair.a.world.deliver(&format!("m{number}"), number);
-        pair.a.done(sent);
+        pair.a.run(sent);
     }
     let before = pair.agree();
-    pair.a.lose_everything(Volume::Shared);
+    pair.a.wipe(Volume::Shared);
     let Pair { a, b, .. } = &mut pair;
-    let joined = a.told(SyncRequest::Merge(Box::new(b.state().into())));
+    let joined = a.call(SyncRequest::Merge(Box::new(b.state().into())));
     let sent = a.world.deliver("new", 99);
-    a.done(sent);
+    a.run(sent);
     fill(b, a, joined);
     let after = pair.agree();
     let (before, after) = (before.texts("INBOX"), after.texts("INBOX"));
-    assert_eq!(after[..40], before, "what clients know by a number has it still");
+    assert_eq!(after[..40], before, "messages keep their UIDs");
     assert_eq!(after[40].1, "new");
 }
 
 #[test]
-fn a_site_that_lost_everything_takes_no_mailbox_of_another_server_before_it_knows_what_it_gave_there() {
+fn a_wiped_site_refuses_imports_until_it_knows_which_uids_it_assigned() {
     let mut pair = Pair::new(Volume::Shared);
     pair.agree();
     assert!(import(&mut pair.a, "old", &[1]));
     let sent = pair.a.world.append("old", &["numbered here"]);
-    pair.a.done(sent);
+    pair.a.run(sent);
     pair.agree();
-    pair.a.lose_everything(Volume::Shared);
-    // Site a hears that there is more, and is told none of it yet.
-    ship(&mut pair.a, &mut pair.b, 1);
-    assert!(!import(&mut pair.a, "old", &[1]), "its own numbers would stand for other messages");
+    pair.a.wipe(Volume::Shared);
+    // Site a learns that it is behind, but receives no changes yet.
+    send(&mut pair.a, &mut pair.b, 1);
+    assert!(!import(&mut pair.a, "old", &[1]), "an import could reuse this site's UIDs");
     pair.agree();
     assert!(import(&mut pair.a, "old", &[1]));
     let sent = pair.a.world.append("old", &["after the loss"]);
-    pair.a.done(sent);
+    pair.a.run(sent);
     let texts: Vec<_> = pair.agree().texts("old").into_iter().map(|(_, text)| text.to_owned()).collect();
     assert_eq!(texts, ["kold1", "numbered here", "after the loss"]);
 }
 
-/// Its volume was put back under a node that ran, which so did not ask whether anything was forgotten (R-JR6).
+/// The volume is rolled back under a running node, which therefore does not check for a rollback (R-JR6).
 #[test]
-fn of_two_histories_of_a_site_that_was_put_back_nothing_is_lost() {
+fn both_histories_of_a_rolled_back_site_are_kept() {
     let mut pair = Pair::new(Volume::Private);
     let sent = pair.a.world.deliver("old", 1);
-    pair.a.done(sent);
+    pair.a.run(sent);
     pair.agree();
     pair.a.owner = None;
     let (disk, witness) = (pair.a.world.sim.snapshot(), pair.a.world.keeper.last());
-    let live = |place: &mut Place, text: &str| {
+    let live = |place: &mut SimSite, text: &str| {
         let sent = place.world.deliver(text, 2);
-        place.done(sent);
-        place.done(Request::Create { name: name(&format!("of the {text}")), special_use: None });
+        place.run(sent);
+        place.run(Request::Create { name: name(&format!("of the {text}")), special_use: None });
     };
     live(&mut pair.a, "first life");
     for number in 0..3 {
-        pair.a.done(Request::Subscribe { name: name(&format!("first {number}")), on: true });
+        pair.a.run(Request::Subscribe { name: name(&format!("first {number}")), on: true });
     }
-    pair.meet();
+    pair.sync();
     pair.a.owner = None;
     pair.a.world.sim.restore(&disk);
-    pair.a.world.keeper.put_back(witness);
+    pair.a.world.keeper.restore(witness);
     pair.a.world.later(60);
     live(&mut pair.a, "second life");
     let last = |seen: &VersionVector| seen.last_of(SiteId::new(0).unwrap()).unwrap();
     let known = pair.b.seen();
     for number in last(&pair.a.seen()).seq()..last(&known).seq() {
-        pair.a.done(Request::Subscribe { name: name(&format!("second {number}")), on: true });
+        pair.a.run(Request::Subscribe { name: name(&format!("second {number}")), on: true });
     }
     assert_eq!(pair.a.seen().forked_from(&known).len(), 1, "as many operations, and not the same");
-    pair.meet();
+    pair.sync();
     let [a, b] = [&mut pair.a, &mut pair.b].map(|place| picture(place.owner()));
     assert_eq!(a, b);
     let texts: BTreeSet<_> = a.texts("INBOX").into_iter().map(|(_, text)| text).collect();
     assert_eq!(texts, BTreeSet::from(["old", "first life", "second life"]));
     assert!(["of the first life", "of the second life"].iter().all(|name| a.mailboxes.contains_key(*name)));
-    // Neither is gone on with.
+    // The site continues neither history. It uses a new replica id.
     let sent = pair.a.world.deliver("after", 4);
-    pair.a.done(sent);
+    pair.a.run(sent);
     pair.a.owner = None;
     let sent = pair.a.world.deliver("after that", 5);
-    pair.a.done(sent);
-    pair.meet();
+    pair.a.run(sent);
+    pair.sync();
     let [a, b] = [&mut pair.a, &mut pair.b].map(|place| picture(place.owner()));
     assert_eq!((a.texts("INBOX").len(), &a), (5, &b));
     assert_ne!(last(&pair.a.seen()).rid(), last(&known).rid());
 }
 
-/// Nothing at the site itself says that anything was forgotten.
+/// The site has no local evidence of the rollback.
 #[test]
-fn what_a_site_does_after_it_was_put_back_to_a_backup_is_not_taken_for_what_it_had_done_before() {
+fn operations_after_a_restore_are_not_confused_with_those_before_it() {
     for times in 1..4 {
         let mut pair = Pair::new(Volume::Shared);
         let sent = pair.a.world.deliver("old", 1);
-        pair.a.done(sent);
+        pair.a.run(sent);
         pair.agree();
         pair.a.owner = None;
         let (disk, witness) = (pair.a.world.sim.snapshot(), pair.a.world.keeper.last());
@@ -110,19 +110,19 @@ fn what_a_site_does_after_it_was_put_back_to_a_backup_is_not_taken_for_what_it_h
             if life > 0 {
                 pair.a.owner = None;
                 pair.a.world.sim.restore(&disk);
-                pair.a.world.keeper.put_back(witness);
+                pair.a.world.keeper.restore(witness);
                 (pair.a.world.past, pair.a.client) = (Arc::default(), Client::default());
             }
             pair.link(false);
             for number in 0..3 {
                 all.push(format!("{number} of life {life}"));
                 let sent = pair.a.world.deliver(all.last().unwrap(), 10 + life * 10 + number);
-                pair.a.done(sent);
+                pair.a.run(sent);
             }
-            // No number stands for a message of another life.
-            pair.look();
+            // No UID from before a restore may be reused.
+            pair.check();
             pair.link(true);
-            pair.meet();
+            pair.sync();
         }
         let shown = pair.agree();
         let mut texts: Vec<_> = shown.texts("INBOX").into_iter().map(|(_, text)| text.to_owned()).collect();
@@ -132,25 +132,25 @@ fn what_a_site_does_after_it_was_put_back_to_a_backup_is_not_taken_for_what_it_h
     }
 }
 
-/// R-L3G. The state of a site that has seen everything, holds none of it, and has counted no removals.
+/// R-L3G. The peer's state claims to have seen every message, but holds none and has counted no removals.
 #[test]
-fn a_state_that_would_remove_what_nobody_has_removed_is_not_taken_over_and_told_of() {
+fn a_state_with_unexplained_removals_is_refused_and_reported() {
     let mut pair = Pair::new(Volume::Private);
     pair.agree();
     let empty = pair.a.state();
     for number in 0..120 {
         let sent = pair.a.world.deliver(&format!("m{number}"), number);
-        pair.a.done(sent);
+        pair.a.run(sent);
     }
     pair.agree();
     let account = encode_state(&empty.account()).unwrap();
     let before = encode_state(empty.version()).unwrap();
-    pair.a.done(Request::Subscribe { name: name("seen there alone"), on: true });
+    pair.a.run(Request::Subscribe { name: name("seen there alone"), on: true });
     let seen = encode_state(&pair.a.seen()).unwrap();
-    // An encoded state begins with the account and what it has seen.
+    // An encoded state starts with the account id and the version vector.
     let rest = encode_state(&empty).unwrap().split_off(account.len() + before.len());
     let forgetful: AccountState = decode_state(&[account, seen, rest].concat()).unwrap();
-    let refused = pair.b.ask(Request::Exchange(SyncRequest::Merge(Box::new(forgetful.into()))));
+    let refused = pair.b.try_run(Request::Exchange(SyncRequest::Merge(Box::new(forgetful.into()))));
     let Err(Refused::Unavailable(why)) = refused else { panic!("taken over") };
     assert!(why.contains("120 messages would be removed"), "{why}");
     let guarded = BlockedMerge { site: pair.a.world.site, removals: 120 };
@@ -159,17 +159,18 @@ fn a_state_that_would_remove_what_nobody_has_removed_is_not_taken_over_and_told_
     assert_eq!(pair.agree().texts("INBOX").len(), 120);
 }
 
-impl Place {
+impl SimSite {
     fn moves(&mut self, from: &str, uid: u32, to: &str) {
         let from = id_of(self.owner(), from);
-        self.done(Request::Move { from: from.into(), uids: uids(&[uid]), to: name(to) });
+        self.run(Request::Move { from: from.into(), uids: uids(&[uid]), to: name(to) });
     }
 }
 
-/// Its messages are there, and nothing that says which were removed or moved meanwhile.
-pub(super) fn lose_journal(place: &mut Place) {
+/// Deletes the journal, checkpoints and witness. The message files remain, with no record of expunges or
+/// moves.
+pub(super) fn lose_journal(place: &mut SimSite) {
     place.owner = None;
-    // An account that is new has no checkpoint yet.
+    // A new account has no checkpoint yet.
     let is_there = |part: &&str| place.world.fs.exists(&Path::new("/mail/ada/.roost").join(part)).unwrap();
     for path in ["j", "c"].into_iter().filter(is_there).flat_map(|part| paths(&place.world, part)) {
         place.world.fs.unlink(&path).unwrap();
@@ -179,7 +180,7 @@ pub(super) fn lose_journal(place: &mut Place) {
 }
 
 #[test]
-fn what_was_done_at_the_other_site_before_a_journal_was_lost_counts_when_it_is_made_again() {
+fn peer_changes_from_before_a_journal_loss_apply_after_the_rebuild() {
     for kind in [StoreKind::Maildir, StoreKind::Mdbox, StoreKind::Sdbox] {
         let mut pair = Pair::new(Volume::Private);
         pair.a.world.kind = kind;
@@ -187,23 +188,23 @@ fn what_was_done_at_the_other_site_before_a_journal_was_lost_counts_when_it_is_m
             (1..).zip(["removed", "moved", "unread again", "as it was", "moved here", "read here"])
         {
             let sent = pair.a.world.deliver(text, number);
-            pair.a.done(sent);
+            pair.a.run(sent);
         }
-        pair.a.done(Request::Create { name: name("Work"), special_use: None });
-        flagged(&mut pair.a, "INBOX", 3, "\\Seen");
+        pair.a.run(Request::Create { name: name("Work"), special_use: None });
+        add_flag(&mut pair.a, "INBOX", 3, "\\Seen");
         pair.a.moves("INBOX", 5, "Work");
         pair.agree();
         let now = pair.a.world.now;
         pair.a.owner().close(now);
         pair.link(false);
         let inbox = id_of(pair.b.owner(), "INBOX");
-        pair.b.done(Request::Expunge { mailbox: inbox.into(), which: Expunge::Exactly(uids(&[1])) });
+        pair.b.run(Request::Expunge { mailbox: inbox.into(), which: Expunge::Exactly(uids(&[1])) });
         pair.b.moves("INBOX", 2, "Work");
-        edited(&mut pair.b, "INBOX", 3, FlagEdit::Remove, "\\Seen");
+        edit_flag(&mut pair.b, "INBOX", 3, FlagEdit::Remove, "\\Seen");
         let wanted = picture(pair.b.owner());
         lose_journal(&mut pair.a);
         let sent = pair.a.world.deliver("new", 9);
-        pair.a.done(sent);
+        pair.a.run(sent);
         pair.link(true);
         let after = pair.agree();
         let texts = |mailbox| after.texts(mailbox).into_iter().map(|(_, text)| text).collect::<BTreeSet<_>>();
@@ -214,7 +215,7 @@ fn what_was_done_at_the_other_site_before_a_journal_was_lost_counts_when_it_is_m
         );
         assert_eq!(texts("Work"), BTreeSet::from(["moved here", "moved"]), "{kind:?}");
         if kind == StoreKind::Maildir {
-            // Its list of numbers is there.
+            // `dovecot-uidlist` preserves the UIDs.
             assert_eq!(after.texts("INBOX")[..3], wanted.texts("INBOX")[..]);
         }
         let unread = after.texts("INBOX").into_iter().find(|(_, text)| *text == "unread again").unwrap().0;
@@ -222,23 +223,23 @@ fn what_was_done_at_the_other_site_before_a_journal_was_lost_counts_when_it_is_m
     }
 }
 
-/// No client takes one for the other when they change names.
+/// Otherwise a client could confuse two mailboxes after a rename.
 #[test]
-fn mailboxes_that_no_other_site_knows_have_uidvalidities_of_their_own_after_a_journal_was_lost() {
+fn unreplicated_mailboxes_get_distinct_uidvalidities_after_a_journal_loss() {
     let mut pair = Pair::new(Volume::Private);
     pair.a.world.kind = StoreKind::Mdbox;
     pair.agree();
     pair.link(false);
     for mailbox in ["One", "Two", "Three"] {
-        pair.a.done(Request::Create { name: name(mailbox), special_use: None });
+        pair.a.run(Request::Create { name: name(mailbox), special_use: None });
         let sent = pair.a.world.append(mailbox, &["old"]);
-        pair.a.done(sent);
+        pair.a.run(sent);
     }
     let now = pair.a.world.now;
     pair.a.owner().close(now);
     lose_journal(&mut pair.a);
     let sent = pair.a.world.deliver("new", 9);
-    pair.a.done(sent);
+    pair.a.run(sent);
     let snapshot = pair.a.owner().snapshot();
     let views = snapshot.mailboxes.values().filter_map(|entry| entry.view.as_ref());
     let all: Vec<_> = views.map(|view| view.uid_validity).collect();
@@ -246,41 +247,41 @@ fn mailboxes_that_no_other_site_knows_have_uidvalidities_of_their_own_after_a_jo
 }
 
 #[test]
-fn a_site_that_is_not_heard_leaps_once_and_counts_on_where_it_was_when_it_is() {
-    let delivered = |place: &mut Place, mailbox: &str| {
+fn a_restarted_site_skips_uids_once_and_only_until_a_rollback_is_ruled_out() {
+    let delivered = |place: &mut SimSite, mailbox: &str| {
         let sent = place.world.append(mailbox, &["new"]);
-        place.done(sent);
+        place.run(sent);
         place.owner = None;
         picture(place.owner()).texts(mailbox).last().unwrap().0
     };
     let mut pair = Pair::new(Volume::Shared);
-    pair.a.done(Request::Create { name: name("Quiet"), special_use: None });
+    pair.a.run(Request::Create { name: name("Quiet"), special_use: None });
     pair.agree();
     (pair.a.owner, pair.a.world.past) = (None, Arc::default());
     pair.link(false);
     let first = delivered(&mut pair.a, "INBOX");
     assert!(first > model::uid_allocation::STRIPE);
     assert_eq!(delivered(&mut pair.a, "INBOX"), first + 1);
-    pair.a.done(Request::Create { name: name("New"), special_use: None });
+    pair.a.run(Request::Create { name: name("New"), special_use: None });
     assert_eq!(delivered(&mut pair.a, "New"), 1);
     pair.a.world.past.confirm();
     assert_eq!(delivered(&mut pair.a, "Quiet"), 1);
 }
 
 #[test]
-fn a_home_that_was_restarted_counts_on_though_the_other_site_sends_mail_before_it_has_answered() {
+fn a_restarted_home_skips_no_uids_if_peer_mail_arrives_before_the_rollback_check() {
     let mut pair = Pair::new(Volume::Shared);
     pair.agree();
     (pair.a.owner, pair.a.world.past) = (None, Arc::default());
     let sent = pair.b.world.deliver("first", 1);
-    pair.b.done(sent);
-    ship(&mut pair.b, &mut pair.a, usize::MAX);
+    pair.b.run(sent);
+    send(&mut pair.b, &mut pair.a, usize::MAX);
     assert_eq!(pair.agree().texts("INBOX"), [(1, "first")]);
-    // And if the answer does not come, the mail is shown all the same.
+    // If the peer never answers, the mail still becomes visible.
     (pair.a.owner, pair.a.world.past) = (None, Arc::default());
     let sent = pair.b.world.deliver("second", 2);
-    pair.b.done(sent);
-    ship(&mut pair.b, &mut pair.a, usize::MAX);
+    pair.b.run(sent);
+    send(&mut pair.b, &mut pair.a, usize::MAX);
     pair.a.world.later(3);
     let now = pair.a.world.now;
     assert!(pair.a.owner().wants_tick().is_some_and(|due| due <= now.unix_us));
@@ -288,8 +289,9 @@ fn a_home_that_was_restarted_counts_on_though_the_other_site_sends_mail_before_i
     assert!(picture(pair.a.owner()).texts("INBOX")[1].0 > model::uid_allocation::STRIPE);
 }
 
-/// A site forgets: its journal, or all that came after a backup. The other one had everything, and cannot be reached for a while.
-fn forgetting(seed: u64, past: fn() -> RollbackState) {
+/// Runs a history in which one site loses its journal or is restored from a backup. The peer has all data but
+/// is unreachable for a while.
+fn run_with_loss(seed: u64, past: fn() -> RollbackState) {
     let mut dice = StdRng::seed_from_u64(seed);
     let mut pair = Pair::new(Volume::Private);
     let kinds = [StoreKind::Maildir, StoreKind::Mdbox];
@@ -300,7 +302,7 @@ fn forgetting(seed: u64, past: fn() -> RollbackState) {
             let place = if dice.random_range(0..2) == 0 { &mut pair.a } else { &mut pair.b };
             act(place, dice, &mut sent, number);
             place.world.later(20);
-            pair.look();
+            pair.check();
         }
     };
     pair.agree();
@@ -318,7 +320,7 @@ fn forgetting(seed: u64, past: fn() -> RollbackState) {
         if is_put_back {
             place.owner = None;
             place.world.sim.restore(&disk);
-            place.world.keeper.put_back(witness);
+            place.world.keeper.restore(witness);
         } else {
             lose_journal(place);
         }
@@ -329,35 +331,35 @@ fn forgetting(seed: u64, past: fn() -> RollbackState) {
     let both = pair.agree();
     let texts = both.mailboxes.values().flat_map(|mailbox| mailbox.messages.values().map(|(text, _)| text));
     let kept: Vec<_> = texts.filter(|text| text.starts_with('k')).cloned().collect();
-    assert_eq!(kept.iter().cloned().collect::<BTreeSet<_>>(), sent, "messages that nobody removed (I1)");
+    assert_eq!(kept.iter().cloned().collect::<BTreeSet<_>>(), sent, "kept messages must survive (I1)");
     assert_eq!(kept.len(), sent.len(), "a message is there twice (I2): {both:?}");
 }
 
 #[test]
-fn whatever_a_site_forgets_while_the_link_is_cut_nothing_is_lost_and_no_number_names_two_messages() {
-    replay(|seed| forgetting(seed, RollbackState::default), 80);
+fn a_rollback_in_a_partition_loses_no_mail_and_reuses_no_uid() {
+    replay(|seed| run_with_loss(seed, RollbackState::default), 80);
 }
 
 #[test]
-fn whatever_a_strict_site_forgets_while_the_link_is_cut_its_new_mail_is_shown_when_the_link_is_back() {
-    replay(|seed| forgetting(seed, RollbackState::strict), 40);
+fn a_strict_site_rolled_back_in_a_partition_shows_new_mail_after_reconnecting() {
+    replay(|seed| run_with_loss(seed, RollbackState::strict), 40);
 }
 
-/// No leap helps here: the INBOX that it makes anew has the UIDVALIDITY of the one that it forgot.
+/// Skipping UIDs does not help here, because the recreated INBOX has the same UIDVALIDITY as the lost one.
 #[test]
-fn a_strict_site_that_is_wiped_in_the_second_in_which_it_began_gives_no_number_again() {
+fn a_strict_site_wiped_within_its_first_second_reuses_no_uid() {
     let mut pair = Pair::new(Volume::Private);
     let mut again = pair.a.world.now;
     again.unix_us += 1;
     let sent = pair.a.world.deliver("forgotten", 1);
-    pair.a.done(sent);
+    pair.a.run(sent);
     pair.agree();
     pair.link(false);
-    pair.a.lose_everything(Volume::Private);
+    pair.a.wipe(Volume::Private);
     (pair.a.world.now, pair.a.world.past) = (again, Arc::new(RollbackState::strict()));
     let sent = pair.a.world.deliver("new", 2);
-    pair.a.done(sent);
-    assert_eq!(pair.look()[0].texts("INBOX"), []);
+    pair.a.run(sent);
+    assert_eq!(pair.check()[0].texts("INBOX"), []);
     pair.link(true);
     assert_eq!(pair.agree().texts("INBOX"), [(1, "forgotten"), (2, "new")]);
 }

@@ -1,26 +1,26 @@
-//! Why a message is not shown, for whoever asks.
+//! `Request::Explain` reports why a message is not visible.
 
 use model::{EntryId, MailboxName};
 
-use super::pending_bodies::{bring, late_site};
+use super::pending_bodies::{late_site, send_bodies};
 use super::*;
 use crate::api::admin::{ExplainTarget, Explanation, MessageVisibility as Why};
 
-fn explain(place: &mut Place, entry: EntryId) -> Why {
-    let Reply::Explained(found) = place.done(Request::Explain(ExplainTarget::Id(*entry.as_bytes()))) else {
-        panic!("another answer")
+fn explain(place: &mut SimSite, entry: EntryId) -> Why {
+    let Reply::Explained(found) = place.run(Request::Explain(ExplainTarget::Id(*entry.as_bytes()))) else {
+        panic!("unexpected reply")
     };
     let [Explanation { shown, .. }] = &found[..] else { panic!("{found:?}") };
     shown.clone()
 }
 
 #[test]
-fn a_message_that_waits_for_bytes_says_for_whose() {
+fn explain_distinguishes_a_pending_body_from_waiting_for_older_bodies() {
     let mut pair = Pair::new(Volume::Shared);
     let awaited = late_site(&mut pair);
     assert_eq!(explain(&mut pair.b, awaited[4]), Why::Hollow);
     let Pair { a, b, .. } = &mut pair;
-    bring(a, b, &awaited[4..]);
+    send_bodies(a, b, &awaited[4..]);
     assert_eq!(explain(&mut pair.b, awaited[4]), Why::Early);
     assert_eq!(explain(&mut pair.b, awaited[0]), Why::Hollow);
     pair.agree();
@@ -28,33 +28,33 @@ fn a_message_that_waits_for_bytes_says_for_whose() {
 }
 
 #[test]
-fn a_message_that_waits_for_its_number_or_went_with_its_mailbox_says_so() {
+fn explain_reports_a_pending_uid_and_a_deleted_mailbox() {
     let mut pair = Pair::new(Volume::Shared);
     pair.agree();
     pair.link(true);
     let sent = pair.b.world.deliver("new", 1);
-    let Reply::Appended { entries, .. } = pair.b.done(sent) else { panic!("another answer") };
-    assert_eq!(explain(&mut pair.b, entries[0]), Why::Unnumbered, "site a has yet to say it");
+    let Reply::Appended { entries, .. } = pair.b.run(sent) else { panic!("unexpected reply") };
+    assert_eq!(explain(&mut pair.b, entries[0]), Why::Unnumbered, "site a has not assigned a UID");
     pair.agree();
-    pair.b.done(Request::Create { name: name("gone"), special_use: None });
+    pair.b.run(Request::Create { name: name("gone"), special_use: None });
     let inbox = id_of(pair.b.owner(), "INBOX");
-    pair.b.done(Request::Move { from: inbox.into(), uids: uids(&[1]), to: name("gone") });
+    pair.b.run(Request::Move { from: inbox.into(), uids: uids(&[1]), to: name("gone") });
     let gone: MailboxName = name("gone");
-    pair.b.done(Request::Delete { name: gone });
+    pair.b.run(Request::Delete { name: gone });
     assert_eq!(explain(&mut pair.b, entries[0]), Why::MailboxDeleted);
 }
 
 #[test]
-fn of_a_message_that_came_twice_the_one_that_is_not_shown_names_the_other() {
+fn explain_names_the_visible_copy_of_a_duplicate_delivery() {
     let mut pair = Pair::new(Volume::Shared);
     pair.agree();
     pair.link(false);
     let mut entries = Vec::new();
     for place in [&mut pair.a, &mut pair.b] {
         let sent = place.world.deliver("once", 7);
-        let Reply::Appended { entries: new, .. } = place.done(sent) else { panic!("another answer") };
+        let Reply::Appended { entries: new, .. } = place.run(sent) else { panic!("unexpected reply") };
         entries.extend(new);
-        place.done(Request::Number);
+        place.run(Request::Number);
     }
     pair.link(true);
     pair.agree();

@@ -1,4 +1,5 @@
-//! New accounts that are first used at any site, or at several at once: a UIDVALIDITY that a client has seen stays.
+//! First use of a new account at any site, or at several at once. A UIDVALIDITY that a client has seen must
+//! not change.
 
 use std::path::Path;
 
@@ -7,29 +8,29 @@ use crate::owner::tests::external::put;
 
 const KINDS: [StoreKind; 3] = [StoreKind::Maildir, StoreKind::Mdbox, StoreKind::Sdbox];
 
-/// One account at all sites, which have opened it for replication at most.
+/// One account at all sites. Initially, sites open it only for replication.
 struct Account {
-    places: Vec<Place>,
+    places: Vec<SimSite>,
     logins: Vec<Login>,
     /// The UIDVALIDITY of each mailbox that a client has seen, at any site.
     seen: BTreeMap<String, u32>,
-    meaning: BTreeMap<Number, String>,
+    meaning: BTreeMap<UidKey, String>,
     delivered: usize,
 }
 
-/// How far the first use at one site has come. A node takes the same steps.
+/// Progress of the first use at one site. A real node takes the same steps.
 #[derive(Clone, Default)]
 struct Login {
     /// The version after the missing mailboxes were created.
     offered: Option<VersionVector>,
-    /// What each peer had when it acknowledged that version, or when it was first asked.
+    /// Each peer's version vector when it acknowledged `offered`, or when it was first asked.
     answers: BTreeMap<usize, VersionVector>,
 }
 
 impl Account {
-    fn new(sites: u8, volume: Volume, mut prepare: impl FnMut(&mut Place)) -> Self {
+    fn new(sites: u8, volume: Volume, mut prepare: impl FnMut(&mut SimSite)) -> Self {
         let place = |slot| {
-            let mut place = Place { is_replica: true, ..Place::new(slot, volume) };
+            let mut place = SimSite { is_replica: true, ..SimSite::new(slot, volume) };
             place.others.count.store(usize::from(sites) - 1, Ordering::Relaxed);
             (0..sites).for_each(|other| place.others.link(other.into(), other != slot));
             place.world.configured = vec![created("Sent", None), created("Lists/Rust", None)];
@@ -40,15 +41,15 @@ impl Account {
         Self { places, logins, seen: BTreeMap::new(), meaning: BTreeMap::new(), delivered: 0 }
     }
 
-    fn ship(&mut self, from: usize, to: usize, most: usize) -> usize {
+    fn send(&mut self, from: usize, to: usize, most: usize) -> usize {
         let [from, to] = self.places.get_disjoint_mut([from, to]).unwrap();
-        ship(from, to, most)
+        send(from, to, most)
     }
 
-    fn meet(&mut self) {
+    fn sync(&mut self) {
         let sites = self.places.len();
         let links = || (0..sites * sites).map(|link| (link / sites, link % sites)).filter(|(a, b)| a != b);
-        while links().map(|(from, to)| self.ship(from, to, usize::MAX)).sum::<usize>() > 0 {}
+        while links().map(|(from, to)| self.send(from, to, usize::MAX)).sum::<usize>() > 0 {}
     }
 
     /// Takes one step of a login, which asks the site `there`. Returns true once the account may be used.
@@ -68,27 +69,27 @@ impl Account {
             place.world.past.end_agreement();
             return true;
         }
-        place.told(SyncRequest::FirstUse { has_heard_peers: true });
+        place.call(SyncRequest::FirstUse { has_heard_peers: true });
         login.offered = Some(place.seen());
         false
     }
 
-    fn log_in_whole(&mut self, here: usize) {
+    fn complete_login(&mut self, here: usize) {
         let mut peers =
             (0..self.places.len()).filter(|there| *there != here).collect::<Vec<_>>().into_iter().cycle();
         while !self.log_in(here, peers.next().unwrap()) {
-            self.meet();
+            self.sync();
         }
     }
 
     fn deliver(&mut self, here: usize) {
         self.delivered += 1;
         let sent = self.places[here].world.deliver(&format!("m{}", self.delivered), self.delivered as u64);
-        self.places[here].done(sent);
+        self.places[here].run(sent);
     }
 
-    fn look(&mut self, here: usize) -> Picture {
-        let picture = self.places[here].look(&mut self.meaning);
+    fn observe(&mut self, here: usize) -> Picture {
+        let picture = self.places[here].check(&mut self.meaning);
         for (name, mailbox) in &picture.mailboxes {
             let seen = *self.seen.entry(name.clone()).or_insert(mailbox.uid_validity);
             assert_eq!(mailbox.uid_validity, seen, "site {here} shows another UIDVALIDITY of {name}");
@@ -99,10 +100,10 @@ impl Account {
     /// Checks that every site shows all mail, and all mailboxes as clients have seen them.
     fn check(&mut self) {
         let sites = 0..self.places.len();
-        sites.clone().for_each(|here| self.log_in_whole(here));
-        self.meet();
+        sites.clone().for_each(|here| self.complete_login(here));
+        self.sync();
         for here in sites {
-            let picture = self.look(here);
+            let picture = self.observe(here);
             assert_eq!(picture.texts("INBOX").len(), self.delivered);
             let names: Vec<_> = picture.mailboxes.keys().collect();
             assert_eq!(names.len(), self.places[here].world.configured.len() + 1, "{names:?}");
@@ -110,8 +111,8 @@ impl Account {
     }
 }
 
-/// As `maildirmake` does.
-fn make_empty_maildir(place: &mut Place) {
+/// Creates an empty Maildir, as `maildirmake` does.
+fn make_empty_maildir(place: &mut SimSite) {
     for folder in ["/mail/ada/Maildir", "/mail/ada/Maildir/.Sent"] {
         for part in ["tmp", "new", "cur"] {
             place.world.fs.create_dir_all(&Path::new(folder).join(part)).unwrap();
@@ -123,7 +124,7 @@ fn make_empty_maildir(place: &mut Place) {
 fn a_site_that_only_receives_an_account_creates_no_mailbox() {
     for kind in KINDS {
         let mut account = Account::new(2, Volume::Private, |place| place.world.kind = kind);
-        account.meet();
+        account.sync();
         for place in &mut account.places {
             place.owner.take().unwrap().close(place.world.now);
             assert_eq!(picture(place.owner()), Picture::default(), "{kind:?}");
@@ -133,7 +134,7 @@ fn a_site_that_only_receives_an_account_creates_no_mailbox() {
 }
 
 #[test]
-fn an_account_that_began_while_its_site_was_cut_off_keeps_its_numbers() {
+fn an_account_first_used_in_a_partition_keeps_its_uids() {
     for (first, kind, has_maildir) in [0, 1].into_iter().flat_map(|first| {
         KINDS.map(|kind| (first, kind, false)).into_iter().chain([(first, StoreKind::Maildir, true)])
     }) {
@@ -142,10 +143,10 @@ fn an_account_that_began_while_its_site_was_cut_off_keeps_its_numbers() {
             has_maildir.then(|| make_empty_maildir(place));
         });
         account.deliver(first);
-        let before = account.look(first);
+        let before = account.observe(first);
         account.places[1 - first].world.later(20);
         account.check();
-        assert_eq!(account.look(1 - first), before, "site {first} first, {kind:?}");
+        assert_eq!(account.observe(1 - first), before, "site {first} first, {kind:?}");
     }
 }
 
@@ -153,22 +154,22 @@ fn an_account_that_began_while_its_site_was_cut_off_keeps_its_numbers() {
 fn mailboxes_that_all_sites_agreed_on_win_over_those_of_a_site_that_was_wiped_at_once() {
     for (first, wiped) in [(0, 0), (0, 1), (1, 0), (1, 1)] {
         let mut account = Account::new(2, Volume::Private, |_| {});
-        account.log_in_whole(first);
+        account.complete_login(first);
         account.deliver(first);
-        account.meet();
-        account.look(first);
+        account.sync();
+        account.observe(first);
         let place = &mut account.places[wiped];
         let (now, configured) = (place.world.now, place.world.configured.clone());
-        place.lose_everything(Volume::Private);
+        place.wipe(Volume::Private);
         (place.world.now, place.world.configured) = (now, configured);
-        // It cannot ask its peer.
+        // The wiped site accepts a delivery without asking its peer.
         account.deliver(wiped);
         account.check();
     }
 }
 
 #[test]
-fn adopted_mailboxes_keep_their_numbers_if_the_other_site_is_used_while_they_arrive() {
+fn adopted_mailboxes_keep_their_uids_if_the_peer_is_used_while_they_replicate() {
     for sent in 0..24 {
         let mut account = Account::new(2, Volume::Private, |place| place.world.configured.truncate(1));
         // The folder that is adopted first has the greatest UIDVALIDITY.
@@ -186,12 +187,12 @@ fn adopted_mailboxes_keep_their_numbers_if_the_other_site_is_used_while_they_arr
                 &format!("3 V{uid_validity} N6\n5 :{uid_validity}.M1P1.old\n"),
             );
         }
-        let before = account.look(1).mailboxes;
-        account.ship(1, 0, sent);
-        account.places[0].told(SyncRequest::FirstUse { has_heard_peers: false });
-        account.meet();
+        let before = account.observe(1).mailboxes;
+        account.send(1, 0, sent);
+        account.places[0].call(SyncRequest::FirstUse { has_heard_peers: false });
+        account.sync();
         for here in [0, 1] {
-            assert_eq!(account.look(here).mailboxes, before, "after {sent} operations");
+            assert_eq!(account.observe(here).mailboxes, before, "after {sent} operations");
         }
     }
 }
@@ -202,9 +203,9 @@ fn nested_mailboxes_exist_once_if_the_other_site_is_used_while_they_arrive() {
         let mut account = Account::new(2, Volume::Private, |place| {
             place.world.configured.extend(["Lists/Go", "Old/2025/Sent"].map(|text| created(text, None)));
         });
-        account.places[0].told(SyncRequest::FirstUse { has_heard_peers: true });
-        account.ship(0, 1, sent);
-        account.places[1].told(SyncRequest::FirstUse { has_heard_peers: true });
+        account.places[0].call(SyncRequest::FirstUse { has_heard_peers: true });
+        account.send(0, 1, sent);
+        account.places[1].call(SyncRequest::FirstUse { has_heard_peers: true });
         account.check();
     }
 }
@@ -242,24 +243,24 @@ fn run(seed: u64) {
         if step % 50 == 0 {
             accounts.push(new_account(&mut dice));
         }
-        // Mostly the newest.
+        // Usually pick the newest account.
         let account = dice.random_range(0..4 * accounts.len()).min(accounts.len() - 1);
         let account = &mut accounts[account];
         let sites = account.places.len();
         let here = dice.random_range(0..sites);
         let there = (here + dice.random_range(1..sites)) % sites;
         match dice.random_range(0..40) {
-            0..14 => _ = account.ship(here, there, dice.random_range(1..20)),
+            0..14 => _ = account.send(here, there, dice.random_range(1..20)),
             14 => account.places[here].owner = None,
             15 => {
-                account.meet();
+                account.sync();
                 let configured = account.places[here].world.configured.clone();
                 let volume = account.places[here].world.volume;
-                account.places[here].lose_everything(volume);
+                account.places[here].wipe(volume);
                 (account.places[here].world.configured, account.logins[here]) =
                     (configured, Login::default());
-                // What the peers have is all that is left.
-                account.meet();
+                // The wiped site recovers the account from its peers.
+                account.sync();
             }
             16 => {
                 for (place, login) in account.places.iter_mut().zip(&mut account.logins) {
@@ -269,7 +270,7 @@ fn run(seed: u64) {
             }
             _ if !account.log_in(here, there) => {}
             17..22 => account.deliver(here),
-            _ => _ = account.look(here),
+            _ => _ = account.observe(here),
         }
     }
     accounts.iter_mut().for_each(Account::check);

@@ -1,41 +1,41 @@
-//! Mailboxes whose home moves to another site.
+//! Moving a mailbox's home, the site that assigns its UIDs.
 
 use super::three::Trio;
 use super::*;
 
-/// Another site, of those that every test has.
-pub(super) fn neighbour(site: SiteId) -> SiteId {
+/// Returns a different site that exists in every test.
+pub(super) fn peer_of(site: SiteId) -> SiteId {
     SiteId::new(u8::from(site.slot() != 1)).unwrap()
 }
 
-fn move_to(from: &mut Place, to: SiteId) -> (usize, usize) {
-    let Reply::HomesMoved { moved, staying } = from.done(Request::MoveHomes { to }) else {
-        panic!("another answer")
+fn move_to(from: &mut SimSite, to: SiteId) -> (usize, usize) {
+    let Reply::HomesMoved { moved, staying } = from.run(Request::MoveHomes { to }) else {
+        panic!("unexpected reply")
     };
     (moved, staying)
 }
 
-fn deliver(place: &mut Place, text: &str) {
+fn deliver(place: &mut SimSite, text: &str) {
     let sent = place.world.deliver(text, text.len() as u64);
-    place.done(sent);
+    place.run(sent);
 }
 
 #[test]
-fn the_new_home_counts_on_where_the_old_one_ended() {
+fn the_new_home_continues_the_uid_sequence() {
     let mut pair = Pair::new(Volume::Shared);
     let b = pair.b.world.site;
     deliver(&mut pair.a, "one");
-    assert_eq!(move_to(&mut pair.a, b), (0, 1), "site b may count itself the home");
+    assert_eq!(move_to(&mut pair.a, b), (0, 1), "site b may consider itself the home");
     pair.agree();
     pair.agree();
     assert_eq!(move_to(&mut pair.a, b), (1, 0));
     assert_eq!(move_to(&mut pair.a, b), (0, 0), "it has no home to give any more");
     deliver(&mut pair.a, "two from a");
-    assert_eq!(pair.look()[0].texts("INBOX"), [(1, "one")], "site a waits for the number");
+    assert_eq!(pair.check()[0].texts("INBOX"), [(1, "one")], "site a waits for the number");
     let texts =
         |pair: &mut Pair| pair.agree().texts("INBOX").into_iter().map(|(uid, _)| uid).collect::<Vec<_>>();
     assert_eq!(texts(&mut pair), [1, 2]);
-    // Site b needs nobody for it, whoever it sees.
+    // Site b now assigns UIDs without reaching a peer.
     pair.link(false);
     deliver(&mut pair.b, "three");
     pair.link(true);
@@ -43,21 +43,21 @@ fn the_new_home_counts_on_where_the_old_one_ended() {
 }
 
 #[test]
-fn a_home_that_moves_while_the_link_is_cut_has_no_number_given_twice() {
+fn moving_the_home_in_a_partition_reuses_no_uid() {
     let mut pair = Pair::new(Volume::Shared);
     let b = pair.b.world.site;
     deliver(&mut pair.a, "one");
     pair.agree();
     pair.agree();
     pair.link(false);
-    // Site b does not hear of it, and neither counts up.
+    // Site b does not learn of the move, so neither site continues the UID sequence.
     assert_eq!(move_to(&mut pair.a, b), (1, 0));
     for (place, text) in [(&mut pair.a, "x"), (&mut pair.b, "while apart")] {
         deliver(place, text);
-        place.done(Request::Number);
+        place.run(Request::Number);
     }
     let first = |picture: &Picture| picture.texts("INBOX")[1].0;
-    let [at_a, at_b] = pair.look();
+    let [at_a, at_b] = pair.check();
     assert!(first(&at_a) > model::uid_allocation::STRIPE && first(&at_b) > model::uid_allocation::STRIPE);
     pair.link(true);
     assert_eq!(pair.agree().texts("INBOX").len(), 3);
@@ -69,10 +69,10 @@ fn the_home_follows_the_users() {
     deliver(&mut pair.a, "one");
     pair.agree();
     for _ in 0..30 {
-        flagged(&mut pair.b, "INBOX", 1, "\\Flagged");
+        add_flag(&mut pair.b, "INBOX", 1, "\\Flagged");
         let inbox = id_of(pair.b.owner(), "INBOX");
         let (edit, flags) = (FlagEdit::Remove, vec![model::Flag::parse("\\Flagged").unwrap()]);
-        pair.b.done(Request::EditFlags(EditFlags {
+        pair.b.run(Request::EditFlags(EditFlags {
             mailbox: inbox.into(),
             uids: uids(&[1]),
             edit,
@@ -80,10 +80,10 @@ fn the_home_follows_the_users() {
             unchanged_since: None,
         }));
         [&mut pair.a, &mut pair.b].into_iter().for_each(|place| place.world.later(25));
-        pair.meet();
+        pair.sync();
     }
     let inbox = id_of(pair.a.owner(), "INBOX");
-    let home = |place: &mut Place| {
+    let home = |place: &mut SimSite| {
         let known = place.owner().image.state.mailbox(inbox).unwrap();
         known.home(known.uid_validity().unwrap()).unwrap().0
     };
@@ -92,7 +92,7 @@ fn the_home_follows_the_users() {
 }
 
 #[test]
-fn of_two_sites_that_are_left_one_numbers_for_both() {
+fn after_the_home_is_removed_one_remaining_site_assigns_uids_for_both() {
     let mut trio = Trio::new(Volume::Shared);
     deliver(&mut trio.places[0], "one");
     trio.agree();
@@ -104,55 +104,55 @@ fn of_two_sites_that_are_left_one_numbers_for_both() {
     }
     for (number, text) in ["at b", "at the third", "again at b", "and there"].into_iter().enumerate() {
         deliver(&mut trio.places[1 + number % 2], text);
-        trio.places[1].done(Request::Number);
-        trio.ship(1, 2, usize::MAX);
-        trio.ship(2, 1, usize::MAX);
-        trio.ship(1, 2, usize::MAX);
+        trio.places[1].run(Request::Number);
+        trio.send(1, 2, usize::MAX);
+        trio.send(2, 1, usize::MAX);
+        trio.send(1, 2, usize::MAX);
     }
     let own = model::uid_allocation::next_own(2 * model::uid_allocation::STRIPE, trio.places[1].world.site)
         .unwrap();
-    let [_, b, c] = trio.look();
+    let [_, b, c] = trio.check();
     let uids: Vec<_> = b.texts("INBOX").into_iter().map(|(uid, _)| uid).collect();
     assert_eq!(uids, [1, own, own + 1, own + 2, own + 3], "above all that the lost site can have given");
     assert_eq!(b, c);
 }
 
 #[test]
-fn a_message_that_was_moved_and_waits_for_its_number_is_not_found_anew_where_it_was() {
+fn a_moved_message_awaiting_its_uid_is_not_rediscovered_in_the_source() {
     for volume in [Volume::Private, Volume::Shared] {
         let mut pair = Pair::new(volume);
-        pair.a.done(Request::Create { name: name("Box"), special_use: None });
+        pair.a.run(Request::Create { name: name("Box"), special_use: None });
         deliver(&mut pair.a, "moved");
         pair.agree();
         pair.agree();
         let inbox = id_of(pair.b.owner(), "INBOX");
-        pair.b.done(Request::Move { from: inbox.into(), uids: uids(&[1]), to: name("Box") });
-        let [_, at_b] = pair.look();
+        pair.b.run(Request::Move { from: inbox.into(), uids: uids(&[1]), to: name("Box") });
+        let [_, at_b] = pair.check();
         assert_eq!((at_b.texts("INBOX"), at_b.texts("Box")), (vec![], vec![]), "site a numbers it");
         pair.b.owner();
-        let Place { world, owner, .. } = &mut pair.b;
-        crate::owner::tests::external::look(world, owner.as_mut().unwrap());
+        let SimSite { world, owner, .. } = &mut pair.b;
+        crate::owner::tests::external::rescan(world, owner.as_mut().unwrap());
         let both = pair.agree();
         assert_eq!((both.texts("INBOX"), both.texts("Box")), (vec![], vec![(1, "moved")]));
     }
 }
 
-/// Its file has the name that another program gave it: that does not say which message it is.
+/// Another program named the file, so the name does not identify the message.
 #[test]
-fn a_message_of_another_program_that_the_other_site_moves_is_the_same_there_and_here() {
+fn an_external_delivery_moved_by_the_peer_keeps_its_identity() {
     for volume in [Volume::Private, Volume::Shared] {
         let mut pair = Pair::new(volume);
-        pair.a.done(Request::Create { name: name("Box"), special_use: None });
+        pair.a.run(Request::Create { name: name("Box"), special_use: None });
         pair.agree();
-        let look = |place: &mut Place| {
+        let look = |place: &mut SimSite| {
             place.owner();
-            crate::owner::tests::external::look(&mut place.world, place.owner.as_mut().unwrap());
+            crate::owner::tests::external::rescan(&mut place.world, place.owner.as_mut().unwrap());
         };
         crate::owner::tests::external::put(&pair.a.world, "new/1.other.host", &wire("theirs"));
         look(&mut pair.a);
         let before = pair.agree();
         let inbox = id_of(pair.b.owner(), "INBOX");
-        pair.b.done(Request::Move { from: inbox.into(), uids: uids(&[1]), to: name("Box") });
+        pair.b.run(Request::Move { from: inbox.into(), uids: uids(&[1]), to: name("Box") });
         pair.agree();
         (0..8).for_each(|_| look(&mut pair.a));
         let after = pair.agree();
@@ -161,14 +161,14 @@ fn a_message_of_another_program_that_the_other_site_moves_is_the_same_there_and_
 }
 
 #[test]
-fn nor_is_one_that_has_the_name_of_another_program_found_anew_where_it_went() {
+fn a_moved_external_delivery_is_not_rediscovered_in_the_target() {
     for (volume, reopened) in [(Volume::Private, false), (Volume::Private, true), (Volume::Shared, true)] {
         let mut pair = Pair::new(volume);
-        pair.a.done(Request::Create { name: name("Box"), special_use: None });
+        pair.a.run(Request::Create { name: name("Box"), special_use: None });
         pair.agree();
-        let look = |place: &mut Place| {
+        let look = |place: &mut SimSite| {
             place.owner();
-            crate::owner::tests::external::look(&mut place.world, place.owner.as_mut().unwrap());
+            crate::owner::tests::external::rescan(&mut place.world, place.owner.as_mut().unwrap());
         };
         crate::owner::tests::external::put(&pair.b.world, "new/1.other.host", &wire("theirs"));
         look(&mut pair.b);
@@ -176,7 +176,7 @@ fn nor_is_one_that_has_the_name_of_another_program_found_anew_where_it_went() {
         let before = pair.agree();
         let [(number, _)] = before.texts("INBOX")[..] else { panic!("one message was delivered") };
         let inbox = id_of(pair.b.owner(), "INBOX");
-        pair.b.done(Request::Move { from: inbox.into(), uids: uids(&[number]), to: name("Box") });
+        pair.b.run(Request::Move { from: inbox.into(), uids: uids(&[number]), to: name("Box") });
         (0..2).for_each(|_| look(&mut pair.b));
         if reopened {
             pair.b.owner.take().unwrap().close(pair.b.world.now);
@@ -191,18 +191,18 @@ fn nor_is_one_that_has_the_name_of_another_program_found_anew_where_it_went() {
 }
 
 #[test]
-fn a_site_that_stands_by_is_home_of_nothing() {
-    let home = |place: &mut Place| {
+fn a_standby_site_is_home_to_no_mailbox() {
+    let home = |place: &mut SimSite| {
         let inbox = id_of(place.owner(), "INBOX");
         let state = place.state();
         let mailbox = state.mailbox(inbox).unwrap();
         mailbox.home(mailbox.uid_validity().unwrap()).map(|(site, _)| site)
     };
-    // Of two that are new together the lower one would be it.
+    // Of two new sites, the one with the lower slot would normally be the home.
     let mut pair = Pair::new(Volume::Shared);
     pair.a.others.stands_by.store(true, Ordering::Relaxed);
     deliver(&mut pair.b, "one");
-    let uid_validity = |place: &mut Place| {
+    let uid_validity = |place: &mut SimSite| {
         let inbox = id_of(place.owner(), "INBOX");
         place.state().mailbox(inbox).unwrap().uid_validity()
     };
@@ -210,7 +210,7 @@ fn a_site_that_stands_by_is_home_of_nothing() {
     pair.agree();
     assert_eq!(uid_validity(&mut pair.b), known, "clients of the site that serves read nothing again");
     assert_eq!(home(&mut pair.a), Some(pair.b.world.site));
-    // And one that has served gives away what it numbered.
+    // An active site that becomes a standby gives up its homes.
     let mut pair = Pair::new(Volume::Shared);
     deliver(&mut pair.a, "one");
     pair.agree();

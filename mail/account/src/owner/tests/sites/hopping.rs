@@ -1,12 +1,12 @@
-//! Few messages, which three sites change at once, and clients that go after them: nearly every change meets another, and a client
-//! nearly always comes from where something else was known.
+//! Stress test for roaming clients. Three sites change a few messages concurrently, so nearly every change
+//! conflicts and a client nearly always arrives from a site with a different state.
 //!
 //! `ROOST_SEED=N` sets the first history, and `ROOST_SITES_HISTORIES=N` the number of histories.
 
 use super::three::Trio;
 use super::*;
 
-fn change(place: &mut Place, dice: &mut StdRng, number: u64) {
+fn change(place: &mut SimSite, dice: &mut StdRng, number: u64) {
     place.world.later(dice.random_range(0..4));
     let picture = picture(place.owner());
     let names: Vec<_> = picture.mailboxes.keys().cloned().collect();
@@ -17,23 +17,23 @@ fn change(place: &mut Place, dice: &mut StdRng, number: u64) {
     match (dice.random_range(0..24), one) {
         (0..13, Some(uid)) => {
             let is_set = picture.flags(at, uid).contains(&"\\Flagged");
-            edited(place, at, uid, if is_set { FlagEdit::Remove } else { FlagEdit::Add }, "\\Flagged");
+            edit_flag(place, at, uid, if is_set { FlagEdit::Remove } else { FlagEdit::Add }, "\\Flagged");
         }
         (13..18, Some(uid)) => {
             let to = name(&names[dice.random_range(0..names.len())]);
-            place.done(Request::Move { from: mailbox.into(), uids: uids(&[uid]), to });
+            place.run(Request::Move { from: mailbox.into(), uids: uids(&[uid]), to });
         }
         (18, Some(uid)) => {
-            place.done(Request::Expunge { mailbox: mailbox.into(), which: Expunge::Exactly(uids(&[uid])) });
+            place.run(Request::Expunge { mailbox: mailbox.into(), which: Expunge::Exactly(uids(&[uid])) });
         }
-        (19, _) if at != "INBOX" => _ = place.ask(Request::Delete { name: name(at) }),
+        (19, _) if at != "INBOX" => _ = place.try_run(Request::Delete { name: name(at) }),
         (20, _) if at != "INBOX" => {
             let to = ["p", "q"][dice.random_range(0..2)];
-            let _ = place.ask(Request::Rename { from: name(at), to: name(to) });
+            let _ = place.try_run(Request::Rename { from: name(at), to: name(to) });
         }
         _ => {
             let sent = place.world.append(at, &[&format!("m{number}")]);
-            place.done(sent);
+            place.run(sent);
         }
     }
 }
@@ -41,10 +41,10 @@ fn change(place: &mut Place, dice: &mut StdRng, number: u64) {
 fn run(seed: u64) {
     let mut dice = StdRng::seed_from_u64(seed);
     let mut trio = Trio::new(Volume::Private);
-    trio.places[0].done(Request::Create { name: name("p"), special_use: None });
+    trio.places[0].run(Request::Create { name: name("p"), special_use: None });
     for mailbox in ["INBOX", "p"] {
         let sent = trio.places[0].world.append(mailbox, &["one", "two"]);
-        trio.places[0].done(sent);
+        trio.places[0].run(sent);
     }
     trio.agree();
     let mut clients = [Roamer::default(), Roamer::default()];
@@ -53,34 +53,34 @@ fn run(seed: u64) {
         let there = (here + dice.random_range(1..3)) % 3;
         match dice.random_range(0..40) {
             0..16 => change(&mut trio.places[here], &mut dice, number),
-            16..34 => _ = trio.ship(here, there, [1, 2, usize::MAX][dice.random_range(0..3)]),
+            16..34 => _ = trio.send(here, there, [1, 2, usize::MAX][dice.random_range(0..3)]),
             34 => trio.places[here].owner = None,
             35 => {
                 let [from, to] = trio.places.get_disjoint_mut([here, there]).unwrap();
                 let theirs = compared(from.state(), to);
-                let joined = to.told(SyncRequest::Merge(theirs));
+                let joined = to.call(SyncRequest::Merge(theirs));
                 fill(from, to, joined);
             }
             36 => {
                 let place = &mut trio.places[here];
-                place.joined_last.clone().map(|join| place.told(join));
+                place.joined_last.clone().map(|join| place.call(join));
             }
             37 => _ = trio.agree(),
-            _ => _ = trio.places[here].done(Request::Number),
+            _ => _ = trio.places[here].run(Request::Number),
         }
         for client in &mut clients {
             if dice.random_range(0..3) == 0 {
-                client.look(&mut trio.places[dice.random_range(0..3)]);
+                client.sync(&mut trio.places[dice.random_range(0..3)]);
             }
         }
     }
     trio.agree();
     for place in &mut trio.places {
-        clients.iter_mut().for_each(|client| client.look(place));
+        clients.iter_mut().for_each(|client| client.sync(place));
     }
 }
 
 #[test]
-fn whoever_goes_from_site_to_site_knows_what_each_shows_however_their_changes_meet() {
+fn a_roaming_client_matches_each_site_despite_conflicting_changes() {
     replay(run, 200);
 }

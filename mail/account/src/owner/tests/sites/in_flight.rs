@@ -1,19 +1,19 @@
-//! What crosses on its way: news of both sites, and what they say that they have.
+//! Changes and version vectors that cross in flight between two sites.
 
 use super::*;
 
 #[test]
-fn what_is_under_way_is_not_handed_out_again_until_it_is_known_to_be_lost() {
+fn records_in_flight_are_not_resent_until_known_to_be_lost() {
     let mut pair = Pair::new(Volume::Shared);
     pair.agree();
     for number in 1..3 {
         let sent = pair.a.world.deliver(&format!("m{number}"), number);
-        pair.a.done(sent);
+        pair.a.run(sent);
     }
     let (site, seen) = (pair.b.world.site, pair.b.seen());
-    let missing = |a: &mut Place, under_way: &SentPositions| {
+    let missing = |a: &mut SimSite, under_way: &SentPositions| {
         let (seen, under_way) = (seen.clone(), under_way.clone());
-        let told = a.told(SyncRequest::Missing { site, seen, told: None, had: None, under_way });
+        let told = a.call(SyncRequest::Missing { site, seen, told: None, had: None, under_way });
         let SyncReply::Missing(PeerBacklog::Records(records)) = told else { panic!("no records: {told:?}") };
         records
     };
@@ -21,7 +21,7 @@ fn what_is_under_way_is_not_handed_out_again_until_it_is_known_to_be_lost() {
     let sent = SentPositions::default().including(&first);
     assert_eq!(missing(&mut pair.a, &sent), []);
     let request = pair.a.world.deliver("m3", 3);
-    pair.a.done(request);
+    pair.a.run(request);
     let second = missing(&mut pair.a, &sent);
     assert!(!second.is_empty() && second.iter().all(|new| !first.contains(new)));
     assert!(!sent.including(&second).is_covered_by(&seen));
@@ -29,25 +29,25 @@ fn what_is_under_way_is_not_handed_out_again_until_it_is_known_to_be_lost() {
 }
 
 #[test]
-fn a_site_whose_news_come_before_it_is_looked_at_has_lost_nothing() {
+fn changes_that_overtake_a_peers_version_vector_are_not_treated_as_data_loss() {
     let mut pair = Pair::new(Volume::Shared);
     pair.agree();
     let site = pair.b.world.site;
-    let missing = |a: &mut Place, seen: &VersionVector, had: Option<VersionVector>| {
+    let missing = |a: &mut SimSite, seen: &VersionVector, had: Option<VersionVector>| {
         let (seen, under_way) = (seen.clone(), SentPositions::default());
         let SyncReply::Missing(missing) =
-            a.told(SyncRequest::Missing { site, seen, told: None, had, under_way })
+            a.call(SyncRequest::Missing { site, seen, told: None, had, under_way })
         else {
-            panic!("not told")
+            panic!("bad reply")
         };
         missing
     };
     let before = [pair.a.seen(), pair.b.seen()];
     for place in [&mut pair.a, &mut pair.b] {
         let sent = place.world.deliver("x", 1);
-        place.done(sent);
+        place.run(sent);
     }
-    ship(&mut pair.b, &mut pair.a, usize::MAX);
+    send(&mut pair.b, &mut pair.a, usize::MAX);
     let [had, seen] = before;
     let now = pair.a.seen();
     for had in [Some(had), None] {
@@ -56,9 +56,9 @@ fn a_site_whose_news_come_before_it_is_looked_at_has_lost_nothing() {
         };
         assert!(records.iter().all(|new| new.record.dot.rid().site() != site));
     }
-    // A third site was quicker to bring them.
+    // Simulate a third site having relayed the changes first.
     pair.a.owner().replication.peer_versions.clear();
     assert_eq!(missing(&mut pair.a, &seen, None), PeerBacklog::Unsure);
-    // And one that has lost them says so when it is asked once more.
+    // A site that really lost them reports the same version when asked again, and gets the full state.
     assert!(matches!(missing(&mut pair.a, &seen, Some(now)), PeerBacklog::State(_)));
 }

@@ -1,4 +1,4 @@
-//! One account at two sites: both take changes, whether or not they can see each other, and become the same again.
+//! Replication of one account between two sites. Both accept changes, even in a partition, and converge.
 //!
 //! `ROOST_SEED=N` sets the first history, and `ROOST_SITES_HISTORIES=N` the number of histories.
 
@@ -43,25 +43,25 @@ use crate::owner::replica::outbound::{decode_state, encode_state};
 use crate::owner::setup::PeerTopology;
 use crate::snapshot::VisibleVersion;
 
-/// The other sites, as far as this one can tell.
+/// One site's view of its peers, controlled by the test.
 #[derive(Default)]
-struct Others {
+struct FakePeers {
     count: AtomicUsize,
-    /// By their slots.
+    /// Whether each peer is reachable, indexed by site slot.
     answer: [AtomicBool; 3],
     gone: [AtomicBool; 3],
     stands_by: AtomicBool,
-    /// By the clocks of those that said so, in UNIX milliseconds.
+    /// The time that each peer reported, in Unix milliseconds.
     times: Mutex<BTreeMap<SiteId, u64>>,
 }
 
-impl Others {
+impl FakePeers {
     fn link(&self, slot: usize, up: bool) {
         self.answer[slot].store(up, Ordering::Relaxed);
     }
 }
 
-impl PeerTopology for Others {
+impl PeerTopology for FakePeers {
     fn count(&self) -> usize {
         self.count.load(Ordering::Relaxed)
     }
@@ -71,7 +71,7 @@ impl PeerTopology for Others {
     }
 
     fn is_responsive(&self, site: SiteId, _account: AccountId) -> bool {
-        // A test may ask as a site that nobody has.
+        // A test may use a site id that is not configured.
         self.answer.get(usize::from(site.slot())).is_some_and(|answers| answers.load(Ordering::Relaxed))
     }
 
@@ -84,41 +84,41 @@ impl PeerTopology for Others {
     }
 }
 
-pub(super) struct Place {
+pub(super) struct SimSite {
     pub(super) world: World,
     pub(super) owner: Option<Owner>,
-    others: Arc<Others>,
+    others: Arc<FakePeers>,
     client: Client,
-    /// The last operations that came here, as they came.
+    /// The last batch of operations received, kept so that tests can deliver it again.
     joined_last: Option<SyncRequest>,
     /// True if the account is opened for replication only. Otherwise it is used at once, without waiting for a peer.
     is_replica: bool,
 }
 
-/// What a mail program that stays at one site has been shown there.
+/// The state seen by a client that stays at one site.
 #[derive(Default)]
 struct Client {
     /// UIDVALIDITY, UIDNEXT and HIGHESTMODSEQ of each mailbox, by id.
     next: BTreeMap<MailboxId, (u32, u32, ModSeq)>,
-    seen: BTreeSet<Number>,
-    gone: BTreeSet<Number>,
+    seen: BTreeSet<UidKey>,
+    gone: BTreeSet<UidKey>,
 }
 
-type Number = (MailboxId, u32, u32);
+type UidKey = (MailboxId, u32, u32);
 
-impl Place {
+impl SimSite {
     fn new(slot: u8, volume: Volume) -> Self {
-        let others = Arc::new(Others { count: AtomicUsize::new(1), ..Others::default() });
+        let others = Arc::new(FakePeers { count: AtomicUsize::new(1), ..FakePeers::default() });
         let mut world = World::new(volume);
         (world.site, world.sites) =
             (SiteId::new(slot).unwrap(), Arc::clone(&others) as Arc<dyn PeerTopology>);
-        // Clocks never agree.
+        // Give each site a different clock skew.
         world.now.unix_us += u64::from(slot) * 1_700_000;
         Self { world, owner: None, others, client: Client::default(), joined_last: None, is_replica: false }
     }
 
-    /// Everything at this site is gone, what coordinates it too, and it begins anew. Its clients do, as well.
-    fn lose_everything(&mut self, volume: Volume) {
+    /// Wipes the site, including its coordination service and its clients' caches.
+    fn wipe(&mut self, volume: Volume) {
         let mut new = Self::new(self.world.site.slot(), volume);
         (new.world.now, new.world.kind) = (self.world.now, self.world.kind);
         new.world.later(60);
@@ -140,38 +140,38 @@ impl Place {
         })
     }
 
-    pub(super) fn ask(&mut self, request: Request) -> Result<Reply, Refused> {
+    pub(super) fn try_run(&mut self, request: Request) -> Result<Reply, Refused> {
         self.owner();
         let owner = self.owner.as_mut().unwrap();
-        self.world.ask(owner, request).map(|done| done.reply)
+        self.world.try_run(owner, request).map(|done| done.reply)
     }
 
-    pub(super) fn done(&mut self, request: Request) -> Reply {
-        self.ask(request).unwrap()
+    pub(super) fn run(&mut self, request: Request) -> Reply {
+        self.try_run(request).unwrap()
     }
 
-    fn told(&mut self, ask: SyncRequest) -> SyncReply {
-        let Reply::Exchanged(told) = self.done(Request::Exchange(ask)) else { panic!("not exchanged") };
+    fn call(&mut self, ask: SyncRequest) -> SyncReply {
+        let Reply::Exchanged(told) = self.run(Request::Exchange(ask)) else { panic!("not exchanged") };
         told
     }
 
     fn seen(&mut self) -> VersionVector {
-        let SyncReply::Joined { version, .. } = self.told(nothing()) else { panic!("not joined") };
+        let SyncReply::Joined { version, .. } = self.call(empty_join()) else { panic!("not joined") };
         version
     }
 
     fn state(&mut self) -> AccountState {
-        let SyncReply::State(state) = self.told(SyncRequest::State) else { panic!("not told") };
+        let SyncReply::State(state) = self.call(SyncRequest::State) else { panic!("bad reply") };
         *state
     }
 
-    /// What it tells the other site of what its clients were shown.
+    /// Returns the site's report to its peers of what its clients have seen.
     fn shown(&mut self) -> Option<VisibleVersion> {
         self.owner().snapshot().shown.clone()
     }
 
-    /// A client looks at everything. What it was told before must still be so.
-    fn look(&mut self, meaning: &mut BTreeMap<Number, String>) -> Picture {
+    /// Reads the account as a client, and checks it against all earlier observations.
+    fn check(&mut self, meaning: &mut BTreeMap<UidKey, String>) -> Picture {
         let picture = picture(self.owner());
         let snapshot = self.owner().snapshot();
         let client = &mut self.client;
@@ -201,15 +201,16 @@ impl Place {
 }
 
 pub(super) struct Pair {
-    pub(super) a: Place,
-    pub(super) b: Place,
-    /// What each number has ever stood for, at whichever site.
-    meaning: BTreeMap<Number, String>,
+    pub(super) a: SimSite,
+    pub(super) b: SimSite,
+    /// The message that each UID has identified, at any site.
+    meaning: BTreeMap<UidKey, String>,
 }
 
 impl Pair {
     pub(super) fn new(volume: Volume) -> Self {
-        let mut pair = Self { a: Place::new(0, volume), b: Place::new(1, volume), meaning: BTreeMap::new() };
+        let mut pair =
+            Self { a: SimSite::new(0, volume), b: SimSite::new(1, volume), meaning: BTreeMap::new() };
         pair.link(true);
         pair
     }
@@ -219,54 +220,54 @@ impl Pair {
         self.b.others.link(0, up);
     }
 
-    /// Both get what they lack, until neither lacks anything.
-    pub(super) fn meet(&mut self) {
+    /// Replicates in both directions until neither site lacks anything.
+    pub(super) fn sync(&mut self) {
         for _ in 0..20 {
             let moved =
-                ship(&mut self.a, &mut self.b, usize::MAX) + ship(&mut self.b, &mut self.a, usize::MAX);
+                send(&mut self.a, &mut self.b, usize::MAX) + send(&mut self.b, &mut self.a, usize::MAX);
             if moved == 0 {
                 return;
             }
         }
-        panic!("two sites never stop telling each other things");
+        panic!("two sites do not converge");
     }
 
-    fn look(&mut self) -> [Picture; 2] {
+    fn check(&mut self) -> [Picture; 2] {
         let Self { a, b, meaning } = self;
-        [a.look(meaning), b.look(meaning)]
+        [a.check(meaning), b.check(meaning)]
     }
 
     pub(super) fn agree(&mut self) -> Picture {
-        self.meet();
-        let [a, b] = self.look();
+        self.sync();
+        let [a, b] = self.check();
         assert_eq!(a, b, "two sites show different things");
         let digests = [&mut self.a, &mut self.b].map(|place| place.state().digest());
-        assert_eq!(digests[0], digests[1], "two sites differ in what they do not show (I7)");
+        assert_eq!(digests[0], digests[1], "the sites' internal states differ (I7)");
         a
     }
 }
 
-fn spooled(to: &mut Place, from: &Place, held: &BodyRef) -> Option<Arc<Spooled>> {
+fn spooled(to: &mut SimSite, from: &SimSite, held: &BodyRef) -> Option<Arc<Spooled>> {
     let format = &from.owner.as_ref()?.setup.format;
     let octets = format.open(held.mailbox, &held.base).ok()?.read_stored(0, 1 << 20).ok()?;
     to.world.spool_octets(&octets).ok()
 }
 
-/// The spools of a [`World`] hold no more messages at a time.
-const AT_ONCE: usize = 200;
+/// Maximum number of messages that the spools of a [`World`] hold at a time.
+const SPOOL_MAX: usize = 200;
 
-fn nothing() -> SyncRequest {
+fn empty_join() -> SyncRequest {
     SyncRequest::Join { from: SiteId::new(9).unwrap(), received: Vec::new(), shown: None }
 }
 
-/// Sends what the other site lacks; returns how many things it took in.
-pub(super) fn ship(from: &mut Place, to: &mut Place, most: usize) -> usize {
+/// Sends `to` the changes that it lacks. Returns the number of records, states and bodies sent.
+pub(super) fn send(from: &mut SimSite, to: &mut SimSite, most: usize) -> usize {
     let (here, there) = (from.seen(), to.seen());
     if !here.lacks_some_of(from.world.site, &there) && from.world.past.confirm() {
         let now = from.world.now;
         from.owner().tick(now);
     }
-    let joined = to.told(nothing());
+    let joined = to.call(empty_join());
     let mut moved = fill(from, to, joined);
     let site = to.world.site;
     while moved < most {
@@ -274,12 +275,12 @@ pub(super) fn ship(from: &mut Place, to: &mut Place, most: usize) -> usize {
         let told = to.shown().filter(|shown| shown.seen == seen).map(|shown| shown.modseq);
         let lacks =
             SyncRequest::Missing { site, seen: seen.clone(), told, had, under_way: SentPositions::default() };
-        let SyncReply::Missing(missing) = from.told(lacks) else { panic!("not told") };
+        let SyncReply::Missing(missing) = from.call(lacks) else { panic!("bad reply") };
         let joined = match missing {
             PeerBacklog::Records(records) if records.is_empty() => return moved,
             PeerBacklog::Records(records) => {
                 let mut received = Vec::new();
-                let mut ends = AT_ONCE.min(most - moved)..records.len();
+                let mut ends = SPOOL_MAX.min(most - moved)..records.len();
                 let end = ends.find(|at| {
                     crate::owner::replica::outbound::may_split_between(
                         &records[at - 1].record,
@@ -288,30 +289,30 @@ pub(super) fn ship(from: &mut Place, to: &mut Place, most: usize) -> usize {
                 });
                 for outgoing in records.into_iter().take(end.unwrap_or(usize::MAX)) {
                     let body = outgoing.bytes.and_then(|held| spooled(to, from, &held));
-                    // What is only here does not travel.
+                    // Site-local fields are not replicated.
                     let record = Record { kept: None, modseq: ModSeq(0), ..outgoing.record };
                     received.push(ReceivedRecord { record, body });
                 }
                 moved += received.len();
                 let join = SyncRequest::Join { from: from.world.site, received, shown: from.shown() };
                 to.joined_last = Some(join.clone());
-                to.told(join)
+                to.call(join)
             }
             PeerBacklog::State(state) => {
                 moved += 1;
                 let parts = compared(*state, to);
-                to.told(SyncRequest::Merge(parts))
+                to.call(SyncRequest::Merge(parts))
             }
-            PeerBacklog::Unsure => panic!("it was asked anew"),
+            PeerBacklog::Unsure => panic!("unsure despite a fresh version vector"),
         };
         fill(from, to, joined);
-        assert!(to.seen() != seen, "nothing is taken in");
+        assert!(to.seen() != seen, "replication made no progress");
     }
     moved
 }
 
-/// What a state tells one that was asked where it differs.
-fn compared(state: AccountState, to: &mut Place) -> Box<PartialState> {
+/// Compares `state` with the state of `to`, and returns the parts that differ.
+fn compared(state: AccountState, to: &mut SimSite) -> Box<PartialState> {
     let theirs = StateSummary::of(&to.state());
     let mut comparison = RangeComparison::new(state);
     while let Some(question) = comparison.next_query() {
@@ -321,24 +322,24 @@ fn compared(state: AccountState, to: &mut Place) -> Box<PartialState> {
     Box::new(decode_state(&sent).unwrap())
 }
 
-/// One takes over all that the other has, as a whole.
-pub(super) fn take_state(from: &mut Place, to: &mut Place) {
-    let joined = to.told(SyncRequest::Merge(Box::new(from.state().into())));
+/// Merges the full state of `from` into `to`.
+pub(super) fn send_state(from: &mut SimSite, to: &mut SimSite) {
+    let joined = to.call(SyncRequest::Merge(Box::new(from.state().into())));
     fill(from, to, joined);
 }
 
-/// Brings the bytes that messages wait for, as far as the other site has them; returns how many.
-fn fill(from: &mut Place, to: &mut Place, joined: SyncReply) -> usize {
+/// Transfers the pending bodies that `from` has. Returns their number.
+fn fill(from: &mut SimSite, to: &mut SimSite, joined: SyncReply) -> usize {
     let SyncReply::Joined { mut awaited, .. } = joined else { panic!("not joined") };
     let mut all = 0;
     while !awaited.is_empty() {
-        let SyncReply::Located(located) = from.told(SyncRequest::Locate(awaited.clone())) else {
+        let SyncReply::Located(located) = from.call(SyncRequest::Locate(awaited.clone())) else {
             panic!("not located")
         };
         let bodies = located.iter().filter_map(|held| Some((held.entry, spooled(to, from, held)?)));
         let bodies: Vec<_> = bodies.collect();
         let filled = bodies.len();
-        let SyncReply::Joined { awaited: left, .. } = to.told(SyncRequest::Fill(bodies)) else {
+        let SyncReply::Joined { awaited: left, .. } = to.call(SyncRequest::Fill(bodies)) else {
             panic!("not joined")
         };
         all += filled;
@@ -350,13 +351,13 @@ fn fill(from: &mut Place, to: &mut Place, joined: SyncReply) -> usize {
     all
 }
 
-pub(super) fn flagged(place: &mut Place, mailbox: &str, uid: u32, flag: &str) {
-    edited(place, mailbox, uid, FlagEdit::Add, flag);
+pub(super) fn add_flag(place: &mut SimSite, mailbox: &str, uid: u32, flag: &str) {
+    edit_flag(place, mailbox, uid, FlagEdit::Add, flag);
 }
 
-pub(super) fn edited(place: &mut Place, mailbox: &str, uid: u32, edit: FlagEdit, flag: &str) {
+pub(super) fn edit_flag(place: &mut SimSite, mailbox: &str, uid: u32, edit: FlagEdit, flag: &str) {
     let mailbox = id_of(place.owner(), mailbox);
-    place.done(Request::EditFlags(EditFlags {
+    place.run(Request::EditFlags(EditFlags {
         mailbox: mailbox.into(),
         uids: uids(&[uid]),
         edit,
@@ -366,69 +367,69 @@ pub(super) fn edited(place: &mut Place, mailbox: &str, uid: u32, edit: FlagEdit,
 }
 
 #[test]
-fn a_message_delivered_at_one_site_is_at_the_other_under_the_same_number() {
+fn a_delivery_replicates_with_the_same_uid() {
     let mut pair = Pair::new(Volume::Shared);
     pair.agree();
     let sent = pair.a.world.deliver("one", 1);
-    pair.a.done(sent);
+    pair.a.run(sent);
     assert_eq!(pair.agree().texts("INBOX"), [(1, "one")]);
     let sent = pair.b.world.deliver("two", 2);
-    assert!(matches!(pair.b.done(sent), Reply::Appended { .. }));
-    flagged(&mut pair.b, "INBOX", 1, "\\Seen");
+    assert!(matches!(pair.b.run(sent), Reply::Appended { .. }));
+    add_flag(&mut pair.b, "INBOX", 1, "\\Seen");
     let both = pair.agree();
     assert_eq!(both.texts("INBOX"), [(1, "one"), (2, "two")]);
     assert_eq!(both.flags("INBOX", 1), ["\\Seen"]);
 }
 
 #[test]
-fn while_the_link_is_cut_both_go_on_and_no_number_names_two_messages() {
-    // `replication.md` §6.1, "Partition, clients on both sides". Site a numbers INBOX: its slot is lower.
+fn both_sites_accept_mail_in_a_partition_without_reusing_a_uid() {
+    // A partition with clients on both sides. Site a is the home of INBOX because its slot is lower.
     let mut pair = Pair::new(Volume::Shared);
     let sent = pair.b.world.deliver("before", 9);
-    pair.b.done(sent);
+    pair.b.run(sent);
     assert_eq!(pair.agree().texts("INBOX"), [(1, "before")]);
     pair.link(false);
     for (number, text) in ["x", "y"].into_iter().enumerate() {
         let sent = pair.a.world.deliver(text, number as u64);
-        pair.a.done(sent);
+        pair.a.run(sent);
     }
     let sent = pair.b.world.deliver("z", 7);
-    pair.b.done(sent);
-    assert_eq!(pair.look()[1].texts("INBOX"), [(1, "before")], "nobody waits for its number");
-    pair.b.done(Request::Number);
+    pair.b.run(sent);
+    assert_eq!(pair.check()[1].texts("INBOX"), [(1, "before")], "no client needs its UID yet");
+    pair.b.run(Request::Number);
     let own = model::uid_allocation::next_own(2 * model::uid_allocation::STRIPE, pair.b.world.site).unwrap();
-    let [a, b] = pair.look();
+    let [a, b] = pair.check();
     assert_eq!(b.texts("INBOX"), [(1, "before"), (own, "z")]);
     assert_eq!(a.texts("INBOX"), [(1, "before"), (2, "x"), (3, "y")]);
     pair.link(true);
     let healed = pair.agree();
     let healed = healed.texts("INBOX");
-    assert_eq!(healed[..2], [(1, "before"), (own, "z")], "what clients at site b know stays");
+    assert_eq!(healed[..2], [(1, "before"), (own, "z")], "UIDs seen at site b are kept");
     assert_eq!(healed[2..].iter().map(|(_, text)| *text).collect::<Vec<_>>(), ["x", "y"]);
 }
 
 #[test]
-fn nobody_is_renumbered_when_no_client_looked_at_the_isolated_site() {
+fn no_message_is_renumbered_if_no_client_used_the_isolated_site() {
     let mut pair = Pair::new(Volume::Shared);
     pair.agree();
     pair.link(false);
     for text in ["x", "y"] {
         let sent = pair.a.world.deliver(text, 1);
-        pair.a.done(sent);
+        pair.a.run(sent);
         let sent = pair.b.world.deliver(text, 2);
-        pair.b.done(sent);
+        pair.b.run(sent);
     }
-    pair.look();
+    pair.check();
     pair.link(true);
     let uids: Vec<_> = pair.agree().texts("INBOX").into_iter().map(|(uid, _)| uid).collect();
     assert_eq!(uids, [1, 2, 3, 4]);
 }
 
-/// Brings messages from an old server, which every site asks for the same ones. False: the mailbox cannot be made.
-fn import(place: &mut Place, mailbox: &str, numbers: &[u32]) -> bool {
+/// Imports from a server that is the same for all sites. Returns `false` if the mailbox is refused.
+fn import(place: &mut SimSite, mailbox: &str, numbers: &[u32]) -> bool {
     let uid_validity = model::UidValidity::new(1_500_000_000).unwrap();
     let there = Some(SourceUids { uid_validity, uid_next: 70_000 });
-    let made = place.ask(Request::Import(Import::Mailbox {
+    let made = place.try_run(Request::Import(Import::Mailbox {
         name: name(mailbox),
         special_use: None,
         numbers: there,
@@ -449,13 +450,13 @@ fn import(place: &mut Place, mailbox: &str, numbers: &[u32]) -> bool {
             again: false,
         });
     }
-    place.done(Request::Import(Import::Messages { mailbox: id, messages, notes: Vec::new() }));
+    place.run(Request::Import(Import::Messages { mailbox: id, messages, notes: Vec::new() }));
     true
 }
 
-/// Both sites bring the same mail from its old server, as operators do who repeat what did not seem to work.
+/// An operator may repeat an import at the other site if the first one seemed to fail.
 #[test]
-fn what_two_sites_import_at_once_is_there_once_and_under_its_old_numbers() {
+fn mail_imported_at_both_sites_exists_once_with_its_original_uids() {
     let mut pair = Pair::new(Volume::Shared);
     pair.agree();
     pair.link(false);
@@ -465,32 +466,32 @@ fn what_two_sites_import_at_once_is_there_once_and_under_its_old_numbers() {
     pair.link(true);
     assert_eq!(pair.agree().texts("INBOX"), [(7, "kINBOX7"), (69_999, "kINBOX69999")]);
     let sent = pair.b.world.deliver("new", 1);
-    pair.b.done(sent);
+    pair.b.run(sent);
     let own = model::uid_allocation::next_own(70_000 + SOURCE_UID_GAP - 1, pair.a.world.site).unwrap();
     assert_eq!(pair.agree().texts("INBOX").last(), Some(&(own, "new")));
 }
 
 #[test]
-fn a_new_site_gets_an_account_whose_journal_begins_late() {
+fn a_new_site_receives_an_account_whose_journal_was_trimmed() {
     let mut pair = Pair::new(Volume::Shared);
     pair.a.others.count.store(0, Ordering::Relaxed);
     for number in 0..30 {
         let sent = pair.a.world.deliver(&format!("m{number}"), number);
-        pair.a.done(sent);
+        pair.a.run(sent);
     }
     let inbox = id_of(pair.a.owner(), "INBOX");
-    pair.a.done(Request::Expunge { mailbox: inbox.into(), which: Expunge::Exactly(uids(&[3, 4])) });
+    pair.a.run(Request::Expunge { mailbox: inbox.into(), which: Expunge::Exactly(uids(&[3, 4])) });
     for _ in 0..3 {
-        flagged(&mut pair.a, "INBOX", 1, "\\Seen");
-        flagged(&mut pair.a, "INBOX", 1, "\\Flagged");
-        // Old segments go.
-        pair.a.done(Request::Settle);
+        add_flag(&mut pair.a, "INBOX", 1, "\\Seen");
+        add_flag(&mut pair.a, "INBOX", 1, "\\Flagged");
+        // The checkpoint trims old segments.
+        pair.a.run(Request::Settle);
     }
     pair.a.owner = None;
     pair.a.others.count.store(1, Ordering::Relaxed);
     let both = pair.agree();
     assert_eq!(both.texts("INBOX").len(), 28);
-    // And it is all there after a restart.
+    // The received state survives a restart.
     pair.b.owner = None;
     assert_eq!(pair.agree(), both);
 }
@@ -500,11 +501,11 @@ fn clients_of_an_old_account_notice_nothing_when_a_new_site_joins() {
     let mut pair = Pair::new(Volume::Shared);
     pair.a.others.count.store(0, Ordering::Relaxed);
     let sent = pair.a.world.deliver("old", 1);
-    pair.a.done(sent);
-    let before = pair.a.look(&mut pair.meaning);
+    pair.a.run(sent);
+    let before = pair.a.check(&mut pair.meaning);
     pair.a.owner = None;
     pair.a.others.count.store(1, Ordering::Relaxed);
-    // The new site has made its own INBOX before it hears of the old one, and years later.
+    // Years later, the new site creates its own INBOX before it receives the old one.
     pair.b.world.later(3 * 365 * 86_400);
     pair.a.world.now = pair.b.world.now;
     pair.b.owner();
@@ -512,26 +513,26 @@ fn clients_of_an_old_account_notice_nothing_when_a_new_site_joins() {
 }
 
 #[test]
-fn two_sites_that_both_had_the_account_become_one() {
+fn two_sites_that_both_had_the_account_converge() {
     let mut pair = Pair::new(Volume::Private);
     for number in 0..5 {
         let sent = pair.a.world.deliver(&format!("a{number}"), number);
-        pair.a.done(sent);
+        pair.a.run(sent);
         let sent = pair.b.world.deliver(&format!("b{number}"), number + 100);
-        pair.b.done(sent);
+        pair.b.run(sent);
     }
     let both = pair.agree();
     assert_eq!(both.texts("INBOX").len(), 10);
 }
 
 #[test]
-fn who_knows_messages_by_numbers_that_count_no_more_changes_none() {
+fn requests_with_a_stale_uidvalidity_change_nothing() {
     let mut pair = Pair::new(Volume::Private);
     for (place, text) in [(&mut pair.a, "of a"), (&mut pair.b, "of b")] {
         let sent = place.world.deliver(text, 1);
-        place.done(sent);
+        place.run(sent);
     }
-    pair.look();
+    pair.check();
     let known = [&mut pair.a, &mut pair.b].map(|place| {
         let snapshot = place.owner().snapshot();
         MailboxRef::from(&**snapshot.by_name(&name("INBOX")).unwrap().view.as_ref().unwrap())
@@ -551,7 +552,7 @@ fn who_knows_messages_by_numbers_that_count_no_more_changes_none() {
         .entry;
     let both = pair.agree();
     assert_eq!(both.texts("INBOX").len(), 2);
-    // One of them was numbered anew: there UID 1 is another message by now.
+    // One site's INBOX was renumbered, so UID 1 is now a different message there.
     let asked = [(&mut pair.a, known[0]), (&mut pair.b, known[1])].map(|(place, mailbox)| {
         let edit = EditFlags {
             mailbox,
@@ -561,66 +562,66 @@ fn who_knows_messages_by_numbers_that_count_no_more_changes_none() {
             unchanged_since: None,
         };
         let outcomes = [
-            place.ask(Request::Expunge { mailbox, which: Expunge::Exactly(uids(&[9])) }),
-            place.ask(Request::EditFlags(edit)),
-            place.ask(Request::Copy { from: mailbox, uids: uids(&[9]), to: name("INBOX") }),
-            place.ask(Request::Move { from: mailbox, uids: uids(&[9]), to: name("INBOX") }),
+            place.try_run(Request::Expunge { mailbox, which: Expunge::Exactly(uids(&[9])) }),
+            place.try_run(Request::EditFlags(edit)),
+            place.try_run(Request::Copy { from: mailbox, uids: uids(&[9]), to: name("INBOX") }),
+            place.try_run(Request::Move { from: mailbox, uids: uids(&[9]), to: name("INBOX") }),
         ];
         outcomes.map(|outcome| matches!(outcome, Err(Refused::MailboxGone)))
     });
     assert!(asked.contains(&[true; 4]) && asked.contains(&[false; 4]), "{asked:?}");
-    // Who knows the message itself means that one.
-    pair.a.done(Request::Expunge { mailbox: known[0], which: Expunge::These(vec![of_b]) });
+    // A request by entry id still finds the right message.
+    pair.a.run(Request::Expunge { mailbox: known[0], which: Expunge::These(vec![of_b]) });
     assert_eq!(pair.agree().texts("INBOX").into_iter().map(|(_, text)| text).collect::<Vec<_>>(), ["of a"]);
 }
 
 #[test]
-fn what_another_site_numbered_is_numbered_here_once_that_site_is_given_up() {
+fn a_site_assigns_uids_itself_once_the_home_site_is_removed() {
     let mut pair = Pair::new(Volume::Private);
     let sent = pair.a.world.deliver("before", 1);
-    pair.a.done(sent);
+    pair.a.run(sent);
     pair.agree();
     pair.link(false);
     let sent = pair.b.world.deliver("waits", 2);
-    pair.b.done(sent);
-    assert_eq!(pair.look()[1].texts("INBOX").len(), 1, "nobody has asked for its number");
+    pair.b.run(sent);
+    assert_eq!(pair.check()[1].texts("INBOX").len(), 1, "no client needs its UID yet");
     pair.b.others.count.store(0, Ordering::Relaxed);
     pair.b.owner = None;
     let sent = pair.b.world.deliver("after", 3);
-    pair.b.done(sent);
-    let shown = pair.look()[1].clone();
+    pair.b.run(sent);
+    let shown = pair.check()[1].clone();
     let texts: Vec<_> = shown.texts("INBOX").into_iter().map(|(_, text)| text.to_owned()).collect();
     assert_eq!(texts, ["before", "waits", "after"]);
 }
 
 #[test]
-fn a_message_that_comes_back_is_as_new_to_clients_after_its_owner_crashed_as_before() {
+fn a_revived_message_looks_the_same_to_clients_after_a_crash() {
     let mut pair = Pair::new(Volume::Shared);
     let sent = pair.a.world.deliver("once", 1);
-    pair.a.done(sent);
+    pair.a.run(sent);
     pair.agree();
     pair.link(false);
     let inbox = id_of(pair.a.owner(), "INBOX");
-    pair.a.done(Request::Expunge { mailbox: inbox.into(), which: Expunge::Exactly(uids(&[1])) });
-    // Until its bytes are gone.
+    pair.a.run(Request::Expunge { mailbox: inbox.into(), which: Expunge::Exactly(uids(&[1])) });
+    // Wait until the body is purged.
     pair.a.world.later(1000);
     let now = pair.a.world.now;
     pair.a.owner().tick(now);
-    pair.b.done(Request::Move { from: inbox.into(), uids: uids(&[1]), to: name("INBOX") });
+    pair.b.run(Request::Move { from: inbox.into(), uids: uids(&[1]), to: name("INBOX") });
     pair.link(true);
     let [before, _] = [pair.agree(), pair.agree()];
     pair.a.owner = None;
     assert_eq!(pair.agree(), before);
 }
 
-/// One thing that happens at a site.
-pub(super) fn act(place: &mut Place, dice: &mut StdRng, sent: &mut BTreeSet<String>, number: u64) {
+/// Performs one random client action at a site.
+pub(super) fn act(place: &mut SimSite, dice: &mut StdRng, sent: &mut BTreeSet<String>, number: u64) {
     let picture = try_picture(place.owner()).unwrap();
     let names: Vec<_> = picture.mailboxes.keys().cloned().collect();
     let at = &names[dice.random_range(0..names.len())];
     let to = name(&names[dice.random_range(0..names.len())]);
     let mailbox = id_of(place.owner(), at);
-    // What begins with `k` is never removed.
+    // Messages whose text starts with `k` are never removed.
     let there: Vec<_> = picture.texts(at).into_iter().map(|(uid, text)| (uid, text.to_owned())).collect();
     let some = |dice: &mut StdRng| -> Vec<u32> {
         there.iter().map(|(uid, _)| *uid).filter(|_| dice.random_range(0..3) == 0).collect()
@@ -630,7 +631,7 @@ pub(super) fn act(place: &mut Place, dice: &mut StdRng, sent: &mut BTreeSet<Stri
             let kept = dice.random_range(0..2) == 0;
             let text = format!("{}{number}", if kept { "k" } else { "m" });
             let request = place.world.try_append(at, &[&text], Some(number)).unwrap();
-            place.done(request);
+            place.run(request);
             if kept {
                 sent.insert(text);
             }
@@ -639,37 +640,37 @@ pub(super) fn act(place: &mut Place, dice: &mut StdRng, sent: &mut BTreeSet<Stri
             for uid in some(dice) {
                 let edit = if dice.random_range(0..3) == 0 { FlagEdit::Remove } else { FlagEdit::Add };
                 let flag = ["\\Seen", "\\Flagged", "later", "$Label"][dice.random_range(0..4)];
-                edited(place, at, uid, edit, flag);
+                edit_flag(place, at, uid, edit, flag);
             }
         }
         9..11 => {
             let gone: Vec<_> =
                 there.iter().filter(|(_, text)| text.starts_with('m')).map(|(uid, _)| *uid).collect();
-            place.done(Request::Expunge { mailbox: mailbox.into(), which: Expunge::Exactly(uids(&gone)) });
+            place.run(Request::Expunge { mailbox: mailbox.into(), which: Expunge::Exactly(uids(&gone)) });
         }
         11..14 => {
             let which = uids(&some(dice));
-            place.done(Request::Move { from: mailbox.into(), uids: which, to });
+            place.run(Request::Move { from: mailbox.into(), uids: which, to });
         }
         14 => {
             let which: Vec<_> =
                 there.iter().filter(|(_, text)| text.starts_with('m')).map(|(uid, _)| *uid).collect();
-            place.done(Request::Copy { from: mailbox.into(), uids: uids(&which), to });
+            place.run(Request::Copy { from: mailbox.into(), uids: uids(&which), to });
         }
         15 | 16 => {
             let new = ["p", "q", "p/r", "s"][dice.random_range(0..4)];
-            // It may exist.
-            let _ = place.ask(Request::Create { name: name(new), special_use: None });
+            // The mailbox may already exist.
+            let _ = place.try_run(Request::Create { name: name(new), special_use: None });
         }
-        // A mailbox goes with all that is in it, shown or not.
+        // Deleting a mailbox also deletes messages that are not visible yet.
         17 if place.owner().snapshot().unnumbered == 0
             && !there.iter().any(|(_, text)| text.starts_with('k')) =>
         {
-            let _ = place.ask(Request::Delete { name: name(at) });
+            let _ = place.try_run(Request::Delete { name: name(at) });
         }
         18 if at != "INBOX" => {
             let new = ["p", "q", "t", "u/v"][dice.random_range(0..4)];
-            let _ = place.ask(Request::Rename { from: name(at), to: name(new) });
+            let _ = place.try_run(Request::Rename { from: name(at), to: name(new) });
         }
         19 | 20 => {
             let (first, from) = (dice.random_range(1..20), ["INBOX", "old"][dice.random_range(0..2)]);
@@ -678,8 +679,8 @@ pub(super) fn act(place: &mut Place, dice: &mut StdRng, sent: &mut BTreeSet<Stri
                 sent.extend(numbers.map(|number| format!("k{from}{number}")));
             }
         }
-        21 => _ = place.done(Request::MoveHomes { to: homes::neighbour(place.world.site) }),
-        _ => _ = place.done(Request::Number),
+        21 => _ = place.run(Request::MoveHomes { to: homes::peer_of(place.world.site) }),
+        _ => _ = place.run(Request::Number),
     }
 }
 
@@ -687,7 +688,7 @@ fn run(seed: u64) {
     let mut dice = StdRng::seed_from_u64(seed);
     let volume = if dice.random_range(0..2) == 0 { Volume::Shared } else { Volume::Private };
     let mut pair = Pair::new(volume);
-    // What one site keeps in a Maildir the other can have in an mdbox.
+    // The sites may use different store formats.
     (pair.a.world.kind, pair.b.world.kind) = match seed % 4 {
         0 => (StoreKind::Mdbox, StoreKind::Mdbox),
         1 => (StoreKind::Maildir, StoreKind::Mdbox),
@@ -707,49 +708,49 @@ fn run(seed: u64) {
                 let most = dice.random_range(1..12);
                 let Pair { a, b, .. } = &mut pair;
                 let (from, to) = if here { (a, b) } else { (b, a) };
-                ship(from, to, most);
+                send(from, to, most);
             }
             7 if up && number % 3 == 0 => {
                 let Pair { a, b, .. } = &mut pair;
                 let (from, to) = if here { (a, b) } else { (b, a) };
-                // Whether or not operations would have done.
+                // Merge states even if sending operations would have been enough.
                 let state = from.state();
                 let theirs =
                     if dice.random_range(0..3) == 0 { Box::new(state.into()) } else { compared(state, to) };
-                // Both go on meanwhile.
+                // Both sites keep changing while the state is in flight.
                 for (place, later) in [(&mut *from, 1000), (&mut *to, 2000)] {
                     if dice.random_range(0..2) == 0 {
                         act(place, &mut dice, &mut sent, later + number);
                     }
                 }
-                let joined = to.told(SyncRequest::Merge(theirs));
+                let joined = to.call(SyncRequest::Merge(theirs));
                 fill(from, to, joined);
             }
             8 if up && number % 7 == 0 => {
-                pair.meet();
-                if here { &mut pair.a } else { &mut pair.b }.lose_everything(volume);
+                pair.sync();
+                if here { &mut pair.a } else { &mut pair.b }.wipe(volume);
             }
             5 => {
                 let place = if here { &mut pair.a } else { &mut pair.b };
-                // Stopped in order, or not.
+                // Either close cleanly or crash.
                 if let Some(mut owner) = place.owner.take().filter(|_| dice.random_range(0..2) == 0) {
                     owner.close(place.world.now);
                 }
             }
             6 => {
                 let place = if here { &mut pair.a } else { &mut pair.b };
-                // Long enough for names to be written, or for the bytes of what was removed to go.
+                // Long enough for flag write-back, or for expunged bodies to be purged.
                 place.world.later(if number % 3 == 0 { 1000 } else { 3 });
                 let now = place.world.now;
                 place.owner().tick(now);
             }
             9 => {
-                // Its sender heard nothing of the first time.
+                // The sender got no reply from one site and retries at the other.
                 let kept = dice.random_range(0..2) == 0;
                 let text = format!("{}{number}", if kept { "k" } else { "m" });
                 for place in [&mut pair.a, &mut pair.b] {
                     let request = place.world.try_append("INBOX", &[&text], Some(number)).unwrap();
-                    place.done(request);
+                    place.run(request);
                 }
                 if kept {
                     sent.insert(text);
@@ -757,36 +758,36 @@ fn run(seed: u64) {
             }
             _ => act(if here { &mut pair.a } else { &mut pair.b }, &mut dice, &mut sent, number),
         }
-        pair.look();
+        pair.check();
         let Pair { a, b, .. } = &mut pair;
         match where_to.random_range(0..8) {
-            0 | 1 => roamer.look(a),
-            2 | 3 => roamer.look(b),
+            0 | 1 => roamer.sync(a),
+            2 | 3 => roamer.sync(b),
             _ => {}
         }
     }
     pair.link(true);
     let both = pair.agree();
-    roamer.look(&mut pair.a);
-    roamer.look(&mut pair.b);
+    roamer.sync(&mut pair.a);
+    roamer.sync(&mut pair.b);
     let there: BTreeSet<_> = both
         .mailboxes
         .values()
         .flat_map(|mailbox| mailbox.messages.values().map(|(text, _)| text.clone()))
         .filter(|text| text.starts_with('k'))
         .collect();
-    assert_eq!(there, sent, "messages that nobody removed (I1)");
+    assert_eq!(there, sent, "kept messages must survive (I1)");
     let numbers = both.mailboxes.values().flat_map(|mailbox| mailbox.messages.values());
     let kept = numbers.filter(|(text, _)| text.starts_with('k')).count();
     assert_eq!(kept, sent.len(), "a message is there twice (I2)");
 }
 
 #[test]
-fn whatever_both_sites_do_they_become_the_same_and_nothing_is_lost() {
+fn two_sites_converge_without_loss_after_random_histories() {
     replay(run, 150);
 }
 
-/// Plays a quarter of `histories` in the gate, and twice as many in the soak.
+/// Runs a quarter of `histories` in the merge check, and twice `histories` in the soak.
 fn replay(run: fn(u64), histories: u64) {
     testkit::seeds(testkit::size("ROOST_SITES_HISTORIES", histories.div_ceil(4), histories * 2))
         .for_each(run);

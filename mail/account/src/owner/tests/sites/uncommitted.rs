@@ -1,4 +1,5 @@
-//! What an owner has written when it is killed before its witness is accepted, and what becomes of that later. Jepsen found each of these.
+//! Uncommitted data left by an owner that was killed before its witness was accepted. Jepsen found each of
+//! these cases.
 
 use std::path::Path;
 
@@ -6,14 +7,15 @@ use super::data_loss::lose_journal;
 use super::duplicates::remove_all;
 use super::*;
 
-/// Octets and record of a delivery are on the volume, and its sender hears nothing. Returns what the witness would have said.
-fn killed_in_a_delivery(place: &mut Place) -> Option<crate::api::fencing::Witnessed> {
+/// Leaves a delivery's body and record on the volume, uncommitted and unacknowledged. Returns the witness
+/// that was in flight.
+fn killed_in_a_delivery(place: &mut SimSite) -> Option<crate::api::fencing::Witnessed> {
     let before = place.world.keeper.last();
     let sent = place.world.deliver("once", 7);
-    place.done(sent);
+    place.run(sent);
     place.owner = None;
     let on_its_way = place.world.keeper.last();
-    place.world.keeper.put_back(before);
+    place.world.keeper.restore(before);
     on_its_way
 }
 
@@ -24,9 +26,9 @@ fn pair_of(kind: StoreKind) -> Pair {
     pair
 }
 
-fn delivered(place: &mut Place, text: &str, key: u64) {
+fn delivered(place: &mut SimSite, text: &str, key: u64) {
     let sent = place.world.deliver(text, key);
-    place.done(sent);
+    place.run(sent);
 }
 
 fn texts(picture: &Picture) -> Vec<&str> {
@@ -35,19 +37,19 @@ fn texts(picture: &Picture) -> Vec<&str> {
     texts
 }
 
-/// Seeds 2100, 2101, 3401 and 3404.
+/// Jepsen seeds 2100, 2101, 3401 and 3404.
 #[test]
-fn a_delivery_that_is_found_after_a_loss_is_one_with_the_same_that_came_to_the_other_site() {
+fn a_delivery_recovered_after_a_loss_merges_with_its_duplicate_at_the_peer() {
     for kind in [StoreKind::Mdbox, StoreKind::Sdbox, StoreKind::Maildir] {
         let mut pair = pair_of(kind);
         killed_in_a_delivery(&mut pair.a);
         pair.link(false);
         delivered(&mut pair.b, "once", 7);
-        pair.b.done(Request::Number);
+        pair.b.run(Request::Number);
         let known = picture(pair.b.owner());
         lose_journal(&mut pair.a);
         pair.a.client = Client::default();
-        assert_eq!(texts(&picture(pair.a.owner())), ["once"], "{kind:?}: nobody here knows better");
+        assert_eq!(texts(&picture(pair.a.owner())), ["once"], "{kind:?}: recovered from its file");
         pair.link(true);
         assert_eq!(pair.agree().texts("INBOX"), known.texts("INBOX"), "{kind:?} (I2)");
         remove_all(&mut pair.b);
@@ -55,9 +57,9 @@ fn a_delivery_that_is_found_after_a_loss_is_one_with_the_same_that_came_to_the_o
     }
 }
 
-/// Seeds 2104 and 3404.
+/// Jepsen seeds 2104 and 3404.
 #[test]
-fn octets_that_never_counted_do_not_bring_back_a_message_that_was_removed() {
+fn an_uncommitted_body_does_not_revive_an_expunged_message() {
     for kind in [StoreKind::Mdbox, StoreKind::Sdbox] {
         let mut pair = pair_of(kind);
         delivered(&mut pair.a, "before", 1);
@@ -66,13 +68,13 @@ fn octets_that_never_counted_do_not_bring_back_a_message_that_was_removed() {
         delivered(&mut pair.b, "once", 7);
         assert_eq!(texts(&pair.agree()), ["before", "once"]);
         remove_all(&mut pair.b);
-        // Until nobody remembers it.
+        // Wait until both sites have forgotten the delivery.
         for _ in 0..2 {
             pair.agree();
             for place in [&mut pair.a, &mut pair.b] {
                 place.world.later(2 * 3600);
-                place.done(Request::Subscribe { name: name("later"), on: true });
-                place.done(Request::Settle);
+                place.run(Request::Subscribe { name: name("later"), on: true });
+                place.run(Request::Settle);
             }
         }
         pair.link(false);
@@ -84,14 +86,14 @@ fn octets_that_never_counted_do_not_bring_back_a_message_that_was_removed() {
     }
 }
 
-/// No operation accounts for the id of a message that was found, and it counts all the same.
+/// No operation accounts for the id of a recovered message, but it must still be treated as committed.
 #[test]
-fn what_outlived_one_loss_outlives_the_next() {
+fn a_message_recovered_from_one_loss_survives_the_next() {
     let mut pair = pair_of(StoreKind::Mdbox);
     pair.link(false);
     delivered(&mut pair.a, "first", 1);
     lose_journal(&mut pair.a);
-    // Under the epoch that wrote it, of which the next note speaks.
+    // Reuse the epoch that wrote the message, so that the next commit marker covers it.
     pair.a.world.epoch -= 1;
     delivered(&mut pair.a, "second", 2);
     pair.a.owner = None;
@@ -101,17 +103,17 @@ fn what_outlived_one_loss_outlives_the_next() {
 }
 
 #[test]
-fn mail_is_found_that_an_owner_took_whose_epoch_is_below_that_of_the_note() {
+fn mail_accepted_under_an_epoch_below_the_commit_marker_is_recovered() {
     let mut pair = pair_of(StoreKind::Mdbox);
     pair.link(false);
     delivered(&mut pair.a, "first", 1);
     let (epoch, witness) = (pair.a.world.epoch, pair.a.world.keeper.last());
     (pair.a.owner, pair.a.world.epoch) = (None, epoch + 10);
     pair.a.owner();
-    // The coordination service is put back, the volume is not; and the site goes on alone.
+    // The coordination service is rolled back but the volume is not. The site continues without peers.
     (pair.a.owner, pair.a.world.epoch, pair.a.world.sites) =
         (None, epoch, Arc::new(crate::owner::setup::NoPeerSites));
-    pair.a.world.keeper.put_back(witness);
+    pair.a.world.keeper.restore(witness);
     delivered(&mut pair.a, "second", 2);
     pair.a.world.epoch += 20;
     lose_journal(&mut pair.a);
@@ -119,7 +121,7 @@ fn mail_is_found_that_an_owner_took_whose_epoch_is_below_that_of_the_note() {
 }
 
 #[test]
-fn files_that_are_brought_back_after_a_site_began_without_them_are_found() {
+fn files_restored_after_a_site_started_without_them_are_recovered() {
     let mut pair = pair_of(StoreKind::Mdbox);
     pair.link(false);
     delivered(&mut pair.a, "first", 1);
@@ -136,7 +138,7 @@ fn files_that_are_brought_back_after_a_site_began_without_them_are_found() {
 }
 
 #[test]
-fn mail_is_read_on_a_full_volume_though_a_checkpoint_is_due_and_nothing_is_given_up_yet() {
+fn mail_is_readable_on_a_full_volume_with_a_due_checkpoint_and_uncommitted_records() {
     let mut pair = pair_of(StoreKind::Maildir);
     delivered(&mut pair.a, "first", 1);
     let subscribe = |number| Request::Subscribe { name: name("often"), on: number % 2 == 0 };
@@ -149,8 +151,9 @@ fn mail_is_read_on_a_full_volume_though_a_checkpoint_is_due_and_nothing_is_given
     assert_eq!(texts(&picture(pair.a.owner())), ["first"]);
 }
 
-/// Seed 2305. `between`: what the site does first after its start, before its owner changes once more.
-fn a_backup_has_the_witness(between: fn(&mut Pair)) {
+/// Restores a backup in which an otherwise uncommitted delivery is witnessed (Jepsen seed 2305). `between`
+/// runs after the first restart, before the owner changes again.
+fn restore_witnessed_backup(between: fn(&mut Pair)) {
     let mut pair = pair_of(StoreKind::Maildir);
     let on_its_way = killed_in_a_delivery(&mut pair.a);
     let disk = pair.a.world.sim.snapshot();
@@ -162,27 +165,27 @@ fn a_backup_has_the_witness(between: fn(&mut Pair)) {
     pair.agree();
     (pair.a.owner, pair.a.world.past, pair.a.client) = (None, Arc::default(), Client::default());
     pair.a.world.sim.restore(&disk);
-    pair.a.world.keeper.put_back(on_its_way);
+    pair.a.world.keeper.restore(on_its_way);
     pair.link(false);
-    assert_eq!(texts(&pair.look()[0]), ["once"], "under a UID that nothing else had (I3)");
+    assert_eq!(texts(&pair.check()[0]), ["once"], "under a UID that nothing else had (I3)");
     pair.link(true);
     assert_eq!(texts(&pair.agree()), ["once", "since 0", "since 1", "since 2"]);
 }
 
 #[test]
-fn neither_name_nor_uid_of_an_operation_that_counts_only_in_a_backup_goes_to_another() {
-    a_backup_has_the_witness(|_| {});
+fn ids_and_uids_committed_only_in_a_backup_are_not_reused() {
+    restore_witnessed_backup(|_| {});
 }
 
 #[test]
-fn nor_do_they_after_an_owner_who_only_took_in_what_another_site_did() {
-    a_backup_has_the_witness(|pair| {
-        pair.b.done(Request::Subscribe { name: name("elsewhere"), on: true });
-        ship(&mut pair.b, &mut pair.a, usize::MAX);
+fn backup_only_ids_are_not_reused_after_an_owner_that_only_replicated() {
+    restore_witnessed_backup(|pair| {
+        pair.b.run(Request::Subscribe { name: name("elsewhere"), on: true });
+        send(&mut pair.b, &mut pair.a, usize::MAX);
     });
 }
 
 #[test]
-fn nor_after_one_who_only_wrote_a_checkpoint() {
-    a_backup_has_the_witness(|pair| drop(pair.a.done(Request::Settle)));
+fn backup_only_ids_are_not_reused_after_an_owner_that_only_checkpointed() {
+    restore_witnessed_backup(|pair| drop(pair.a.run(Request::Settle)));
 }

@@ -1,4 +1,4 @@
-//! An mdbox or sdbox that Dovecot left, and that stays one.
+//! An mdbox or sdbox that is adopted from Dovecot and keeps its format.
 
 use super::stores::release;
 use super::*;
@@ -7,19 +7,20 @@ use crate::owner::tests::external::sync_all;
 
 const BOXES: [StoreKind; 2] = [StoreKind::Mdbox, StoreKind::Sdbox];
 
-fn former(kind: StoreKind) -> PathBuf {
+fn legacy_dir(kind: StoreKind) -> PathBuf {
     Path::new(HOME).join(if kind == StoreKind::Mdbox { "mdbox" } else { "sdbox" })
 }
 
-fn ours(kind: StoreKind) -> PathBuf {
-    former(kind).with_extension("roost")
+fn roost_dir(kind: StoreKind) -> PathBuf {
+    legacy_dir(kind).with_extension("roost")
 }
 
-/// A home with nothing but a store of Dovecot's at `root`: these messages in INBOX, and one in Sent. New accounts get Maildirs.
-fn left_at(root: &Path, kind: StoreKind, volume: Volume, texts: &[&str]) -> World {
+/// Builds a home that contains only a Dovecot store at `root`, with `texts` in INBOX and one message in Sent.
+/// The format for new accounts is Maildir.
+fn legacy_world_at(root: &Path, kind: StoreKind, volume: Volume, texts: &[&str]) -> World {
     let mut world = World { kind, ..World::new(volume) };
     let mut owner = world.open();
-    world.done(&mut owner, Request::Create { name: name("Sent"), special_use: None });
+    world.run(&mut owner, Request::Create { name: name("Sent"), special_use: None });
     texts.iter().for_each(|text| add(&mut world, &mut owner, "INBOX", text));
     add(&mut world, &mut owner, "Sent", "sent");
     release(&world, &owner, &Path::new("/old").join(root.strip_prefix("/mail").unwrap())).unwrap();
@@ -27,27 +28,27 @@ fn left_at(root: &Path, kind: StoreKind, volume: Volume, texts: &[&str]) -> Worl
         world.fs.rename(Path::new(from), Path::new(to)).unwrap();
     }
     sync_all(&world, Path::new("/"));
-    world.keeper.put_back(None);
+    world.keeper.restore(None);
     world.later(1000);
     World { kind: StoreKind::Maildir, ..world }
 }
 
-fn left(kind: StoreKind, volume: Volume) -> World {
-    left_at(&former(kind), kind, volume, &["one", "two"])
+fn legacy_world(kind: StoreKind, volume: Volume) -> World {
+    legacy_world_at(&legacy_dir(kind), kind, volume, &["one", "two"])
 }
 
 fn copy(world: &mut World, owner: &mut Owner, number: u32, to: &str) {
     let from = id_of(owner, "INBOX").into();
-    world.done(owner, Request::Copy { from, uids: uids(&[number]), to: name(to) });
+    world.run(owner, Request::Copy { from, uids: uids(&[number]), to: name(to) });
 }
 
-/// How many times the files below a directory have this message.
-fn times(world: &World, directory: &Path, text: &str) -> usize {
+/// Counts the occurrences of a message in the files below `directory`.
+fn occurrences(world: &World, directory: &Path, text: &str) -> usize {
     let files = tree(&world.sim, directory).into_values();
     files.map(|octets| String::from_utf8_lossy(&octets).matches(&wire(text)).count()).sum()
 }
 
-/// And all checkpoints.
+/// Deletes the journal and all checkpoints.
 fn lose_journal(world: &mut World) {
     for part in [".roost/j", ".roost/c"] {
         tree(&world.sim, &Path::new(HOME).join(part)).keys().for_each(|path| world.fs.unlink(path).unwrap());
@@ -61,28 +62,28 @@ fn texts<'a>(shown: &'a Picture, mailbox: &str) -> Vec<&'a str> {
 }
 
 #[test]
-fn an_adopted_store_gets_new_mail_in_its_own_format_and_a_copy_takes_no_room() {
+fn an_adopted_store_gets_new_mail_in_its_own_format_and_a_copy_uses_no_space() {
     for (kind, prefix) in BOXES.into_iter().zip(["m.", "u."]) {
-        for root in [former(kind), Path::new(HOME).join("mail"), HOME.into()] {
-            let mut world = left_at(&root, kind, Volume::Private, &["one", "two"]);
+        for root in [legacy_dir(kind), Path::new(HOME).join("mail"), HOME.into()] {
+            let mut world = legacy_world_at(&root, kind, Volume::Private, &["one", "two"]);
             let old = tree(&world.sim, &root);
             let mut owner = world.open();
             add(&mut world, &mut owner, "INBOX", "new");
             copy(&mut world, &mut owner, 1, "Sent");
-            world.done(&mut owner, Request::Subscribe { name: name("Sent"), on: true });
+            world.run(&mut owner, Request::Subscribe { name: name("Sent"), on: true });
             purge(&mut world, &mut owner, 2);
             owner.close(world.now);
             let shown = picture(&world.open());
             assert_eq!(shown.texts("INBOX"), [(1, "one"), (3, "new")]);
             assert_eq!(shown.texts("Sent"), [(1, "sent"), (2, "one")]);
-            let new = tree(&world.sim, &ours(kind).join("storage"));
+            let new = tree(&world.sim, &roost_dir(kind).join("storage"));
             let names: Vec<_> = new.keys().map(|path| path.file_name().unwrap().to_str().unwrap()).collect();
             assert!(matches!(names[..], [name] if name.starts_with(prefix)), "{names:?} beside {root:?}");
-            assert_eq!(["one", "new"].map(|text| times(&world, Path::new(HOME), text)), [1, 1]);
+            assert_eq!(["one", "new"].map(|text| occurrences(&world, Path::new(HOME), text)), [1, 1]);
             let mut now = tree(&world.sim, &root);
-            now.retain(|path, _| !path.starts_with(ours(kind)) && !path.starts_with("/mail/ada/.roost"));
-            assert!(now == old, "whoever goes back finds the store as it was");
-            // As a delivery agent that knows no better makes it, or an earlier release.
+            now.retain(|path, _| !path.starts_with(roost_dir(kind)) && !path.starts_with("/mail/ada/.roost"));
+            assert!(now == old, "the legacy store must be unchanged");
+            // An unaware delivery agent or an earlier release may create this directory.
             world.fs.create_dir_all(Path::new("/mail/ada/Maildir")).unwrap();
             assert_eq!(picture(&world.open()), shown, "{root:?}");
         }
@@ -90,40 +91,41 @@ fn an_adopted_store_gets_new_mail_in_its_own_format_and_a_copy_takes_no_room() {
 }
 
 #[test]
-fn an_account_that_has_its_new_mail_in_a_maildir_beside_the_old_store_goes_on_so() {
+fn an_account_with_a_maildir_beside_the_legacy_store_keeps_using_it() {
     for kind in BOXES {
-        let mut world = left(kind, Volume::Private);
+        let mut world = legacy_world(kind, Volume::Private);
         world.fs.create_dir_all(Path::new("/mail/ada/Maildir")).unwrap();
         for text in ["new", "newer"] {
             let mut owner = world.open();
             add(&mut world, &mut owner, "INBOX", text);
-            assert_eq!(times(&world, Path::new("/mail/ada/Maildir"), text), 1);
+            assert_eq!(occurrences(&world, Path::new("/mail/ada/Maildir"), text), 1);
         }
         assert_eq!(texts(&picture(&world.open()), "INBOX"), ["one", "two", "new", "newer"]);
-        assert!(!world.fs.exists(&ours(kind)).unwrap());
+        assert!(!world.fs.exists(&roost_dir(kind)).unwrap());
     }
 }
 
 #[test]
-fn no_uid_of_a_copy_is_given_again_after_the_journal_of_an_adopted_store_was_lost() {
+fn a_copys_uid_is_not_reused_after_an_adopted_store_loses_its_journal() {
     for kind in BOXES {
-        let mut world = left(kind, Volume::Private);
+        let mut world = legacy_world(kind, Volume::Private);
         let mut owner = world.open();
         copy(&mut world, &mut owner, 1, "Sent");
         drop(owner);
         lose_journal(&mut world);
-        world.keeper.put_back(None);
+        world.keeper.restore(None);
         let mut owner = world.open();
         add(&mut world, &mut owner, "Sent", "new");
         assert!(matches!(picture(&owner).texts("Sent")[..], [(1, "sent"), (3.., "new")]));
     }
 }
 
-/// Old and new mail, and an old message that has a file of ours too, without a journal.
+/// Builds an account with adopted and new mail, then deletes its journal. One adopted message also has a file
+/// in Roost's store.
 fn without_journal(kind: StoreKind, volume: Volume) -> World {
-    let mut world = left(kind, volume);
+    let mut world = legacy_world(kind, volume);
     let mut owner = world.open();
-    world.done(&mut owner, Request::Create { name: name("Later"), special_use: None });
+    world.run(&mut owner, Request::Create { name: name("Later"), special_use: None });
     for (mailbox, text) in [("INBOX", "new"), ("Sent", "answer"), ("Later", "plan")] {
         add(&mut world, &mut owner, mailbox, text);
     }
@@ -134,7 +136,7 @@ fn without_journal(kind: StoreKind, volume: Volume) -> World {
     world
 }
 
-fn has_all_once(owner: &Owner) {
+fn assert_all_once(owner: &Owner) {
     let shown = picture(owner);
     assert!(matches!(shown.texts("INBOX")[..], [(1, "one"), (2, "two"), (4.., "new")]), "{shown:?}");
     assert!(matches!(shown.texts("Sent")[..], [(1, "sent"), (3.., "answer")]), "{shown:?}");
@@ -143,38 +145,38 @@ fn has_all_once(owner: &Owner) {
 
 #[test]
 #[ignore = "soak: replays thousands of steps"]
-fn whatever_happens_at_any_step_after_its_journal_was_lost_an_adopted_store_has_old_and_new_mail_once() {
+fn a_fault_at_any_step_of_journal_recovery_keeps_adopted_and_new_mail_exactly_once() {
     for kind in BOXES {
         let world = without_journal(kind, Volume::Private);
-        world.keeper.put_back(None);
-        let saved = Saved::of(world);
+        world.keeper.restore(None);
+        let saved = SavedWorld::of(world);
         let prepare = || {
-            let world = saved.again();
+            let world = saved.restore();
             (world.sim.clone(), world)
         };
         let calls = at_every_step(prepare, World::try_open, |mut world, opened, step| {
             drop(opened);
             let owner = world.open();
-            has_all_once(&owner);
-            lives_on(world, owner, step);
+            assert_all_once(&owner);
+            assert_usable(world, owner, step);
         });
         assert!(calls > 50, "{calls}");
     }
 }
 
 #[test]
-fn an_operator_who_goes_on_without_any_journal_gets_the_old_mail_too() {
+fn accepting_the_loss_of_the_whole_journal_recovers_adopted_mail() {
     for kind in BOXES {
         let mut world = without_journal(kind, Volume::Shared);
         let setup = world.setup().unwrap();
-        has_all_once(&LossReport::assess(&setup).unwrap().unwrap().accept(setup, world.now).unwrap());
-        has_all_once(&world.open());
+        assert_all_once(&LossReport::assess(&setup).unwrap().unwrap().accept(setup, world.now).unwrap());
+        assert_all_once(&world.open());
     }
 }
 
 #[test]
-fn with_a_maildir_beside_the_old_store_no_uid_is_given_again_after_the_journal_was_lost() {
-    let mut world = left(StoreKind::Mdbox, Volume::Shared);
+fn no_uid_is_reused_after_a_journal_loss_with_a_maildir_beside_the_legacy_store() {
+    let mut world = legacy_world(StoreKind::Mdbox, Volume::Shared);
     world.fs.create_dir_all(Path::new("/mail/ada/Maildir")).unwrap();
     let mut owner = world.open();
     ["removed", "new"].into_iter().for_each(|text| add(&mut world, &mut owner, "INBOX", text));
@@ -183,7 +185,7 @@ fn with_a_maildir_beside_the_old_store_no_uid_is_given_again_after_the_journal_w
     lose_journal(&mut world);
     let setup = world.setup().unwrap();
     let mut owner = LossReport::assess(&setup).unwrap().unwrap().accept(setup, world.now).unwrap();
-    world.done(&mut owner, Request::Observe { mailbox: None });
+    world.run(&mut owner, Request::Observe { mailbox: None });
     add(&mut world, &mut owner, "INBOX", "newer");
     let shown = picture(&owner);
     assert!(
@@ -192,12 +194,13 @@ fn with_a_maildir_beside_the_old_store_no_uid_is_given_again_after_the_journal_w
     );
 }
 
-/// A Maildir leaves no note of a search, so only the journal can tell the next owner that there was a loss.
+/// A Maildir has no marker for an unfinished search, so only the journal can show the next owner that there
+/// was a loss.
 #[test]
 #[ignore = "soak: replays thousands of steps"]
-fn whoever_goes_on_with_a_takeover_that_was_interrupted_after_a_loss_gives_no_uid_again() {
+fn resuming_an_interrupted_adoption_after_a_loss_reuses_no_uid() {
     for (kind, volume) in BOXES.into_iter().zip([Volume::Shared, Volume::Private]) {
-        let mut world = left(kind, volume);
+        let mut world = legacy_world(kind, volume);
         world.fs.create_dir_all(Path::new("/mail/ada/Maildir")).unwrap();
         let mut owner = world.open();
         ["new", "removed"].into_iter().for_each(|text| add(&mut world, &mut owner, "INBOX", text));
@@ -205,18 +208,18 @@ fn whoever_goes_on_with_a_takeover_that_was_interrupted_after_a_loss_gives_no_ui
         drop(owner);
         lose_journal(&mut world);
         if volume == Volume::Private {
-            world.keeper.put_back(None);
+            world.keeper.restore(None);
         }
-        let saved = Saved::of(world);
+        let saved = SavedWorld::of(world);
         let prepare = || {
-            let world = saved.again();
+            let world = saved.restore();
             (world.sim.clone(), world)
         };
         let calls = at_every_step(prepare, open_despite_loss, |mut world, opened, step| {
             drop(opened);
             let mut owner = open_despite_loss(&mut world).unwrap();
-            // A file that could not be read is taken in at the next look.
-            world.done(&mut owner, Request::Observe { mailbox: None });
+            // The next rescan picks up any file that could not be read.
+            world.run(&mut owner, Request::Observe { mailbox: None });
             add(&mut world, &mut owner, "INBOX", "newer");
             let shown = picture(&owner);
             assert!(
@@ -232,7 +235,7 @@ fn whoever_goes_on_with_a_takeover_that_was_interrupted_after_a_loss_gives_no_ui
     }
 }
 
-/// With the operator's word, where that is needed.
+/// Opens the account, accepting a loss as the operator would if there is one.
 fn open_despite_loss(world: &mut World) -> Result<Owner, crate::owner::open::OpenError> {
     let setup = world.setup()?;
     match LossReport::assess(&setup)? {
@@ -241,27 +244,27 @@ fn open_despite_loss(world: &mut World) -> Result<Owner, crate::owner::open::Ope
     }
 }
 
-/// Worth writing a file of an mdbox anew.
+/// A message large enough that expunging it justifies rewriting an mdbox file.
 fn large() -> String {
     "x".repeat(600 << 10)
 }
 
-/// Adopted, with a large message between two small ones.
-fn with_old_room(kind: StoreKind) -> World {
-    let mut world = left_at(&former(kind), kind, Volume::Shared, &["first", &large(), "last"]);
+/// Builds an adopted store with a large message between two small ones.
+fn purgeable_legacy(kind: StoreKind) -> World {
+    let mut world = legacy_world_at(&legacy_dir(kind), kind, Volume::Shared, &["first", &large(), "last"]);
     world.limits.purge_adopted = true;
     world.open().close(world.now);
     world
 }
 
-/// Dovecot's files that have no messages.
+/// Returns Dovecot's files, except those that contain messages.
 fn indexes(world: &World, kind: StoreKind) -> BTreeMap<PathBuf, Vec<u8>> {
-    let mut files = tree(&world.sim, &former(kind));
+    let mut files = tree(&world.sim, &legacy_dir(kind));
     files.retain(|path, _| !["m.", "u."].contains(&&path.file_name().unwrap().to_str().unwrap()[..2]));
     files
 }
 
-/// Another owner has the account for so long that nobody reads what left before.
+/// Opens a new owner and runs it until earlier expunged messages can have no more readers.
 fn much_later(world: &mut World) -> Owner {
     let mut owner = world.open();
     world.later(1000);
@@ -270,37 +273,37 @@ fn much_later(world: &mut World) -> Owner {
 }
 
 #[test]
-fn old_files_give_back_room_once_the_operator_wants_it_and_go_with_their_last_message() {
+fn legacy_files_are_purged_only_if_enabled_and_are_removed_with_their_last_message() {
     for kind in BOXES {
-        let mut world = with_old_room(kind);
-        let (old, old_indexes) = (tree(&world.sim, &former(kind)), indexes(&world, kind));
+        let mut world = purgeable_legacy(kind);
+        let (old, old_indexes) = (tree(&world.sim, &legacy_dir(kind)), indexes(&world, kind));
         world.limits.purge_adopted = false;
         let mut owner = world.open();
         purge(&mut world, &mut owner, 2);
         owner.close(world.now);
-        assert!(tree(&world.sim, &former(kind)) == old);
+        assert!(tree(&world.sim, &legacy_dir(kind)) == old);
         world.limits.purge_adopted = true;
         let mut owner = much_later(&mut world);
-        assert_eq!(times(&world, &former(kind), &large()), 0, "{kind:?}");
+        assert_eq!(occurrences(&world, &legacy_dir(kind), &large()), 0, "{kind:?}");
         assert_eq!(picture(&owner).texts("INBOX"), [(1, "first"), (3, "last")]);
-        // Too little to write a file anew for.
+        // This message is too small to justify rewriting the file.
         remove(&mut world, &mut owner, &[1]);
         owner.close(world.now);
         drop(much_later(&mut world));
-        assert_eq!(times(&world, &former(kind), "first") == 1, kind == StoreKind::Mdbox);
+        assert_eq!(occurrences(&world, &legacy_dir(kind), "first") == 1, kind == StoreKind::Mdbox);
         world.limits.hold = std::time::Duration::ZERO;
         let mut owner = world.open();
-        world.done(&mut owner, Request::Delete { name: name("Sent") });
+        world.run(&mut owner, Request::Delete { name: name("Sent") });
         purge(&mut world, &mut owner, 3);
         owner.close(world.now);
         drop(much_later(&mut world));
-        assert_eq!(tree(&world.sim, &former(kind)), old_indexes, "{kind:?}");
+        assert_eq!(tree(&world.sim, &legacy_dir(kind)), old_indexes, "{kind:?}");
     }
 }
 
 #[test]
-fn a_purge_that_is_asked_for_has_the_old_files_too_if_the_operator_wants_their_room() {
-    let mut world = with_old_room(StoreKind::Mdbox);
+fn a_requested_purge_includes_legacy_files_only_if_enabled() {
+    let mut world = purgeable_legacy(StoreKind::Mdbox);
     world.limits.purge_adopted = false;
     let mut owner = world.open();
     purge(&mut world, &mut owner, 2);
@@ -309,17 +312,17 @@ fn a_purge_that_is_asked_for_has_the_old_files_too_if_the_operator_wants_their_r
     for (is_wanted, left) in [(false, 1), (true, 0)] {
         world.limits.purge_adopted = is_wanted;
         let mut owner = world.open();
-        world.done(&mut owner, Request::Purge);
-        assert_eq!(times(&world, &former(StoreKind::Mdbox), &large()), left);
+        world.run(&mut owner, Request::Purge);
+        assert_eq!(occurrences(&world, &legacy_dir(StoreKind::Mdbox), &large()), left);
     }
 }
 
 #[test]
-fn old_octets_stay_while_a_snapshot_reads_them_or_a_copy_or_the_hold_has_them() {
+fn legacy_bodies_stay_while_a_snapshot_a_copy_or_the_hold_needs_them() {
     for kind in BOXES {
-        let mut world = with_old_room(kind);
+        let mut world = purgeable_legacy(kind);
         world.limits.hold_expunged = std::time::Duration::from_secs(5000);
-        let is_there = |world: &World| times(world, &former(kind), &large()) == 1;
+        let is_there = |world: &World| occurrences(world, &legacy_dir(kind), &large()) == 1;
         let mut owner = world.open();
         copy(&mut world, &mut owner, 2, "INBOX");
         purge(&mut world, &mut owner, 2);
@@ -332,7 +335,7 @@ fn old_octets_stay_while_a_snapshot_reads_them_or_a_copy_or_the_hold_has_them() 
         owner.close(world.now);
         drop(much_later(&mut world));
         assert!(is_there(&world), "they are held");
-        // Its first look comes in the moment in which the hold lets go.
+        // This owner's first tick comes just as the retention period ends.
         let mut owner = world.open();
         for (later, is_read) in [(4000, true), (700, false)] {
             world.later(later);
@@ -343,9 +346,9 @@ fn old_octets_stay_while_a_snapshot_reads_them_or_a_copy_or_the_hold_has_them() 
 }
 
 #[test]
-fn what_an_old_file_has_that_the_journal_never_knew_outlasts_every_purge() {
-    let mut world = with_old_room(StoreKind::Mdbox);
-    let file = world.fs.open_write(&former(StoreKind::Mdbox).join("storage/m.1")).unwrap();
+fn legacy_messages_unknown_to_the_journal_survive_every_purge() {
+    let mut world = purgeable_legacy(StoreKind::Mdbox);
+    let file = world.fs.open_write(&legacy_dir(StoreKind::Mdbox).join("storage/m.1")).unwrap();
     let text = wire("saved by Dovecot");
     let saved = format!("\x01\x02N          {:016X}\n{text}\n\x01\x03\nGits\n\n", text.len());
     file.write_at(saved.as_bytes(), file.metadata().unwrap().length).unwrap();
@@ -353,18 +356,18 @@ fn what_an_old_file_has_that_the_journal_never_knew_outlasts_every_purge() {
     let mut owner = world.open();
     remove(&mut world, &mut owner, &[1, 2]);
     let mailbox = id_of(&owner, "Sent").into();
-    world.done(&mut owner, Request::Expunge { mailbox, which: Expunge::Exactly(uids(&[1])) });
+    world.run(&mut owner, Request::Expunge { mailbox, which: Expunge::Exactly(uids(&[1])) });
     purge(&mut world, &mut owner, 3);
     assert_eq!(
-        ["first", "saved by Dovecot"].map(|text| times(&world, &former(StoreKind::Mdbox), text)),
+        ["first", "saved by Dovecot"].map(|text| occurrences(&world, &legacy_dir(StoreKind::Mdbox), text)),
         [0, 1]
     );
 }
 
 #[test]
-fn an_old_message_that_is_back_outlasts_the_purge_of_a_deposed_owner_and_a_hole_is_no_message() {
+fn a_restored_legacy_message_survives_a_fenced_owners_purge_and_a_hole_is_not_restored() {
     for kind in BOXES {
-        let mut world = with_old_room(kind);
+        let mut world = purgeable_legacy(kind);
         let mut deposed = world.open();
         let view = deposed.snapshot().by_name(&name("INBOX")).unwrap().view.clone().unwrap();
         let message = view.by_uid(uid(2)).unwrap();
@@ -377,37 +380,39 @@ fn an_old_message_that_is_back_outlasts_the_purge_of_a_deposed_owner_and_a_hole_
         let copied = format.stage_new(view.id, new, source).unwrap();
         world.later(1000);
         deposed.tick(world.now);
-        assert_eq!(times(&world, &former(kind), &large()), 0);
+        assert_eq!(occurrences(&world, &legacy_dir(kind), &large()), 0);
         for base in [&*message.base, &*copied] {
             assert_eq!(format.examine(view.id, base).unwrap().content, message.content.id());
         }
-        let alone =
-            tree(&world.sim, &ours(kind)).into_keys().find(|path| path.to_str().unwrap().contains("alone-"));
+        let alone = tree(&world.sim, &roost_dir(kind))
+            .into_keys()
+            .find(|path| path.to_str().unwrap().contains("alone-"));
         world.fs.unlink(&alone.unwrap()).unwrap();
         assert!(!format.restore_body(view.id, &message.base).unwrap());
     }
 }
 
 #[test]
-fn what_was_purged_of_an_old_store_does_not_come_back_with_its_indexes_when_the_journal_is_lost() {
+fn purged_legacy_messages_are_not_revived_from_indexes_after_a_journal_loss() {
     for kind in BOXES {
-        let mut world = with_old_room(kind);
+        let mut world = purgeable_legacy(kind);
         let mut owner = world.open();
         add(&mut world, &mut owner, "INBOX", "new");
         purge(&mut world, &mut owner, 2);
         drop(owner);
         lose_journal(&mut world);
-        world.keeper.put_back(None);
+        world.keeper.restore(None);
         let shown = picture(&much_later(&mut world));
         assert!(matches!(shown.texts("INBOX")[..], [(1, "first"), (3, "last"), (5.., "new")]), "{shown:?}");
     }
 }
 
-/// INBOX has the index that it had before any message came, so all are strays, and numbered by counting.
-fn with_strays() -> World {
-    let (root, texts) = (former(StoreKind::Mdbox), ["first", &large(), "last"]);
+/// Builds a store whose INBOX index predates all messages. The messages are therefore unindexed and get UIDs
+/// by position.
+fn with_unindexed() -> World {
+    let (root, texts) = (legacy_dir(StoreKind::Mdbox), ["first", &large(), "last"]);
     let [empty, world] =
-        [&[][..], &texts].map(|texts| left_at(&root, StoreKind::Mdbox, Volume::Private, texts));
+        [&[][..], &texts].map(|texts| legacy_world_at(&root, StoreKind::Mdbox, Volume::Private, texts));
     for (path, octets) in tree(&empty.sim, &root.join("mailboxes/INBOX")) {
         world.fs.unlink(&path).unwrap();
         world.fs.create(&path).unwrap().write_at(&octets, 0).unwrap();
@@ -417,22 +422,22 @@ fn with_strays() -> World {
 }
 
 #[test]
-fn strays_that_are_counted_again_after_a_loss_keep_their_uid_validity_unless_a_purge_has_left_fewer() {
+fn readopting_unindexed_messages_keeps_uidvalidity_unless_some_were_purged() {
     for (is_purged, is_still_wanted) in [(false, false), (true, true), (true, false)] {
-        let mut world = with_strays();
+        let mut world = with_unindexed();
         world.limits.purge_adopted = is_purged;
         let mut owner = world.open();
         purge(&mut world, &mut owner, 2);
         let before = picture(&owner);
         assert_eq!(before.texts("INBOX"), [(1, "first"), (3, "last")]);
-        // What is not purged comes back, and is too long for a picture.
+        // If it was not purged, the large message reappears, and it is too long for `picture` to read.
         let validities = |owner: &Owner| {
             ["INBOX", "Sent"].map(|mailbox| owner.uid_validity(id_of(owner, mailbox)).unwrap())
         };
         let [inbox, sent] = validities(&owner);
         drop(owner);
         lose_journal(&mut world);
-        world.keeper.put_back(None);
+        world.keeper.restore(None);
         world.limits.purge_adopted = is_still_wanted;
         let owner = world.open();
         let [inbox_now, sent_now] = validities(&owner);
@@ -445,13 +450,12 @@ fn strays_that_are_counted_again_after_a_loss_keep_their_uid_validity_unless_a_p
 
 #[test]
 #[ignore = "soak: replays thousands of steps"]
-fn whatever_happens_at_any_step_of_purging_an_old_store_no_message_is_lost_and_the_next_one_gives_the_room_back()
- {
+fn a_fault_at_any_step_of_a_legacy_purge_loses_no_mail_and_the_next_purge_frees_the_space() {
     for kind in BOXES {
-        let saved = Saved::of(with_old_room(kind));
+        let saved = SavedWorld::of(purgeable_legacy(kind));
         let old_indexes = indexes(&saved.world, kind);
         let prepare = || {
-            let mut world = saved.again();
+            let mut world = saved.restore();
             let mut owner = world.open();
             remove(&mut world, &mut owner, &[2]);
             world.later(1000);
@@ -461,18 +465,18 @@ fn whatever_happens_at_any_step_of_purging_an_old_store_no_message_is_lost_and_t
             prepare,
             |(world, owner)| owner.tick(world.now),
             |(mut world, owner), (), step| {
-                let mut owner = go_on(&mut world, owner, step);
+                let mut owner = keep_or_reopen(&mut world, owner, step);
                 world.later(1000);
                 owner.tick(world.now);
                 let shown = picture(&owner);
                 assert_eq!(shown.texts("INBOX"), [(1, "first"), (3, "last")]);
                 assert_eq!(shown.texts("Sent"), [(1, "sent")]);
-                assert_eq!(times(&world, &former(kind), &large()), 0);
+                assert_eq!(occurrences(&world, &legacy_dir(kind), &large()), 0);
                 assert_eq!(
                     indexes(&world, kind).keys().collect::<Vec<_>>(),
                     old_indexes.keys().collect::<Vec<_>>()
                 );
-                lives_on(world, owner, step);
+                assert_usable(world, owner, step);
             },
         );
         assert!(calls > 10, "{calls}");

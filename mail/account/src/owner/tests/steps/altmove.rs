@@ -1,4 +1,4 @@
-//! Old mail goes to the alternative storage, and comes back.
+//! Moving old mail to alternative storage and back.
 
 use std::time::Duration;
 
@@ -29,23 +29,23 @@ fn finish(mut moving: AltMove) -> nfs_compat::Result<AltMoveProgress> {
     Ok(moving.moved().clone())
 }
 
-fn shift(world: &mut World, owner: &Owner, way: &AltMoveDirection) -> AltMoveProgress {
+fn run_move(world: &mut World, owner: &Owner, way: &AltMoveDirection) -> AltMoveProgress {
     plan(world, owner, way).and_then(finish).unwrap()
 }
 
 fn move_out(world: &mut World, owner: &Owner) -> AltMoveProgress {
     let way = out(world);
-    shift(world, owner, &way)
+    run_move(world, owner, &way)
 }
 
-/// How many files below a directory have this message.
+/// Counts the files below `directory` that contain the message.
 fn copies(world: &World, directory: &str, text: &str) -> usize {
     let files = tree(&world.sim, Path::new(directory)).into_iter();
     let named = files.filter(|(path, _)| !path.file_name().unwrap().to_string_lossy().starts_with(".temp."));
     named.filter(|(_, octets)| String::from_utf8_lossy(octets).contains(&wire(text))).count()
 }
 
-/// The directory stays, and nothing is in it.
+/// Simulates an unmounted volume, whose mount point remains as an empty directory.
 fn unmount(world: &World) {
     world.fs.rename(Path::new("/alt"), Path::new("/unmounted")).unwrap();
     world.fs.create_dir(Path::new("/alt")).unwrap();
@@ -62,7 +62,7 @@ fn read(owner: &Owner, number: u32) -> Result<(), ReadError> {
 }
 
 #[test]
-fn whatever_happens_at_any_step_of_a_move_all_mail_is_there_and_the_next_run_ends_it() {
+fn a_fault_at_any_step_of_a_move_loses_no_mail_and_the_next_run_completes_it() {
     for (kind, is_back) in
         [StoreKind::Mdbox, StoreKind::Sdbox].into_iter().flat_map(|kind| [(kind, false), (kind, true)])
     {
@@ -76,9 +76,9 @@ fn whatever_happens_at_any_step_of_a_move_all_mail_is_there_and_the_next_run_end
         if is_back {
             move_out(&mut world, &owner);
         }
-        let saved = Saved::of(world);
+        let saved = SavedWorld::of(world);
         let prepare = || {
-            let mut world = saved.again();
+            let mut world = saved.restore();
             let owner = world.open();
             (world.sim.clone(), (world, owner))
         };
@@ -86,9 +86,9 @@ fn whatever_happens_at_any_step_of_a_move_all_mail_is_there_and_the_next_run_end
             prepare,
             |(world, owner)| plan(world, owner, &way).and_then(finish),
             |(mut world, owner), _, step| {
-                let owner = go_on(&mut world, owner, step);
+                let owner = keep_or_reopen(&mut world, owner, step);
                 assert_eq!(picture(&owner), expected);
-                assert!(shift(&mut world, &owner, &way).damaged.is_empty());
+                assert!(run_move(&mut world, &owner, &way).damaged.is_empty());
                 for text in ["one", "two"] {
                     assert_eq!((copies(&world, from, text), copies(&world, to, text)), (0, 1));
                 }
@@ -102,22 +102,22 @@ fn whatever_happens_at_any_step_of_a_move_all_mail_is_there_and_the_next_run_end
 }
 
 #[test]
-fn whatever_happens_at_any_step_of_a_purge_in_the_alternative_storage_no_message_is_lost() {
+fn a_fault_at_any_step_of_a_purge_in_alternative_storage_loses_no_mail() {
     for kind in [StoreKind::Mdbox, StoreKind::Sdbox] {
-        let mut world = with_room(kind);
+        let mut world = purgeable(kind);
         let owner = world.open();
         assert!(move_out(&mut world, &owner).files >= 3);
-        purge_at_every_step(&Saved::of(world));
+        purge_at_every_step(&SavedWorld::of(world));
     }
 }
 
 #[test]
-fn a_file_with_newer_mail_stays_and_new_mail_goes_into_none_that_has_left() {
+fn a_file_with_newer_mail_stays_and_new_mail_is_not_appended_to_a_moved_file() {
     let (mut world, mut owner) = with_mail(StoreKind::Mdbox, Volume::Private);
     let before = out(&world);
     world.later(100);
     add(&mut world, &mut owner, "INBOX", "newer");
-    assert_eq!(shift(&mut world, &owner, &before), AltMoveProgress::default());
+    assert_eq!(run_move(&mut world, &owner, &before), AltMoveProgress::default());
     assert_eq!(move_out(&mut world, &owner).files, 1);
     add(&mut world, &mut owner, "INBOX", "newest");
     assert_eq!((copies(&world, ALTERNATIVE, "newer"), copies(&world, HOME, "newest")), (1, 1));
@@ -125,7 +125,7 @@ fn a_file_with_newer_mail_stays_and_new_mail_goes_into_none_that_has_left() {
 }
 
 #[test]
-fn the_number_of_a_file_that_has_left_is_not_given_again_when_the_clock_stands_still() {
+fn a_moved_files_number_is_not_reused_when_the_clock_is_frozen() {
     let (mut world, owner) = with_mail(StoreKind::Sdbox, Volume::Shared);
     move_out(&mut world, &owner);
     let mut owner = world.open();
@@ -136,15 +136,15 @@ fn the_number_of_a_file_that_has_left_is_not_given_again_when_the_clock_stands_s
 }
 
 #[test]
-fn a_move_that_ends_late_takes_nothing_away_whatever_was_moved_meanwhile() {
+fn a_fenced_owners_late_move_loses_no_mail_whatever_was_moved_meanwhile() {
     for (is_late_back, meanwhile) in
         [false, true].into_iter().flat_map(|back| (0..4).map(move |moves| (back, moves)))
     {
         let (mut world, deposed) = with_mail(StoreKind::Mdbox, Volume::Shared);
         let (expected, out) = (picture(&deposed), out(&world));
         let ways = if is_late_back { [AltMoveDirection::Back, out] } else { [out, AltMoveDirection::Back] };
-        shift(&mut world, &deposed, &ways[1]);
-        // It has made its copy, and stands still before the one call that takes the file away.
+        run_move(&mut world, &deposed, &ways[1]);
+        // The stale owner has copied the file and pauses just before the call that removes the original.
         let (sim, late) = (world.sim.clone(), plan(&mut world, &deposed, &ways[0]).unwrap());
         let from = if is_late_back { ALTERNATIVE } else { HOME };
         let file = tree(&sim, Path::new(from))
@@ -164,9 +164,9 @@ fn a_move_that_ends_late_takes_nothing_away_whatever_was_moved_meanwhile() {
         let planned = plan(&mut world, &deposed, &ways[0]).unwrap();
         let owner = world.open();
         for way in ways.iter().cycle().take(meanwhile) {
-            shift(&mut world, &owner, way);
+            run_move(&mut world, &owner, way);
         }
-        // Then that call arrives, and a whole move that was planned as long ago.
+        // That call now completes, followed by a whole move that was planned equally long ago.
         drop(sim.unlink(&file));
         assert_eq!(picture(&world.open()), expected, "{is_late_back} {meanwhile}");
         finish(planned).unwrap();
@@ -175,7 +175,7 @@ fn a_move_that_ends_late_takes_nothing_away_whatever_was_moved_meanwhile() {
 }
 
 #[test]
-fn a_purge_by_a_deposed_owner_leaves_what_a_later_one_has_written_and_moved() {
+fn a_fenced_owners_purge_keeps_files_that_its_successor_wrote_and_moved() {
     let (mut world, mut deposed) = with_mail(StoreKind::Sdbox, Volume::Shared);
     let mut owner = world.open();
     add(&mut world, &mut owner, "INBOX", "unknown to the other");
@@ -189,9 +189,9 @@ fn a_purge_by_a_deposed_owner_leaves_what_a_later_one_has_written_and_moved() {
 }
 
 /// One other site, from which damaged messages can be fetched.
-struct Other;
+struct OnePeer;
 
-impl PeerTopology for Other {
+impl PeerTopology for OnePeer {
     fn count(&self) -> usize {
         1
     }
@@ -210,14 +210,14 @@ impl PeerTopology for Other {
 }
 
 #[test]
-fn mail_on_a_volume_that_is_not_mounted_is_out_of_reach_and_not_lost() {
+fn mail_on_an_unmounted_volume_is_unavailable_but_not_lost() {
     let (mut world, owner) = with_mail(StoreKind::Sdbox, Volume::Private);
     move_out(&mut world, &owner);
     unmount(&world);
     let mut owner = world.open();
     let Err(ReadError::Unavailable(why)) = read(&owner, 2) else { panic!("it is read, or gone") };
     assert!(why.contains("/alt/ada/sdbox") && why.contains("mount the volume"), "{why}");
-    // The rest of the account goes on.
+    // The rest of the account keeps working.
     for text in ["short-lived", "new"] {
         add(&mut world, &mut owner, "INBOX", text);
     }
@@ -225,19 +225,19 @@ fn mail_on_a_volume_that_is_not_mounted_is_out_of_reach_and_not_lost() {
     assert_eq!((read(&owner, 4), copies(&world, HOME, "short-lived")), (Ok(()), 0));
     let way = out(&world);
     assert!(plan(&mut world, &owner, &way).is_err() && tree(&world.sim, Path::new("/alt")).is_empty());
-    world.sites = Arc::new(Other);
+    world.sites = Arc::new(OnePeer);
     let mut owner = world.open();
-    world.done(&mut owner, Request::Restore(Restore::Fetch(vec![(name("INBOX"), uid(2))])));
+    world.run(&mut owner, Request::Restore(Restore::Fetch(vec![(name("INBOX"), uid(2))])));
     assert!(owner.count_missing_bodies().is_empty());
     mount(&world);
     assert_eq!(picture(&owner).texts("INBOX"), [(2, "one"), (4, "new")]);
 }
 
 #[test]
-fn what_came_back_needs_the_volume_no_more_and_what_is_missing_on_it_is_gone() {
+fn mail_moved_back_needs_no_alternative_volume_and_mail_missing_there_is_gone() {
     let (mut world, owner) = with_mail(StoreKind::Mdbox, Volume::Private);
     move_out(&mut world, &owner);
-    shift(&mut world, &owner, &AltMoveDirection::Back);
+    run_move(&mut world, &owner, &AltMoveDirection::Back);
     unmount(&world);
     let owner = world.open();
     assert_eq!(picture(&owner).texts("INBOX"), [(2, "one")]);
@@ -248,11 +248,11 @@ fn what_came_back_needs_the_volume_no_more_and_what_is_missing_on_it_is_gone() {
 }
 
 #[test]
-fn without_a_journal_old_mail_is_found_too_and_the_search_waits_for_its_volume() {
+fn journal_recovery_waits_for_the_alternative_volume_and_finds_its_mail() {
     let (mut world, owner) = with_mail(StoreKind::Mdbox, Volume::Private);
     move_out(&mut world, &owner);
     world.fs.rename(Path::new("/mail/ada/.roost"), Path::new("/lost")).unwrap();
-    world.keeper.put_back(None);
+    world.keeper.restore(None);
     unmount(&world);
     let Err(refused) = world.try_open() else { panic!("the account begins without its old mail") };
     assert!(refused.to_string().contains("mount the volume"), "{refused}");
@@ -261,7 +261,7 @@ fn without_a_journal_old_mail_is_found_too_and_the_search_waits_for_its_volume()
 }
 
 #[test]
-fn a_host_that_remembers_names_as_missing_finds_what_another_has_moved() {
+fn a_host_with_cached_negative_lookups_finds_moved_files() {
     let (mut world, owner) = with_mail(StoreKind::Mdbox, Volume::Shared);
     let before = tree(&world.sim, Path::new("/"));
     move_out(&mut world, &owner);
@@ -291,14 +291,14 @@ fn a_file_of_which_this_host_sees_only_a_part_is_not_moved() {
 }
 
 #[test]
-fn nothing_is_moved_to_the_mail_of_a_former_account_or_to_a_second_place() {
+fn moves_to_a_previous_accounts_directory_or_a_second_location_are_refused() {
     let (mut world, owner) = with_mail(StoreKind::Mdbox, Volume::Private);
     move_out(&mut world, &owner);
     let elsewhere = AltMoveDirection::Out { home: "/other/ada".into(), before_unix_s: i64::MAX };
     let refused = plan(&mut world, &owner, &elsewhere).err().unwrap().to_string();
     assert!(refused.contains("old mail goes to /alt/ada/mdbox"), "{refused}");
     world.fs.rename(Path::new(HOME), Path::new("/removed")).unwrap();
-    world.keeper.put_back(None);
+    world.keeper.restore(None);
     let mut owner = world.open();
     add(&mut world, &mut owner, "INBOX", "of a namesake");
     let way = out(&world);
@@ -307,7 +307,7 @@ fn nothing_is_moved_to_the_mail_of_a_former_account_or_to_a_second_place() {
 }
 
 #[test]
-fn a_volume_is_told_from_its_mount_point_and_from_that_of_another_site() {
+fn a_volume_is_distinguished_from_its_mount_point_and_from_another_sites_volume() {
     let world = World::new(Volume::Private);
     let recognised = |site| {
         let recognised = recognise_volume(&*world.fs, Path::new("/mail"), Path::new("/alt"), site);
@@ -324,12 +324,12 @@ fn a_volume_is_told_from_its_mount_point_and_from_that_of_another_site() {
 }
 
 #[test]
-fn an_account_does_not_move_to_where_another_would_purge_though_nothing_is_there() {
+fn a_move_to_another_accounts_directory_is_refused_even_if_it_is_empty() {
     let (mut world, owner) = with_mail(StoreKind::Mdbox, Volume::Private);
     move_out(&mut world, &owner);
-    shift(&mut world, &owner, &AltMoveDirection::Back);
+    run_move(&mut world, &owner, &AltMoveDirection::Back);
     drop(owner);
-    // She is called otherwise now, and somebody else gets her name.
+    // The user is renamed, and a new user gets the old name.
     world.fs.rename(Path::new(HOME), Path::new("/mail/renamed")).unwrap();
     world.keeper = Arc::default();
     let mut owner = world.open();

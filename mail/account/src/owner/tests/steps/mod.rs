@@ -1,4 +1,5 @@
-//! A kill, a power cut, a full volume and an I/O error at each call of what an account does to its files, in each format.
+//! Injects a kill, a power cut, a full volume and an I/O error at every filesystem call of an operation, for
+//! each store format.
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -21,19 +22,19 @@ mod stores;
 const KINDS: [StoreKind; 3] = [StoreKind::Maildir, StoreKind::Mdbox, StoreKind::Sdbox];
 const HOME: &str = "/mail/ada";
 
-/// A world to begin with again and again.
-struct Saved {
+/// A saved world from which every run starts.
+struct SavedWorld {
     world: World,
     disk: Snapshot,
     witness: Option<Witnessed>,
 }
 
-impl Saved {
+impl SavedWorld {
     fn of(world: World) -> Self {
         Self { disk: world.sim.snapshot(), witness: world.keeper.last(), world }
     }
 
-    fn again(&self) -> World {
+    fn restore(&self) -> World {
         let World { sim, fs, looks, volume, epoch, now, kind, runs, .. } = &self.world;
         sim.restore(&self.disk);
         let (sim, fs, looks) = (sim.clone(), Arc::clone(fs), Arc::clone(looks));
@@ -48,38 +49,38 @@ impl Saved {
             limits: self.world.limits.clone(),
             ..World::new(*volume)
         };
-        world.keeper.put_back(self.witness);
+        world.keeper.restore(self.witness);
         world
     }
 }
 
 fn add(world: &mut World, owner: &mut Owner, mailbox: &str, text: &str) {
     let request = world.append(mailbox, &[text]);
-    world.done(owner, request);
+    world.run(owner, request);
 }
 
 fn remove(world: &mut World, owner: &mut Owner, numbers: &[u32]) {
     let mailbox = id_of(owner, "INBOX").into();
-    world.done(owner, Request::Expunge { mailbox, which: Expunge::Exactly(uids(numbers)) });
+    world.run(owner, Request::Expunge { mailbox, which: Expunge::Exactly(uids(numbers)) });
 }
 
-/// Two mailboxes, flags, a subscription, and a UID that is gone.
+/// Builds an account with two mailboxes, flags, a subscription and an expunged UID.
 fn with_mail(kind: StoreKind, volume: Volume) -> (World, Owner) {
     let mut world = World { kind, ..World::new(volume) };
     let mut owner = world.open();
-    world.done(&mut owner, Request::Create { name: name("Sent"), special_use: None });
-    world.done(&mut owner, Request::Subscribe { name: name("Sent"), on: true });
+    world.run(&mut owner, Request::Create { name: name("Sent"), special_use: None });
+    world.run(&mut owner, Request::Subscribe { name: name("Sent"), on: true });
     for (mailbox, text) in [("INBOX", "gone"), ("INBOX", "one"), ("Sent", "two")] {
         let Request::Append(mut append) = world.append(mailbox, &[]) else { unreachable!() };
         append.messages.push(world.message(text, &["\\Seen", "$Work"]));
-        world.done(&mut owner, Request::Append(append));
+        world.run(&mut owner, Request::Append(append));
     }
     remove(&mut world, &mut owner, &[1]);
     (world, owner)
 }
 
-/// The same owner if it can go on, as a node has it; else the next.
-fn go_on(world: &mut World, owner: Owner, step: &FaultStep) -> Owner {
+/// Keeps the owner if it survived the fault and otherwise reopens the account, as a node does.
+fn keep_or_reopen(world: &mut World, owner: Owner, step: &FaultStep) -> Owner {
     if step.process_survives() && owner.is_healthy() {
         return owner;
     }
@@ -87,8 +88,8 @@ fn go_on(world: &mut World, owner: Owner, step: &FaultStep) -> Owner {
     world.open()
 }
 
-/// One more message is taken, and outlasts a power cut with all that was there.
-fn lives_on(mut world: World, mut owner: Owner, step: &FaultStep) {
+/// Asserts that the account accepts another message and then survives a power cut unchanged.
+fn assert_usable(mut world: World, mut owner: Owner, step: &FaultStep) {
     let next = picture(&owner).mailboxes["INBOX"].uid_next;
     add(&mut world, &mut owner, "INBOX", "afterwards");
     let shown = picture(&owner);
@@ -114,15 +115,16 @@ fn tree(sim: &SimFs, directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     files
 }
 
-/// Removes a message, and has the room given back that is nobody's by then.
+/// Expunges a message, waits, and lets the owner reclaim unreferenced space.
 fn purge(world: &mut World, owner: &mut Owner, number: u32) {
     remove(world, owner, &[number]);
     world.later(1000);
     owner.tick(world.now);
 }
 
-/// The files of an mdbox: one that is mostly room, around a message that stays, and one with nothing else. Each owner begins one.
-fn with_room(kind: StoreKind) -> World {
+/// Builds an account for purge tests. Each owner starts a new mdbox file. Expunging UIDs 2 and 4 leaves one
+/// file mostly unused, with live messages in it, and one file entirely unused.
+fn purgeable(kind: StoreKind) -> World {
     let mut world = World { kind, ..World::new(Volume::Shared) };
     let large = "x".repeat(if kind == StoreKind::Mdbox { 600 << 10 } else { 10 });
     for texts in [&["first", &large, "between"][..], &["alone"], &["last", "later"]] {
@@ -133,10 +135,10 @@ fn with_room(kind: StoreKind) -> World {
     world
 }
 
-/// Purges what [`with_room`] has made.
-fn purge_at_every_step(saved: &Saved) {
+/// Purges an account built by [`purgeable`], with a fault at every step.
+fn purge_at_every_step(saved: &SavedWorld) {
     let prepare = || {
-        let mut world = saved.again();
+        let mut world = saved.restore();
         let mut owner = world.open();
         let view = owner.snapshot().by_name(&name("INBOX")).unwrap().view.clone().unwrap();
         remove(&mut world, &mut owner, &[2, 4]);
@@ -147,55 +149,55 @@ fn purge_at_every_step(saved: &Saved) {
         prepare,
         |(world, owner, _)| owner.tick(world.now),
         |(mut world, owner, view), (), step| {
-            let mut owner = go_on(&mut world, owner, step);
+            let mut owner = keep_or_reopen(&mut world, owner, step);
             assert_eq!(
                 picture(&owner).texts("INBOX"),
                 [(1, "first"), (3, "between"), (5, "last"), (6, "later")]
             );
-            // Files of a Maildir that a power cut has put back leave again at the first look.
-            world.done(&mut owner, Request::Observe { mailbox: None });
+            // The first rescan removes any Maildir files that a power cut brought back.
+            world.run(&mut owner, Request::Observe { mailbox: None });
             purge(&mut world, &mut owner, 6);
             for number in [2, 4] {
                 let opened = owner.reader().open(view.id, &view.by_uid(uid(number)).unwrap());
-                assert!(opened.is_err(), "UID {number} still takes room in {:?}", world.kind);
+                assert!(opened.is_err(), "UID {number} was not purged in {:?}", world.kind);
             }
-            lives_on(world, owner, step);
+            assert_usable(world, owner, step);
         },
     );
     assert!(calls > 5, "{calls}");
 }
 
 #[test]
-fn whatever_happens_at_any_step_of_a_purge_no_message_is_lost_and_the_next_one_gives_the_room_back() {
+fn a_fault_at_any_step_of_a_purge_loses_no_mail_and_the_next_purge_frees_the_space() {
     for kind in KINDS {
-        purge_at_every_step(&Saved::of(with_room(kind)));
+        purge_at_every_step(&SavedWorld::of(purgeable(kind)));
     }
 }
 
-/// An owner begins a segment of the journal and a file of messages; the first of all makes their directories.
+/// Each owner starts a journal segment and a message file. The first owner also creates their directories.
 #[test]
-fn whatever_happens_at_any_step_of_beginning_new_files_the_answer_is_true() {
+fn the_reply_is_accurate_after_a_fault_at_any_step_of_starting_new_files() {
     for kind in KINDS {
         let mut empty = World { kind, ..World::new(Volume::Shared) };
         drop(empty.open());
-        for saved in [empty, with_mail(kind, Volume::Private).0].map(Saved::of) {
+        for saved in [empty, with_mail(kind, Volume::Private).0].map(SavedWorld::of) {
             let prepare = || {
-                let mut world = saved.again();
+                let mut world = saved.restore();
                 let owner = world.open();
                 let (before, request) = (picture(&owner), world.append("INBOX", &["new", "newer"]));
                 (world.sim.clone(), (world, owner, before, Some(request)))
             };
             let calls = at_every_step(
                 prepare,
-                |(world, owner, _, request)| world.ask(owner, request.take().unwrap()),
+                |(world, owner, _, request)| world.try_run(owner, request.take().unwrap()),
                 |(mut world, owner, before, _), answer, step| {
-                    let owner = go_on(&mut world, owner, step);
+                    let owner = keep_or_reopen(&mut world, owner, step);
                     let (shown, mut with) = (picture(&owner), before.texts("INBOX"));
                     let next = before.mailboxes["INBOX"].uid_next;
                     with.extend([(next, "new"), (next + 1, "newer")]);
                     match answer {
                         Ok(_) => assert_eq!(shown.texts("INBOX"), with),
-                        // Nobody has heard the answer of a process that was killed.
+                        // A killed process's reply never reaches the client.
                         Err(refused)
                             if matches!(refused, crate::Refused::Unknown) || !step.process_survives() =>
                         {
@@ -203,7 +205,7 @@ fn whatever_happens_at_any_step_of_beginning_new_files_the_answer_is_true() {
                         }
                         Err(_) => assert_eq!(shown, before),
                     }
-                    lives_on(world, owner, step);
+                    assert_usable(world, owner, step);
                 },
             );
             assert!(calls > 10, "{calls}");
@@ -212,38 +214,38 @@ fn whatever_happens_at_any_step_of_beginning_new_files_the_answer_is_true() {
 }
 
 #[test]
-fn whatever_happens_at_any_step_of_a_checkpoint_the_account_is_the_same() {
+fn a_fault_at_any_step_of_a_checkpoint_leaves_the_account_unchanged() {
     for (kind, volume) in KINDS.into_iter().zip([Volume::Shared, Volume::Private, Volume::Shared]) {
         let (mut world, mut owner) = with_mail(kind, volume);
-        // In one of them it is a run, with a twin.
+        // For one format, make the checkpoint incremental, with a `.twin` copy.
         if kind == StoreKind::Sdbox {
             owner.setup.limits.whole_checkpoint_bytes = 0;
             world.limits.whole_checkpoint_bytes = 0;
             let many = world.append("INBOX", &["many"; 16]);
-            world.done(&mut owner, many);
+            world.run(&mut owner, many);
         }
-        // Old enough to be trimmed by the one that is hit.
+        // These will be old enough for the checkpoint under test to trim them.
         for text in ["three", "four"] {
             add(&mut world, &mut owner, "INBOX", text);
-            world.done(&mut owner, Request::Settle);
+            world.run(&mut owner, Request::Settle);
         }
         add(&mut world, &mut owner, "Sent", "five");
         let expected = picture(&owner);
         drop(owner);
         world.later(30 * 86_400);
-        let saved = Saved::of(world);
+        let saved = SavedWorld::of(world);
         let checkpoints = |world: &World| tree(&world.sim, &Path::new(HOME).join(".roost/c"));
         let before = checkpoints(&saved.world);
         let prepare = || {
-            let mut world = saved.again();
+            let mut world = saved.restore();
             let owner = world.open();
             (world.sim.clone(), (world, owner))
         };
         at_every_step(
             prepare,
             |(world, owner)| {
-                // Who wants a page of his predecessor's from a volume that is gone unwinds.
-                let asked = catch_unwind(AssertUnwindSafe(|| world.ask(owner, Request::Settle)));
+                // An owner unwinds if it needs a page from its predecessor and the volume is unreachable.
+                let asked = catch_unwind(AssertUnwindSafe(|| world.try_run(owner, Request::Settle)));
                 asked.map_err(|why| assert!(why.is::<PageUnreadable>()))
             },
             |(mut world, owner), answer, step| {
@@ -252,10 +254,10 @@ fn whatever_happens_at_any_step_of_a_checkpoint_the_account_is_the_same() {
                     !matches!(answer, Ok(Ok(_)))
                         || checkpoints(&world).keys().any(|new| !before.contains_key(new))
                 );
-                let mut owner = go_on(&mut world, owner, step);
+                let mut owner = keep_or_reopen(&mut world, owner, step);
                 assert_eq!(picture(&owner), expected);
-                world.done(&mut owner, Request::Settle);
-                lives_on(world, owner, step);
+                world.run(&mut owner, Request::Settle);
+                assert_usable(world, owner, step);
             },
         );
     }

@@ -1,4 +1,4 @@
-//! To Dovecot's stores, and from them.
+//! Releasing an account to a Dovecot store and adopting one, with a fault at every step.
 
 use std::collections::BTreeMap;
 
@@ -54,7 +54,7 @@ pub(super) fn release(world: &World, owner: &Owner, root: &Path) -> Result<(), R
     Ok(release.finish(&snapshot.subscriptions.iter().cloned().collect::<Vec<_>>())?)
 }
 
-/// What Dovecot would make of a store.
+/// Describes the store as Dovecot would read it.
 fn read(world: &World, root: &Path) -> Vec<String> {
     let at = Location::recognise(&*world.fs, root).unwrap().unwrap();
     let store = dovecot::read(&*world.fs, &at).unwrap();
@@ -78,17 +78,17 @@ fn read(world: &World, root: &Path) -> Vec<String> {
 }
 
 #[test]
-fn whatever_happens_at_any_step_of_a_release_the_store_is_whole_or_says_that_it_is_not() {
+fn a_fault_at_any_step_of_a_release_leaves_the_store_complete_or_marked_unfinished() {
     let root = Path::new("/released/ada");
     for kind in KINDS {
         let (world, owner) = with_mail(kind, Volume::Private);
         let account = picture(&owner);
-        let saved = Saved::of(world);
+        let saved = SavedWorld::of(world);
         release(&saved.world, &owner, root).unwrap();
         let whole = read(&saved.world, root);
         assert!(["one", "two"].iter().all(|text| whole.concat().contains(&wire(text))), "{whole:?}");
         let prepare = || {
-            let mut world = saved.again();
+            let mut world = saved.restore();
             let owner = world.open();
             (world.sim.clone(), (world, owner))
         };
@@ -111,7 +111,7 @@ fn whatever_happens_at_any_step_of_a_release_the_store_is_whole_or_says_that_it_
     }
 }
 
-/// What [`picture`] leaves out.
+/// Returns the state that [`picture`] omits: ACLs, message ids and dates.
 fn details(owner: &Owner) -> Vec<String> {
     let snapshot = owner.snapshot();
     let views = snapshot.mailboxes.values().filter_map(|entry| entry.view.as_ref());
@@ -123,7 +123,7 @@ fn details(owner: &Owner) -> Vec<String> {
     views.map(of_mailbox).collect()
 }
 
-/// Of each mailbox the highest, and that of each message.
+/// Each mailbox's HIGHESTMODSEQ and the modseq of each of its messages.
 type ModSeqs = BTreeMap<MailboxName, (ModSeq, BTreeMap<Uid, ModSeq>)>;
 
 fn modseqs(owner: &Owner) -> ModSeqs {
@@ -136,16 +136,16 @@ fn modseqs(owner: &Owner) -> ModSeqs {
 
 fn adopt_at_every_step(kind: StoreKind, directory: &str) {
     let root = Path::new(HOME).join(directory);
-    let (world, expected, former_modseqs) = left_behind(kind, &root);
-    let saved = Saved::of(world);
+    let (world, expected, former_modseqs) = legacy_store(kind, &root);
+    let saved = SavedWorld::of(world);
     let old = tree(&saved.world.sim, &root);
-    let undisturbed = details(&saved.again().open());
+    let undisturbed = details(&saved.restore().open());
     let prepare = || {
-        let world = saved.again();
+        let world = saved.restore();
         (world.sim.clone(), world)
     };
     let calls = at_every_step(prepare, World::try_open, |mut world, opened, step| {
-        // Whoever is let in may be shown less for now, but nothing under other numbers.
+        // If the open succeeds, clients may temporarily see fewer messages, but never different UIDs.
         let served =
             opened.ok().filter(|_| step.process_survives()).map(|owner| (picture(&owner), modseqs(&owner)));
         if let Some((shown, _)) = &served {
@@ -167,18 +167,19 @@ fn adopt_at_every_step(kind: StoreKind, directory: &str) {
             assert!(now[name].0 >= *told && now[name].1.iter().all(is_told), "{name}: {now:?} {served:?}");
         }
         let mut files = tree(&world.sim, &root);
-        // A Maildir is ours from now on, and gets files that name its mailboxes.
+        // An adopted Maildir becomes the live store and gains files that identify its mailboxes.
         files.retain(|path, _| kind != StoreKind::Maildir || old.contains_key(path));
         assert!(files == old, "the old store has changed: {:?}, {:?}", files.keys(), old.keys());
-        lives_on(world, owner, step);
+        assert_usable(world, owner, step);
     });
     assert!(calls > 50, "{calls}");
 }
 
-/// A former server's store of what [`with_mail`] has, where the account is going to be; and what clients know of it.
-fn left_behind(kind: StoreKind, root: &Path) -> (World, Picture, ModSeqs) {
+/// Creates a legacy store at `root` with the contents from [`with_mail`]. Also returns the state that its
+/// clients have seen.
+fn legacy_store(kind: StoreKind, root: &Path) -> (World, Picture, ModSeqs) {
     let (mut world, owner) = with_mail(kind, Volume::Private);
-    // A mailbox that was made anew would have another UIDVALIDITY.
+    // Advance the clock, so that a recreated mailbox would get a different UIDVALIDITY.
     world.later(1000);
     let known = picture(&owner);
     release(&world, &owner, &Path::new("/old").join(root.strip_prefix("/mail").unwrap())).unwrap();
@@ -186,17 +187,17 @@ fn left_behind(kind: StoreKind, root: &Path) -> (World, Picture, ModSeqs) {
         world.fs.rename(Path::new(from), Path::new(to)).unwrap();
     }
     sync_all(&world, Path::new("/"));
-    world.keeper.put_back(None);
+    world.keeper.restore(None);
     (world, known, modseqs(&owner))
 }
 
 #[test]
-fn who_was_told_the_former_servers_last_mod_sequence_hears_of_a_message_that_was_removed_since() {
+fn a_client_at_the_last_legacy_modseq_learns_of_a_later_removal() {
     for (kind, directory) in
         [(StoreKind::Maildir, "Maildir/cur"), (StoreKind::Sdbox, "sdbox/mailboxes/INBOX/dbox-Mails")]
     {
         let (mut world, _, former) =
-            left_behind(kind, &Path::new(HOME).join(directory.split('/').next().unwrap()));
+            legacy_store(kind, &Path::new(HOME).join(directory.split('/').next().unwrap()));
         let files = tree(&world.sim, &Path::new(HOME).join(directory));
         let file = files.keys().find(|path| !path.to_string_lossy().contains("dovecot")).unwrap();
         world.fs.unlink(file).unwrap();
@@ -206,7 +207,7 @@ fn who_was_told_the_former_servers_last_mod_sequence_hears_of_a_message_that_was
             assert_eq!(inbox.len() as usize, had.len() - 1);
             assert!(inbox.highest_modseq > *told && inbox.vanished_since(*told).is_none());
         } else {
-            // Nobody removes a message from an sdbox by its file: it is lost, and stays.
+            // Deleting an sdbox file is never an expunge. The message stays listed with a missing body.
             assert_eq!((inbox.len() as usize, inbox.highest_modseq), (had.len(), *told));
             assert_eq!(owner.image.building.awaited.lost.len(), 1);
         }
@@ -214,12 +215,11 @@ fn who_was_told_the_former_servers_last_mod_sequence_hears_of_a_message_that_was
 }
 
 #[test]
-fn an_index_that_has_a_maildir_otherwise_than_its_files_may_be_an_old_one_and_its_mod_sequences_do_not_stay()
-{
-    // One that is served itself, and one that is read where it lies.
+fn modseqs_are_discarded_if_the_index_disagrees_with_the_maildir() {
+    // The first Maildir becomes the live store. The second is only read in place.
     for directory in ["Maildir", "mail"] {
         let root = Path::new(HOME).join(directory);
-        let (mut world, _, former) = left_behind(StoreKind::Maildir, &root);
+        let (mut world, _, former) = legacy_store(StoreKind::Maildir, &root);
         let file = tree(&world.sim, &root.join("cur")).into_keys().next().unwrap();
         world.fs.rename(&file, Path::new(&format!("{}D", file.display()))).unwrap();
         let (told, _) = former[&name("INBOX")];
@@ -229,8 +229,8 @@ fn an_index_that_has_a_maildir_otherwise_than_its_files_may_be_an_old_one_and_it
 }
 
 #[test]
-fn a_mailbox_that_is_put_there_when_the_account_was_served_has_mod_sequences_of_ours() {
-    let (mut world, _, former) = left_behind(StoreKind::Maildir, Path::new("/mail/ada/Maildir"));
+fn a_mailbox_added_after_adoption_gets_new_modseqs() {
+    let (mut world, _, former) = legacy_store(StoreKind::Maildir, Path::new("/mail/ada/Maildir"));
     let (late, (told, _)) = former.iter().find(|(name, _)| !name.is_inbox()).unwrap();
     let (directory, aside) = (Path::new(HOME).join(format!("Maildir/.{late}")), Path::new("/aside"));
     world.fs.rename(&directory, aside).unwrap();
@@ -242,16 +242,16 @@ fn a_mailbox_that_is_put_there_when_the_account_was_served_has_mod_sequences_of_
 
 #[test]
 #[ignore = "soak: replays thousands of steps"]
-fn whatever_happens_at_any_step_of_adopting_a_maildir_it_is_repeated_with_the_same_result() {
+fn maildir_adoption_gives_the_same_result_after_a_fault_at_any_step() {
     adopt_at_every_step(StoreKind::Maildir, "Maildir");
 }
 
 #[test]
-fn whatever_happens_at_any_step_of_adopting_an_mdbox_it_is_repeated_with_the_same_result() {
+fn mdbox_adoption_gives_the_same_result_after_a_fault_at_any_step() {
     adopt_at_every_step(StoreKind::Mdbox, "mdbox");
 }
 
 #[test]
-fn whatever_happens_at_any_step_of_adopting_an_sdbox_it_is_repeated_with_the_same_result() {
+fn sdbox_adoption_gives_the_same_result_after_a_fault_at_any_step() {
     adopt_at_every_step(StoreKind::Sdbox, "sdbox");
 }

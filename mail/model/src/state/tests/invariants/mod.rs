@@ -58,7 +58,7 @@ static ELSEWHERE: [(&str, &str, &str); 9] = [
     ("I6", "check", include_str!("../../../../../../cluster-tests/src/invariants/modseq_rises.rs")),
     (
         "I6",
-        "whoever_goes_from_site_to_site_knows_what_each_shows_however_their_changes_meet",
+        "a_roaming_client_matches_each_site_despite_conflicting_changes",
         include_str!("../../../../../account/src/owner/tests/sites/hopping.rs"),
     ),
     (

@@ -114,7 +114,7 @@ fn sieve(config: &Config, reader: &mut Reader<'_>) {
             reader
                 .complain_at("sieve.protected_headers", "write names without colons, such as \"X-Verified\"");
         } else if name.eq_ignore_ascii_case("Subject") {
-            let advice = "leave out Subject: every script may change it (RFC 5293 §6)";
+            let advice = "remove Subject: every script may change it (RFC 5293 §6)";
             reader.complain_at("sieve.protected_headers", advice);
         }
     }

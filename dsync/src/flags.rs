@@ -92,7 +92,7 @@ mod tests {
         assert_eq!(
             Flags::merged(None, &flags("\\Seen \\Deleted"), &flags("work")),
             flags("\\Seen work"),
-            "nobody knows who changed what"
+            "without a common state, changes cannot be attributed"
         );
     }
 }

@@ -189,7 +189,7 @@ mod tests {
             messages: 12,
             bytes: 3_000_000,
             flags: 2,
-            because: Some("the mailbox here had mail of its own before".into()),
+            because: Some("the local mailbox already had its own mail".into()),
             ..MailboxReport::default()
         };
         report.add(inbox);
@@ -204,9 +204,9 @@ mod tests {
         report.subscribed.push("v1_2".into());
         assert_eq!(
             report.text(),
-            "INBOX: 12 new (2 MiB, new UIDs), 2 with other flags\n    the mailbox here had mail of its own before\n\
-             v1_2 (v1.2 there): new mailbox, no messages\nsubscribe: v1_2\n\
-             all: 12 new (2 MiB), 2 with other flags, 0 removed; 1 mailboxes as they were\n"
+            "INBOX: 12 new (2 MiB, new UIDs), 2 with other flags\n    the local mailbox already \
+             had its own mail\nv1_2 (v1.2 there): new mailbox, no messages\nsubscribe: v1_2\nall: \
+             12 new (2 MiB), 2 with other flags, 0 removed; 1 mailboxes as they were\n"
         );
     }
 }

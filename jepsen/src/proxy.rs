@@ -192,6 +192,6 @@ mod tests {
         client.read_exact(&mut heard).unwrap();
         assert_eq!(&heard, b"ok!");
         drop(way);
-        assert_eq!(client.read(&mut heard).unwrap_or(0), 0, "it ends with the way");
+        assert_eq!(client.read(&mut heard).unwrap_or(0), 0, "the connection ends with the proxy");
     }
 }

@@ -322,9 +322,9 @@ pub enum Refusal {
     Backwards,
     #[error("the session is not live")]
     NoSession,
-    #[error("the coordination service has not been founded")]
+    #[error("the coordination service has not been initialized")]
     NotFounded,
-    #[error("the coordination service has been founded for another site or incarnation")]
+    #[error("the coordination service was initialized for another site or incarnation")]
     FoundedOtherwise,
     #[error("more than {RECORDS_MAX} records in one request")]
     TooMany,

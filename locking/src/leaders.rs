@@ -187,7 +187,7 @@ mod tests {
                 let Some((group, to)) = rule.next_transfer(self.now, &view, &may_lead) else { continue };
                 assert!(may_lead.contains(&to) && group > 0, "group {group} goes to {to}");
                 self.asked += 1;
-                assert_eq!(self.leaders[group], Some(*node), "nobody gives what it has not");
+                assert_eq!(self.leaders[group], Some(*node), "a node transfers only groups that it leads");
                 if self.unwilling.contains(&to) {
                     rule.record_refusal(self.now, to);
                 } else {
@@ -281,7 +281,7 @@ mod tests {
         site.draining.extend([2, 3]);
         let moves = site.moves;
         site.ticks(400);
-        assert_eq!(site.moves, moves, "there is nobody to give them to");
+        assert_eq!(site.moves, moves, "no other node can lead them");
     }
 
     #[test]

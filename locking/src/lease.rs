@@ -162,7 +162,7 @@ mod tests {
         assert_eq!(lease.valid_until(), ms(11_000));
         assert!(lease.renewed(ms(100), ms(8100)), "a late answer to an older renewal");
         assert_eq!(lease.valid_until(), ms(11_000), "does not shorten it");
-        assert!(!lease.renewed(ms(5000), ms(11_000)), "L-LE2: it is over, whatever arrives");
+        assert!(!lease.renewed(ms(5000), ms(11_000)), "L-LE2: an expired lease stays expired");
         assert!(!lease.may_read(ms(11_001)));
     }
 

@@ -285,7 +285,8 @@ impl Replicator {
         let refuses =
             self.requires_ack(user) && !self.semi_sync_peers(user).any(|other| other.has_free_space(now_ms));
         refuses.then(|| {
-            "no other site answers that has room, and the account's replication mode is semi-require"
+            "no other site with free space is reachable, and the account's replication mode is \
+             semi-require"
                 .to_owned()
         })
     }

@@ -27,7 +27,7 @@ const PROMOTED_CONTENTS: &[u8] =
     b"`roost replication promote` made this file: the site serves though its configuration says standby.\n";
 /// The reason given to sessions that are closed on demotion.
 pub const DEMOTED: &str = "this site is a standby now";
-const PROMOTION: &str = "this site is no standby any more: log in again to change anything";
+const PROMOTION: &str = "this site is no longer a standby: log in again to make changes";
 
 pub struct Standby {
     is_configured: bool,

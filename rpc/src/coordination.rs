@@ -102,7 +102,7 @@ impl Client {
         match tokio::time::timeout(deadline, client.call(request)).await {
             Ok(Ok(answer)) => Ok(answer.into_inner().payload),
             Ok(Err(status)) => Err(call_error(&status)),
-            Err(_) => Err(CallError::NoAnswer(format!("nothing within {deadline:?}"))),
+            Err(_) => Err(CallError::NoAnswer(format!("no reply within {deadline:?}"))),
         }
     }
 }

@@ -63,7 +63,7 @@ const CONNECTION_WINDOW: u32 = 16 << 20;
 pub enum PeerHandshakeError {
     #[error("no TLS handshake within {} s: check that only roost nodes connect to this port", HANDSHAKE_TIMEOUT.as_secs())]
     Slow,
-    #[error("it spoke no TLS: only nodes with a certificate of this site may use listen.peer")]
+    #[error("it did not start TLS: only nodes with a certificate of this site may use listen.peer")]
     NotTls,
     #[error(
         "it presented no certificate: issue one with `roost cluster pki issue` and set it in [cluster.tls]"

@@ -40,10 +40,11 @@ pub enum PkiError {
     #[error("the CA's key cannot be read: {0}")]
     BadKey(rcgen::Error),
     #[error(
-        "the CA's certificate and key do not belong together: {0}; restore both from one backup, or begin a new CA in another directory"
+        "the CA's certificate and key do not match: {0}; restore both from one backup, or begin a \
+         new CA in another directory"
     )]
     Mismatch(TlsError),
-    #[error("a certificate cannot be made: {0}")]
+    #[error("cannot generate a certificate: {0}")]
     Failed(#[from] rcgen::Error),
 }
 

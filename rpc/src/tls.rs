@@ -43,7 +43,7 @@ pub enum TlsError {
     NotPem(&'static str),
     #[error("the {0} has no certificate")]
     Empty(&'static str),
-    #[error("certificate and key do not belong together: {0}")]
+    #[error("certificate and key do not match: {0}")]
     Key(Error),
     #[error(
         "the certificate names no node: it has no URI roost://site/S/node/N; make one with `roost cluster pki issue`"

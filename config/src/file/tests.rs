@@ -206,7 +206,7 @@ fn unsupported_settings_are_refused_with_advice() {
     refused("[[auth.passdb]]\ndriver = \"ldap\"\n", 2, &["ldap", "passwd-file"]);
     refused("[sieve]\nsubmission = \"localhost\"\n", 2, &["host and port", "127.0.0.1:25"]);
     refused("[sieve]\nprotected_headers = [\"X-Verified:\"]\n", 2, &["without colons", "X-Verified"]);
-    refused("[sieve]\nprotected_headers = \"subject\"\n", 2, &["leave out Subject"]);
+    refused("[sieve]\nprotected_headers = \"subject\"\n", 2, &["remove Subject"]);
     refused("[search]\nindex = \"x\"\n", 2, &["nothing to set in [search]"]);
     let two = "[[cluster.member]]\nid = 1\npeer = \"a:1\"\n[[cluster.member]]\nid = 2\npeer = \"b:1\"\n";
     let two = &format!("{two}[listen]\npeer = \"127.0.0.1:7001\"\n");

@@ -174,7 +174,7 @@ mod tests {
         );
         assert_eq!(gone, [2]);
         let renamed: Vec<_> = pairs.iter().filter_map(|pair| pair.renamed_from.as_ref()).collect();
-        assert_eq!(renamed, [&MailboxName::new("Theirs").unwrap()], "what was renamed here stays so");
+        assert_eq!(renamed, [&MailboxName::new("Theirs").unwrap()], "a local rename is kept");
     }
 
     #[test]

@@ -27,13 +27,13 @@ pub enum RenumberReason {
 impl std::fmt::Display for RenumberReason {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Self::Unnumbered => f.write_str("nothing there says which UIDs they had"),
-            Self::HasMail => f.write_str("the mailbox here had mail of its own before"),
+            Self::Unnumbered => f.write_str("the source does not record their UIDs"),
+            Self::HasMail => f.write_str("the local mailbox already had its own mail"),
             Self::LowerUidValidity => {
-                f.write_str("the mailbox here has a greater UIDVALIDITY, and that may never fall")
+                f.write_str("the local mailbox has a greater UIDVALIDITY, which must never decrease")
             }
             Self::TakenHere { below } => {
-                write!(f, "mail has come here meanwhile: UIDs below {below} are given out or passed over")
+                write!(f, "mail was delivered here in the meantime: UIDs below {below} are used or skipped")
             }
         }
     }

@@ -129,7 +129,7 @@ impl SyncRun<'_> {
             self.import(Import::Changes(ImportChanges { uid_next, notes, ..ImportChanges::default() }))
                 .await?;
         }
-        task.report.troubles.extend(left.unread.iter().map(|uid| format!("UID {uid} there cannot be read")));
+        task.report.troubles.extend(left.unread.iter().map(|uid| format!("UID {uid} cannot be read at the source")));
         Ok(task.report)
     }
 
@@ -296,7 +296,7 @@ impl SyncRun<'_> {
         memory.mark_written();
         if let ImportOutcome::Taken { renumbered: 1.., .. } = taken {
             task.report.same_uids = false;
-            let why = "their UIDs there are taken here, or passed over";
+            let why = "their source UIDs are already used or skipped here";
             task.report.because.get_or_insert_with(|| why.to_owned());
         }
         Ok(())

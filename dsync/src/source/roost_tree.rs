@@ -58,8 +58,8 @@ pub(crate) fn survey(account: &OfflineAccount, path: &Path) -> SourceSurvey {
     let unnamed = (account.unnamed > 0).then(|| SkippedMailbox {
         path: path.display().to_string(),
         why: format!(
-            "{} messages that other programs delivered are not in the account yet: have a node of its own serve it once, or name \
-             its Maildir",
+            "{} messages that other programs delivered are not in the account yet: open the \
+             account once on its own node, or name its Maildir",
             account.unnamed
         ),
         is_trouble: true,

@@ -286,7 +286,7 @@ mod tests {
         let twice = vec![(info, add("a")), (ok, add("a")), sees(&[(1, "a"), (2, "a")])];
         assert_eq!(late_violations(twice), 1);
         let gone = vec![(info, expunge("a")), (ok, add("b")), sees(&[]), sees(&[(2, "a")])];
-        assert_eq!(late_violations(gone), 2, "b is lost, and a comes from nowhere");
+        assert_eq!(late_violations(gone), 2, "b is lost, and a was never stored");
     }
 
     #[test]

@@ -250,7 +250,7 @@ impl<'a> Watchers<'a> {
                 anyhow::bail!("a session at a{node}: {failure}");
             }
             shown.with_context(|| {
-                format!("{token} was {what}, and a{node} does not show that within {:?}", OBSERVE + SLACK)
+                format!("{token} was {what}, and a{node} does not show the change within {:?}", OBSERVE + SLACK)
             })?;
             times.push(begun.elapsed());
         }

@@ -454,7 +454,7 @@ mod tests {
             }
         }
         batcher.finish().await;
-        assert!(lock(&moody.fates).is_empty(), "all moods were lived through");
+        assert!(lock(&moody.fates).is_empty(), "every behaviour of the service was exercised");
         let state = lock(&moody.service).1.clone();
         assert!(
             (0..50).all(|account| state.witness(account, &[1; 16]).is_some_and(|found| found.counter == 20))

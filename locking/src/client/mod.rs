@@ -543,7 +543,7 @@ impl Inner {
         if acknowledged && lock(&self.tenure).lease.renewed(sent, boottime()) {
             return;
         }
-        tracing::error!(%session, "the session is lost; everything held under it is dropped");
+        tracing::error!(%session, "the session expired; its buckets are released");
         self.replace_session().await;
     }
 

@@ -169,7 +169,7 @@ impl VoterCore {
             // A leader that removed itself would have its messages refused halfway. The next leader removes
             // it instead.
             let Some(heir) = self.alive(&left).first().copied() else {
-                return Ok(Err("no other voter is alive to lead".to_owned()));
+                return Ok(Err("no other live voter can become the leader".to_owned()));
             };
             return match self.transfer_leadership(node_of(heir)).await {
                 Ok(()) => Err(LeaderUnavailable::Leader),

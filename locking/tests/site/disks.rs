@@ -28,7 +28,7 @@ async fn with_a_small_disk(seed: u64) -> Cluster {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_whose_disk_is_nearly_full_hands_over_and_stops_and_its_ballast_lets_it_start_again() {
     let mut cluster = with_a_small_disk(70).await;
-    assert!(cluster.disks[&1].exists(Path::new("/state/ballast")).expect("looks"), "room was set aside");
+    assert!(cluster.disks[&1].exists(Path::new("/state/ballast")).expect("looks"), "space was reserved");
     let epoch = granted(cluster.node(2), 5).await;
     cluster.node(2).witness(5, epoch, SUBKEY, value("v"), 1).await.expect("witnessed");
     let lead = locking::MemberChange::TransferLeader { node: 1 };
@@ -37,10 +37,10 @@ async fn a_leader_whose_disk_is_nearly_full_hands_over_and_stops_and_its_ballast
     // Another file fills the disk except for 40 MiB, which is less than 2%.
     let left = free_mib(&cluster.disks[&1]) - 40;
     let hog = cluster.disks[&1].create(Path::new("/state/hog")).expect("creates");
-    hog.allocate(left * MIB).expect("there is room");
+    hog.allocate(left * MIB).expect("the disk has free space");
     let why = timeout(LONG, cluster.node(1).stopped()).await.expect("it stops in time");
     assert!(why.contains("nearly full") && why.contains("/state"), "{why}");
-    cluster.node(2).witness(5, epoch, SUBKEY, value("v"), 2).await.expect("the others serve on");
+    cluster.node(2).witness(5, epoch, SUBKEY, value("v"), 2).await.expect("the other nodes keep serving");
     cluster.kill(1).await;
 
     cluster.start(1).await;
@@ -51,7 +51,7 @@ async fn a_leader_whose_disk_is_nearly_full_hands_over_and_stops_and_its_ballast
     // When the disk fills again, there is no ballast left to delete.
     let left = free_mib(&cluster.disks[&1]) - 10;
     let hog = cluster.disks[&1].create(Path::new("/state/hog2")).expect("creates");
-    hog.allocate(left * MIB).expect("there is room");
+    hog.allocate(left * MIB).expect("the disk has free space");
     timeout(LONG, cluster.node(1).stopped()).await.expect("it stops in time");
     cluster.kill(1).await;
     let refused = timeout(LONG, cluster.begin(1)).await.expect("in time").expect("no panic");
@@ -91,7 +91,7 @@ async fn a_site_that_lost_all_its_disks_is_rebuilt_with_the_recovered_witnesses(
                 cluster.node(node).read_witness(77, &subkey).await.expect("answers").expect("is there");
             assert_eq!((found.counter, found.epoch), (77, model::Epoch::new(5, 9)));
             let epoch = granted(cluster.node(node), 500 + u16::from(node)).await;
-            assert_eq!(epoch, model::Epoch::new(6, 1), "above all that was (L-FN1)");
+            assert_eq!(epoch, model::Epoch::new(6, 1), "the epoch is above all earlier ones (L-FN1)");
         }
         // The rebuilt site restarts like any other.
         for node in [1, 2, 3] {

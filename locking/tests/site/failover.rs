@@ -112,10 +112,10 @@ async fn cut_off(groups: u16) {
         async move { locking.witness(5, epoch, SUBKEY, value("late"), 9).await }
     });
     let higher = granted(cluster.node(other), 5).await;
-    assert!(!locking.may_read() && !locking.may_change(), "it had stopped believing before");
+    assert!(!locking.may_read() && !locking.may_change(), "the node had already considered its lease expired");
     // The session expires 1.1 leases after its last renewal, which can precede the cut by 0.25 leases.
     let least = cluster.lease * 85 / 100;
-    assert!(cut_at.elapsed() >= least, "not before the lease is over for everybody");
+    assert!(cut_at.elapsed() >= least, "not before the lease has expired on every node");
     assert!(higher > epoch);
     cluster.node(other).witness(5, higher, SUBKEY, value("new"), 2).await.expect("witnessed");
 
@@ -206,7 +206,7 @@ async fn lost_and_late_replies_cause_no_duplicates() {
             match timeout(LONG, ticket.answer()).await.expect("in time") {
                 Ok(()) => acknowledged = counter,
                 Err(WitnessError::Unknown | WitnessError::StaleEpoch) => {
-                    assert_ne!(locking.session(), before, "only a lost session ends the asking (L-CM3)");
+                    assert_ne!(locking.session(), before, "retries end only when the session is lost (L-CM3)");
                 }
                 Err(WitnessError::Backwards) => panic!("{counter} overtook another"),
             }
@@ -273,7 +273,7 @@ async fn an_owner_that_can_send_but_not_receive_is_fenced() {
     cluster.wires.cut(other, owner);
     let higher = granted(cluster.node(other), 5).await;
     assert!(higher > epoch);
-    assert!(!cluster.node(owner).may_read(), "it had stopped believing before");
+    assert!(!cluster.node(owner).may_read(), "the node had already considered its lease expired");
     cluster.wires.heal();
     let refused = timeout(LONG, cluster.node(owner).witness(5, epoch, SUBKEY, value("late"), 9)).await;
     assert_eq!(refused.expect("in time"), Err(WitnessError::StaleEpoch));

@@ -72,7 +72,7 @@ async fn a_node_that_lost_its_disk_neither_founds_nor_votes_and_says_what_to_do(
     cluster.kill(2).await;
     let waiting = cluster.begin(3);
     sleep(Duration::from_secs(3)).await;
-    assert!(!waiting.is_finished(), "it waits to be told who it is");
+    assert!(!waiting.is_finished(), "the node waits for an identity");
     assert!(cluster.node(1).grant(6).await.is_err(), "one of three is no quorum");
     cluster.start(2).await;
     let refused = timeout(LONG, waiting).await.expect("in time").expect("no panic");
@@ -82,7 +82,7 @@ async fn a_node_that_lost_its_disk_neither_founds_nor_votes_and_says_what_to_do(
     cluster.node(1).change(MemberChange::Remove { node: 3 }).await.expect("removed");
     let waiting = cluster.begin(3);
     sleep(Duration::from_millis(500)).await;
-    assert!(!waiting.is_finished(), "nobody has let it in");
+    assert!(!waiting.is_finished(), "the node has not been added");
     add(cluster.node(2), 3).await;
     cluster.started(3, waiting).await;
     let found = cluster.node(3).read_witness(5, &SUBKEY).await.expect("answers").expect("is there");
@@ -112,7 +112,7 @@ async fn a_newly_founded_site_rejects_a_survivor_of_the_old_site() {
     // Node 1 has the longest log, but the new site must ignore it.
     let old = cluster.begin(1);
     sleep(Duration::from_secs(4)).await;
-    assert!(!old.is_finished(), "it serves nobody");
+    assert!(!old.is_finished(), "the node does not serve");
     for node in [2, 3] {
         let found = cluster.node(node).read_witness(5, &SUBKEY).await.expect("answers").expect("is there");
         assert_eq!((found.value, found.counter), (value("new"), 1));

@@ -16,7 +16,7 @@ async fn wait_for_state(locking: &Locking, wanted: &[LeaseState]) -> LeaseState 
         if wanted.contains(&standing) {
             return standing;
         }
-        assert!(Instant::now() < until, "in vain: {wanted:?}, it is {standing:?}");
+        assert!(Instant::now() < until, "timed out waiting for {wanted:?}; the state is {standing:?}");
         sleep(Duration::from_millis(5)).await;
     }
 }

@@ -18,7 +18,7 @@ async fn wait_until_held(locking: &Locking, bucket: u16) -> model::Epoch {
 
 /// Requests a handover of the bucket to node `to`, or cancels it.
 async fn drain(locking: &Locking, bucket: u16, to: Option<u8>) {
-    locking.drain(bucket, to.map(NodeId)).await.expect("whoever asks learns first who owns it");
+    locking.drain(bucket, to.map(NodeId)).await.expect("a caller first learns which node owns the bucket");
 }
 
 /// Asserts that every grant is refused, and retries until the node's map shows draining as the reason.
@@ -69,7 +69,7 @@ async fn hand_over_and_back(groups: u16) {
             timeout(LONG, map.changed()).await.expect("in time").expect("told");
         };
         times.push(begun.elapsed());
-        assert_eq!(higher, epoch.next().expect("low"), "one grant, and nobody's in between");
+        assert_eq!(higher, epoch.next().expect("low"), "one grant, with no unowned interval");
         let late = owner.witness(5, epoch, SUBKEY, value("late"), round).await;
         assert_eq!(late, Err(WitnessError::StaleEpoch));
         wait_for_owner(owner, 5, BucketOwner::Node(NodeId(to))).await;
@@ -121,7 +121,7 @@ async fn bulk_transfer(groups: u16) {
     let surplus = surplus.await;
     assert_eq!((surplus.most, surplus.takes.len()), (BUCKETS - BUCKETS.div_ceil(3), 2));
     cluster.node(3).change(MemberChange::Drain { node: 1 }).await.expect("drained");
-    eventually("it is being emptied", || owner.surplus().filter(|surplus| surplus.most > BUCKETS)).await;
+    eventually("the node is draining", || owner.surplus().filter(|surplus| surplus.most > BUCKETS)).await;
     assert!(owner.may_give_away().await);
     let wanted: Vec<u16> = (0..2000).collect();
     let entries = || owner.voters().into_iter().filter_map(|voter| voter.status().last_applied).sum::<u64>();

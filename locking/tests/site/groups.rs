@@ -74,7 +74,7 @@ async fn a_session_ends_in_each_group_before_its_buckets_are_granted_again() {
     let mut new = Vec::new();
     for bucket in 0..GROUPS {
         new.push(granted(cluster.node(2), bucket).await);
-        assert!(!owner.may_read(), "it had stopped believing before");
+        assert!(!owner.may_read(), "the node had already considered its lease expired");
     }
     cluster.wires.heal();
     for (bucket, (old, new)) in (0..).zip(old.into_iter().zip(new)) {

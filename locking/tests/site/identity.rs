@@ -149,7 +149,7 @@ async fn nodes_that_all_start_together_again_answer_each_other() {
     let backup = backup_of(&cluster.disks[&1]);
     cluster.start(1).await;
     write(&cluster, 1, 4..=4).await;
-    eventually("all have all", || {
+    eventually("every node has the whole log", || {
         let applied = [1, 2, 3].map(|node| cluster.node(node).status().group.last_applied);
         (applied[0] == applied[1] && applied[1] == applied[2]).then_some(())
     })

@@ -51,7 +51,7 @@ async fn grow_and_shrink(groups: u16) {
         cluster.floor = 1;
         let starting = cluster.begin(node);
         sleep(Duration::from_millis(400)).await;
-        assert!(!starting.is_finished(), "it waits to be let in");
+        assert!(!starting.is_finished(), "the node waits to be added");
         add(cluster.node(1), node).await;
         cluster.started(node, starting).await;
         let again = MemberChange::Add { node, address: format!("node{node}:7001") };
@@ -66,7 +66,7 @@ async fn grow_and_shrink(groups: u16) {
     eventually("two voters", || (cluster.node(2).status().group.voters == [2, 3]).then_some(())).await;
     let leader = cluster.leader(&[1]).await;
     assert_ne!(leader, 1);
-    assert!(cluster.node(1).grant(9).await.is_err(), "whoever was removed is served no more");
+    assert!(cluster.node(1).grant(9).await.is_err(), "a removed node is no longer served");
     assert_ne!(cluster.node(2).nodes()[0].role, Role::Voter);
 
     cluster.kill(1).await;
@@ -133,7 +133,7 @@ async fn the_members_are_changed_one_at_a_time() {
         }
     });
     let refused = loop {
-        assert!(!first.is_finished(), "another change was let in meanwhile");
+        assert!(!first.is_finished(), "another membership change was accepted meanwhile");
         // A transfer to the current leader does nothing except take the lock.
         if let Err(refused) = cluster.node(leader).change(MemberChange::TransferLeader { node: leader }).await
         {

@@ -469,7 +469,7 @@ fn an_unpublished_snapshot_leaves_no_file() {
     arriving.append(b"half of it").expect("writes");
     drop(arriving);
     assert_eq!(fs.read_dir(Path::new(SNAPSHOTS)).expect("lists").len(), 1);
-    assert!(snapshots.begin_for(1 << 60).is_err(), "there is no room for it");
+    assert!(snapshots.begin_for(1 << 60).is_err(), "the disk has no space for it");
 }
 
 #[test]

@@ -201,7 +201,7 @@ async fn a_cancelled_shutdown_does_not_break_later_calls() {
     assert!(voter.shutdown().now_or_never().is_none(), "there is something to wait for");
     tokio::time::timeout(Duration::from_secs(10), voter.stopped()).await.expect("it ends all the same");
     let asked = async { while voter.snapshot().await.is_ok() {} };
-    tokio::time::timeout(Duration::from_secs(10), asked).await.expect("and says so to whoever asks");
+    tokio::time::timeout(Duration::from_secs(10), asked).await.expect("later callers get the same error");
     assert!(locking.grant(7).await.is_err());
     locking.shutdown().await;
     // All writes have ended, so another process can use the directory.

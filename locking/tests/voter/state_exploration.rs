@@ -185,7 +185,7 @@ impl World {
             self.counter = counter;
         }
         let witness = self.state.witness(BUCKET, &SUBKEY);
-        assert_eq!(witness.map_or(0, |witness| witness.counter), self.counter, "what was accepted, is there");
+        assert_eq!(witness.map_or(0, |witness| witness.counter), self.counter, "every accepted witness is stored");
         true
     }
 }

@@ -271,7 +271,7 @@ fn a_draining_owner_keeps_witnessing_until_it_releases() {
     assert_eq!(
         service.apply(Command::Release { bucket: 3, epoch }),
         Answer::Done,
-        "once is as good as twice"
+        "the command is idempotent"
     );
     assert!(service.grant(two, 3).expect("free") > epoch);
     assert_eq!(service.apply(Command::Release { bucket: 3, epoch }), Answer::Refused(Refusal::StaleEpoch));
@@ -323,7 +323,7 @@ fn a_node_stays_bound_to_its_first_store_until_it_is_removed() {
     service.apply(Command::Retire { node: NodeId(3) });
     service.apply(Command::Enlist { node: NodeId(3), store: 30 });
     service.apply(Command::Bind { node: NodeId(3), store: 30 });
-    assert!(member(&service).removed, "what was removed stays out");
+    assert!(member(&service).removed, "a removed node stays removed");
     service.apply(Command::Enlist { node: NodeId(3), store: 31 });
     let first = member(&service);
     assert_eq!((first.store, first.instance, first.removed), (31, service.index, false));
@@ -350,7 +350,7 @@ fn a_handover_changes_the_owner_in_one_step() {
     assert_eq!(service.apply(give.clone()), Answer::Refused(Refusal::NotDraining), "nobody asked for it");
     service.apply(drain(3, epoch, 2));
     service.apply(Command::Drain { bucket: 3, epoch, to: None });
-    assert_eq!(service.apply(give.clone()), Answer::Refused(Refusal::NotDraining), "the wish was taken back");
+    assert_eq!(service.apply(give.clone()), Answer::Refused(Refusal::NotDraining), "the drain request was cancelled");
     assert_eq!(service.witness(3, epoch, 11), Ok(()), "it stays");
 
     service.apply(drain(3, epoch, 2));
@@ -468,7 +468,7 @@ fn a_draining_node_gets_no_buckets_while_another_node_can_take_them() {
     let (one, two) = (service.open(1), service.open(2));
     let epoch = service.grant(one, 3).expect("free");
     service.apply(Command::SetDraining { node: NodeId(1), draining: true });
-    assert_eq!(service.grant(one, 3), Some(epoch), "what it holds it holds until it hands it over");
+    assert_eq!(service.grant(one, 3), Some(epoch), "the node keeps its buckets until it hands them over");
     assert_eq!(service.witness(3, epoch, 1), Ok(()));
     assert_eq!(service.grant(one, 4), None);
     let all = service.apply(Command::Grant { session: one, wanted: GrantScope::AllFree });
@@ -478,13 +478,13 @@ fn a_draining_node_gets_no_buckets_while_another_node_can_take_them() {
     let other = service.grant(two, 5).expect("free");
     service.apply(drain(5, other, 1));
     service.apply(Command::HandOver { bucket: 5, epoch: other });
-    assert_eq!(service.state.bucket(5).holder, Holder::Free, "not to a node that is emptied either");
+    assert_eq!(service.state.bucket(5).holder, Holder::Free, "not to a draining node either");
 
     service.apply(Command::SetDraining { node: NodeId(2), draining: true });
-    assert!(service.grant(one, 4).is_some(), "all are emptied: somebody must serve");
+    assert!(service.grant(one, 4).is_some(), "all nodes are draining, but one must serve");
     service.apply(Command::SetDraining { node: NodeId(2), draining: false });
     service.apply(Command::SessionExpire { session: two });
-    assert!(service.grant(one, 6).is_some(), "nobody else lives");
+    assert!(service.grant(one, 6).is_some(), "no other node is live");
     service.open(2);
     assert_eq!(service.grant(one, 7), None);
     service.apply(Command::SetDraining { node: NodeId(1), draining: false });

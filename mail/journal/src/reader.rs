@@ -88,13 +88,13 @@ pub struct JournalCorruption {
 pub enum ReadError {
     /// The file is missing or too short. On NFS this host's view may be stale; otherwise acknowledged data is
     /// lost.
-    #[error("segment {segment} has {have} bytes of {want} wanted")]
+    #[error("segment {segment} has {have} bytes, but {want} are expected")]
     Stale { segment: SegmentName, have: u32, want: u32 },
     /// The file is long enough but does not match its pin or witness.
     #[error("segment {segment} is not the one that was pinned")]
     Mismatch { segment: SegmentName },
     /// The files themselves show that synced data is unreadable. The caller decides how to recover.
-    #[error("segment {} is garbled at {}", .0.segment, .0.offset)]
+    #[error("segment {} is corrupt at {}", .0.segment, .0.offset)]
     Garbled(Box<JournalCorruption>),
     /// A newer version wrote the data. The account is unavailable until this node is upgraded (R-OP3).
     #[error("segment {segment} at {offset} is of version {version}, which this program cannot read")]

@@ -54,7 +54,7 @@ pub enum Damage {
     #[error("torn record at {0}")]
     Torn(usize),
     /// The length is implausible or the checksum is wrong.
-    #[error("garbled record at {0}")]
+    #[error("corrupt record at {0}")]
     Garbled(usize),
     /// The checksum is valid, but this version cannot decode the content.
     #[error("record at {position} of version {version}, which this program cannot read")]

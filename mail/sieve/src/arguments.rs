@@ -46,7 +46,7 @@ impl<'n> Arguments<'n> {
             None => Ok(None),
             Some(Value::Text(text)) => Ok(Some(text)),
             Some(Value::Tag(_) | Value::Number(_) | Value::List(_)) => {
-                Err(self.error(format!("a text in double quotes must follow ':{tag}'")))
+                Err(self.error(format!("a quoted string must follow ':{tag}'")))
             }
         }
     }
@@ -56,7 +56,7 @@ impl<'n> Arguments<'n> {
             None => Ok(None),
             Some(value) => match texts(value) {
                 Some(texts) => Ok(Some(texts)),
-                None => Err(self.error(format!("texts in double quotes must follow ':{tag}'"))),
+                None => Err(self.error(format!("a string list must follow ':{tag}'"))),
             },
         }
     }
@@ -75,7 +75,7 @@ impl<'n> Arguments<'n> {
     pub(crate) fn text(&mut self, what: &str) -> Result<&'n str, SieveError> {
         let value = self.next(what)?;
         let Value::Text(text) = value else {
-            return Err(self.type_error(what, "a text in double quotes", value));
+            return Err(self.type_error(what, "a quoted string", value));
         };
         Ok(text)
     }
@@ -83,7 +83,7 @@ impl<'n> Arguments<'n> {
     /// Consumes the next argument as a string or a string list.
     pub(crate) fn texts(&mut self, what: &str) -> Result<Vec<&'n str>, SieveError> {
         let value = self.next(what)?;
-        texts(value).ok_or_else(|| self.type_error(what, "a text in double quotes, or a list of them", value))
+        texts(value).ok_or_else(|| self.type_error(what, "a quoted string or a string list", value))
     }
 
     pub(crate) fn number(&mut self, what: &str) -> Result<u64, SieveError> {
@@ -113,7 +113,7 @@ impl<'n> Arguments<'n> {
             None => Err(self.error(format!("{what} is missing"))),
             Some(Argument { line, value: Value::Tag(tag) }) => Err(SieveError::new(
                 *line,
-                format!("'{}' knows no ':{tag}', or not together with the others", self.name),
+                format!("'{}' does not accept ':{tag}', or not with the other tags", self.name),
             )),
             Some(_) => Ok(&self.left.remove(0).value),
         }

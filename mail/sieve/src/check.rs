@@ -193,7 +193,7 @@ impl Checker {
                 Statement::Fail(self.text(a.text("the message")?, line)?)
             }
             "require" => {
-                return Err(SieveError::new(line, "'require' must stand before all other commands"));
+                return Err(SieveError::new(line, "'require' must come before all other commands"));
             }
             name => return Err(SieveError::new(line, format!("there is no command '{name}'"))),
         };
@@ -340,7 +340,7 @@ impl Checker {
         let Some(name) = a.tag_text("comparator")? else { return Ok(None) };
         let comparator = Comparator::named(name).ok_or_else(|| {
             a.error(format!(
-                "there is no comparator \"{name}\", but i;octet, i;ascii-casemap and i;ascii-numeric"
+                "there is no comparator \"{name}\"; use i;octet, i;ascii-casemap or i;ascii-numeric"
             ))
         })?;
         if comparator == Comparator::Numeric {
@@ -351,7 +351,7 @@ impl Checker {
 
     /// Parses the key list, which is the last argument of a comparing test.
     pub(crate) fn keys(&mut self, matcher: Matcher, a: &mut Arguments<'_>) -> Result<Keys, SieveError> {
-        let keys = a.texts("what to compare with")?;
+        let keys = a.texts("the key list")?;
         let texts = self.texts(&keys, a.line)?;
         let mut patterns = Vec::new();
         if matcher.kind == MatchType::Regex {

@@ -75,7 +75,7 @@ pub(crate) fn date(checker: &mut Checker, a: &mut Arguments<'_>) -> Result<DateT
         (Some(zone), false) => {
             let zone = checker.text(zone, a.line)?;
             if let Some(bad) = zone.constant().filter(|zone| zone_minutes(zone).is_none()) {
-                return Err(a.error(format!("\"{}\" is no zone; write \"+0100\"", text::cut(bad, 40))));
+                return Err(a.error(format!("\"{}\" is not a time zone; write \"+0100\"", text::cut(bad, 40))));
             }
             Zone::Given(zone)
         }
@@ -88,7 +88,7 @@ pub(crate) fn date(checker: &mut Checker, a: &mut Arguments<'_>) -> Result<DateT
     let part = checker.text(a.text("the part of the date")?, a.line)?;
     if let Some(name) = part.constant().filter(|name| DatePart::named(name).is_none()) {
         let names: Vec<&str> = PARTS.iter().map(|(name, _)| *name).collect();
-        return Err(a.error(format!("a date has no \"{}\", but {}", text::cut(name, 40), names.join(", "))));
+        return Err(a.error(format!("\"{}\" is not a date part; use one of {}", text::cut(name, 40), names.join(", "))));
     }
     Ok(DateTest { zone, index, matcher, field, part, keys: checker.keys(matcher, a)? })
 }

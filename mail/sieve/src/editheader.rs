@@ -66,7 +66,7 @@ pub(crate) fn add(checker: &Checker, a: &mut Arguments<'_>) -> Result<AddHeader,
 }
 
 fn too_long() -> String {
-    format!("the value of a header field can have {VALUE_BYTES_MAX} octets, and not more")
+    format!("the value of a header field is limited to {VALUE_BYTES_MAX} octets")
 }
 
 fn name(checker: &Checker, a: &mut Arguments<'_>) -> Result<Text, SieveError> {
@@ -78,7 +78,7 @@ fn name(checker: &Checker, a: &mut Arguments<'_>) -> Result<Text, SieveError> {
 }
 
 fn invalid_name(text: &str) -> String {
-    format!("\"{}\" is no name of a header field; write it as \"X-Spam\"", text::cut(text, 40))
+    format!("\"{}\" is not a header field name; write it as \"X-Spam\"", text::cut(text, 40))
 }
 
 /// RFC 5322 §3.6.8: printable ASCII without a colon, in one line.

@@ -24,7 +24,7 @@ pub(crate) fn read(checker: &Checker, a: &mut Arguments<'_>) -> Result<ExtractTe
     checker.needs("extracttext", "'extracttext'", a.line)?;
     checker.needs("variables", "'extracttext'", a.line)?;
     if checker.loops.is_empty() {
-        return Err(a.error("it stands in no 'foreverypart'"));
+        return Err(a.error("it is not inside 'foreverypart'"));
     }
     let modifiers = variables::modifiers(checker, a)?;
     let first = a.tag_number("first")?.map(|first| usize::try_from(first).unwrap_or(usize::MAX));

@@ -60,7 +60,7 @@ pub(crate) fn change(checker: &Checker, a: &mut Arguments<'_>) -> Result<FlagCom
 fn variable(checker: &Checker, name: &str, a: &Arguments<'_>) -> Result<String, SieveError> {
     checker.needs("variables", "the name of a variable before the flags", a.line)?;
     if !is_identifier(name) {
-        return Err(a.error(format!("\"{}\" is no name of a variable", text::cut(name, 40))));
+        return Err(a.error(format!("\"{}\" is not a variable name", text::cut(name, 40))));
     }
     Ok(name.to_ascii_lowercase())
 }

@@ -32,9 +32,9 @@ pub(crate) fn read_break(checker: &Checker, a: &mut Arguments<'_>) -> Result<usi
     found.ok_or_else(|| match name {
         Some(name) => {
             let name = text::cut(name, 40);
-            a.error(format!("it stands in no 'foreverypart :name \"{name}\"'"))
+            a.error(format!("it is not inside 'foreverypart :name \"{name}\"'"))
         }
-        None => a.error("it stands in no 'foreverypart'"),
+        None => a.error("it is not inside 'foreverypart'"),
     })
 }
 

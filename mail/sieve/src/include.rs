@@ -54,7 +54,7 @@ pub(crate) fn global(checker: &Checker, a: &mut Arguments<'_>) -> Result<Vec<Str
     checker.needs("variables", "'global'", a.line)?;
     let names = a.texts("the name of a variable")?;
     if let Some(bad) = names.iter().find(|name| !is_identifier(name)) {
-        return Err(a.error(format!("\"{}\" is no name of a variable", text::cut(bad, 40))));
+        return Err(a.error(format!("\"{}\" is not a variable name", text::cut(bad, 40))));
     }
     Ok(names.into_iter().map(str::to_ascii_lowercase).collect())
 }
@@ -67,7 +67,7 @@ impl Include {
         }
         // A recursive include "MUST generate an error" (RFC 6609 §3.2).
         if run.within.contains(&named) {
-            return Err(run.failure(format!("{named} is included by itself")));
+            return Err(run.failure(format!("{named} includes itself")));
         }
         if run.within.len() >= DEPTH_MAX || run.included.len() >= INCLUDES_MAX {
             let text =

@@ -80,7 +80,7 @@ impl<'a> Lexer<'a> {
         } else {
             format!("octet {byte} (not ASCII)")
         };
-        SieveError::new(self.line, format!("{shown} cannot stand here; texts are written in double quotes"))
+        SieveError::new(self.line, format!("{shown} is not allowed here; write strings in double quotes"))
     }
 
     fn take(&mut self, count: usize) -> &'a [u8] {
@@ -102,7 +102,7 @@ impl<'a> Lexer<'a> {
                     None => {
                         return Err(SieveError::new(
                             self.line,
-                            "this comment has no end: write '*/' after it",
+                            "this comment is not closed: write '*/' after it",
                         ));
                     }
                 },
@@ -137,7 +137,7 @@ impl<'a> Lexer<'a> {
             return Err(SieveError::new(self.line, "after a number only K, M or G can follow, as in 100K"));
         }
         let value = digits.parse::<u64>().ok().and_then(|number| number.checked_mul(unit));
-        value.map(Token::Number).ok_or_else(|| SieveError::new(self.line, "this number is too great"))
+        value.map(Token::Number).ok_or_else(|| SieveError::new(self.line, "this number is too large"))
     }
 
     /// Reads a quoted string. A backslash is dropped, and the character after it is taken literally.
@@ -151,7 +151,7 @@ impl<'a> Lexer<'a> {
             match self.take(1) {
                 b"\\" => text.extend_from_slice(self.take(1)),
                 b"\"" => return Ok(Token::Text(text_of(&text))),
-                _ => return Err(SieveError::new(line, "this text has no end: write '\"' after it")),
+                _ => return Err(SieveError::new(line, "this string is not closed: write '\"' after it")),
             }
         }
     }
@@ -178,7 +178,7 @@ impl<'a> Lexer<'a> {
             });
             text.push(b'\n');
         }
-        Err(SieveError::new(line, "this text has no end: write a line with only '.' after it"))
+        Err(SieveError::new(line, "this multi-line string is not closed: write a line with only '.' after it"))
     }
 
     /// Consumes and trims the rest of a comment or `text:` line. A bare CR is an error, because in a script
@@ -259,7 +259,7 @@ mod tests {
         for script in ["\n\"abc\n", "\ntext:\nabc\n", "\n/* abc\n"] {
             let mistake = read(script).unwrap_err();
             assert_eq!(mistake.line, 2, "{script:?}");
-            assert!(mistake.text.contains("no end"), "{mistake}");
+            assert!(mistake.text.contains("not closed"), "{mistake}");
         }
     }
 }

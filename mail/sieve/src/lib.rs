@@ -83,7 +83,7 @@ struct Program {
 /// The worst case is a few seconds, so do not call this on a thread that other tasks are waiting for.
 pub fn check(text: &[u8]) -> Result<Script, SieveErrors> {
     if text.len() > SCRIPT_BYTES_MAX {
-        let text = format!("the script is longer than {SCRIPT_BYTES_MAX} octets; leave something out");
+        let text = format!("the script is longer than {SCRIPT_BYTES_MAX} octets; shorten it");
         return Err(SieveError::new(1, text).into());
     }
     Ok(Script(Arc::new(check::program(&tree::read(text)?)?)))

@@ -74,7 +74,7 @@ impl FileInto {
             }
             (None, Err(error)) => {
                 run.warn(format!(
-                    "no folder can be called \"{}\", so the message goes to INBOX: {error}",
+                    "\"{}\" is not a valid folder name, so the message goes to INBOX: {error}",
                     text::cut(&name, 200)
                 ));
                 (MailboxName::inbox(), false)
@@ -123,7 +123,7 @@ pub(crate) fn special_use_exists(
         2 => Some(checker.text(a.text("the name of a folder")?, a.line)?),
         _ => None,
     };
-    let purposes = a.texts("a purpose, as \"\\\\Junk\"")?;
+    let purposes = a.texts("a special-use attribute such as \"\\\\Junk\"")?;
     Ok(SpecialUseExists { folder, purposes: checker.texts(&purposes, a.line)? })
 }
 

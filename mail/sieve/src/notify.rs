@@ -45,7 +45,7 @@ pub(crate) fn notify(checker: &Checker, a: &mut Arguments<'_>) -> Result<Notify,
 
 fn invalid_method(method: &str) -> String {
     let method = text::cut(method, 200);
-    format!("\"{method}\" is no way to notify; write \"mailto:name@example.org\", which is the only one here")
+    format!("\"{method}\" is not a supported notification method; write \"mailto:name@example.org\"")
 }
 
 /// `mailto:a@example.org,b@example.org?subject=s&body=b`

@@ -34,5 +34,5 @@ impl Redirect {
 }
 
 fn invalid_address(text: &str) -> String {
-    format!("\"{}\" is no address; write it as \"name@example.org\"", text::cut(text, 200))
+    format!("\"{}\" is not an address; write it as \"name@example.org\"", text::cut(text, 200))
 }

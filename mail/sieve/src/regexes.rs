@@ -54,7 +54,7 @@ impl RegexUsage {
     pub(crate) fn compile(&mut self, key: &str, ignore_case: bool) -> Result<Pattern, String> {
         self.count += 1;
         if self.count > REGEXES_MAX {
-            return Err(format!("a script can have {REGEXES_MAX} regular expressions, and not more"));
+            return Err(format!("a script is limited to {REGEXES_MAX} regular expressions"));
         }
         let source = source(key)?;
         self.steps += compile_steps(&source);

@@ -88,7 +88,7 @@ impl Reader<'_> {
         let mut node = self.node(0)?;
         if self.is('{') {
             if depth >= BLOCKS_MAX {
-                let text = format!("blocks can lie in each other {BLOCKS_MAX} deep, and not deeper");
+                let text = format!("blocks can be nested at most {BLOCKS_MAX} deep");
                 return Err(SieveError::new(self.line, text));
             }
             self.advance()?;
@@ -117,7 +117,7 @@ impl Reader<'_> {
         if depth >= TESTS_MAX {
             return Err(SieveError::new(
                 line,
-                format!("tests can lie in each other {TESTS_MAX} deep, and not deeper"),
+                format!("tests can be nested at most {TESTS_MAX} deep"),
             ));
         }
         if self.eat('(')? {
@@ -158,11 +158,11 @@ impl Reader<'_> {
         let mut texts = Vec::new();
         while !self.eat(']')? {
             if !texts.is_empty() && !self.eat(',')? {
-                return Err(self.unexpected("',' or ']' after a text of a list"));
+                return Err(self.unexpected("',' or ']' after a string in a list"));
             }
             let token = self.advance()?;
             let Token::Text(text) = token else {
-                let text = format!("a list holds texts in double quotes, not {}", token.describe());
+                let text = format!("a list holds quoted strings, not {}", token.describe());
                 return Err(SieveError::new(self.line, text));
             };
             texts.push(text);
@@ -210,7 +210,7 @@ mod tests {
     fn depth_has_a_limit() {
         let deep = |count: usize| format!("{}{}", "if true {".repeat(count), "}".repeat(count));
         assert!(read(deep(BLOCKS_MAX).as_bytes()).is_ok());
-        assert!(syntax_error(&deep(BLOCKS_MAX + 1)).contains("not deeper"));
-        assert!(syntax_error(&format!("if {}true {{}}", "not ".repeat(100_000))).contains("not deeper"));
+        assert!(syntax_error(&deep(BLOCKS_MAX + 1)).contains("nested at most"));
+        assert!(syntax_error(&format!("if {}true {{}}", "not ".repeat(100_000))).contains("nested at most"));
     }
 }

@@ -164,7 +164,7 @@ pub(crate) fn name(checker: &Checker, a: &mut Arguments<'_>) -> Result<String, S
         checker.needs("include", "'global.'", a.line)?;
     }
     if !is_identifier(in_space.unwrap_or(&plain)) {
-        return Err(a.error(format!("\"{}\" is no name: use letters, digits and '_'", text::cut(name, 40))));
+        return Err(a.error(format!("\"{}\" is not a valid name: use letters, digits and '_'", text::cut(name, 40))));
     }
     Ok(plain)
 }
@@ -204,7 +204,7 @@ pub(crate) fn string(checker: &mut Checker, a: &mut Arguments<'_>) -> Result<Str
     // The RFC's default ignores case, but Pigeonhole's does not, and existing scripts were tested against
     // Pigeonhole.
     let matcher = checker.matcher_or(Comparator::Octet, a)?;
-    let sources = a.texts("the text to look at")?;
+    let sources = a.texts("the source string")?;
     let sources = checker.texts(&sources, a.line)?;
     Ok(StringTest { matcher, sources, keys: checker.keys(matcher, a)? })
 }

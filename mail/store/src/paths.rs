@@ -83,7 +83,8 @@ impl Home {
             return Ok(());
         }
         let what = format!(
-            "the store that the account began with is not there: mount its volume, or put it back. If it is gone on purpose, remove {}",
+            "the account's adopted store is missing: mount its volume, or restore it. If it was \
+             deleted on purpose, remove {}",
             self.roost_dir().join(LOCATION).display()
         );
         Err(Error::new("open", &at.root, std::io::Error::other(what)))

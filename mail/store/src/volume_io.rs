@@ -50,6 +50,6 @@ pub enum NotRun {
     #[error("{SUSPENDED}")]
     Suspended,
     /// The job panicked, or the node has stopped.
-    #[error("what was to do it has died")]
+    #[error("the I/O thread stopped before it finished the job")]
     Died,
 }

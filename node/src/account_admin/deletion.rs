@@ -37,7 +37,7 @@ pub async fn time_of(services: &Services, account: AccountId) -> Result<u64, Str
         (Arc::clone(&services.directory.fs), services.directory.deleted().join(account.to_string()));
     let note = on_volume(services, move || read_note(&*fs, &path)).await?;
     note.first().map_or(Ok(0), |line| {
-        line.parse().map_err(|_| format!("the deletion record of {account} is garbled"))
+        line.parse().map_err(|_| format!("the deletion record of {account} is corrupt"))
     })
 }
 

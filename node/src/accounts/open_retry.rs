@@ -116,7 +116,7 @@ fn unavailable_error(patience: &OpenRetry, user: &str) -> AccountUnavailable {
     let reason = if patience.is_lost() {
         format!("offline (durability): acknowledged changes are missing on the volume. {}", advice(user))
     } else {
-        "the volume does not show the account's last changes yet; this node looks again".to_owned()
+        "the volume does not show the account's last changes yet; this node will retry".to_owned()
     };
     AccountUnavailable { reason, is_told: true }
 }

@@ -38,7 +38,7 @@ impl Account {
         for (given, mailboxes) in owner.take_home_transfers() {
             let [by, to] = [given.by, given.to].map(|site| self.shared.sites.site_name(site));
             let user = &self.user;
-            tracing::info!(target: AUDIT, user, by, to, mailboxes, "new messages are numbered at another site from now on");
+            tracing::info!(target: AUDIT, user, by, to, mailboxes, "another site assigns the UIDs of new messages from now on");
         }
         if let Some(guarded) = owner.take_blocked_merge() {
             self.shared.sites.record_guarded(self, guarded);

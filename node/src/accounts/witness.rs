@@ -56,7 +56,7 @@ impl EpochSource for RaftWitness {
         }
         let granted = self.runtime.block_on(self.locking.grant(account.bucket()));
         granted.map_err(|error| match self.locking.owner(account.bucket()) {
-            BucketOwner::Node(node) => format!("node {node} owns this account: ask there"),
+            BucketOwner::Node(node) => format!("node {node} owns this account: send the request to that node"),
             BucketOwner::Here(_) | BucketOwner::Nobody => error.to_string(),
         })
     }
@@ -107,7 +107,7 @@ impl Witness for RaftWitness {
             ..witness
         };
         decode(witness.value.as_bytes()).map(Some).ok_or_else(|| {
-            tracing::error!(%account, "the witness was written by a newer version: run that, or one after it");
+            tracing::error!(%account, "the witness was written by a newer version of roost: run that version or a later one");
             WitnessError::Unknown
         })
     }

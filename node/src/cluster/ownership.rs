@@ -236,7 +236,7 @@ impl OwnershipMap for BucketOwners {
         let locking = self.locking.clone();
         Box::pin(async move {
             if !locking.may_give_away().await {
-                return Err("not all nodes of the site are up and of this version".to_owned());
+                return Err("some nodes of the site are down or run another version".to_owned());
             }
             locking.give_away(buckets, to).await.map_err(|error| error.to_string())
         })

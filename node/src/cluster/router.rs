@@ -315,7 +315,8 @@ impl Router {
                     self.count_retry("not_owner");
                     if not_owners > NOT_OWNER_MAX || time::now() >= until {
                         let why =
-                            format!("node {node} does not own the account, though it seems so from here");
+                            format!("node {node} does not own the account, although this node's ownership \
+                             map says so");
                         return Err(RoutingError::Unavailable(why));
                     }
                     self.catch_up(version).await;
@@ -410,7 +411,7 @@ pub async fn lease_changed(standings: Option<&mut watch::Receiver<LeaseState>>) 
 }
 
 pub fn unknown_node(node: u8) -> String {
-    format!("no [[cluster.member]] says where node {node} is")
+    format!("no [[cluster.member]] has the address of node {node}")
 }
 
 #[cfg(test)]

@@ -115,10 +115,10 @@ impl SieveInput {
             (Some(Ok(script)), _) => (Some(script), None),
             (Some(Err(mistakes)), _) => {
                 let first = mistakes.iter().next().map(ToString::to_string).unwrap_or_default();
-                (None, Some(format!("it has mistakes, so messages stay in INBOX; {first}")))
+                (None, Some(format!("the script has errors, so messages stay in INBOX; {first}")))
             }
             (None, Some(_)) => {
-                let why = "it is active, and is not there, so messages stay in INBOX; activate another one, or none";
+                let why = "the active script is missing, so messages stay in INBOX; activate another one, or none";
                 (None, Some(why.to_owned()))
             }
             (None, None) => (None, None),

@@ -143,7 +143,7 @@ fn file_stamp(fs: &dyn Fs, path: &Path) -> ScriptStamp {
 
 fn read(fs: &dyn Fs, path: &Path) -> Result<Script> {
     let text = fs.read(path, sieve::SCRIPT_BYTES_MAX as u64 + 1)?;
-    sieve::check(&text).with_context(|| format!("{} has mistakes", path.display()))
+    sieve::check(&text).with_context(|| format!("{} has errors", path.display()))
 }
 
 #[cfg(test)]

@@ -132,7 +132,7 @@ impl Services {
             }
         }
         for delivery in pending {
-            let why = "no node owned the account for so long";
+            let why = "timed out waiting for the account to have an owner";
             tracing::warn!(user = delivery.record.user.as_str(), why, "delivery deferred");
             self.count_delivery("refused");
             delivery.reply(Err(refused::lmtp(&Refused::Unavailable(why.into()))));

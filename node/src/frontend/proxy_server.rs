@@ -193,7 +193,7 @@ impl ProxyServer {
         let guest = match &login {
             PendingLogin::Visitor(visitor) if visitor.root.is_some() => Some(visitor.who.clone()),
             PendingLogin::Visitor(visitor) if visitor.who.user != user => {
-                return Err(Declined::Unavailable("a visitor comes as the owner, and is not".into()));
+                return Err(Declined::Unavailable("a shared-mailbox session claims to be the account's user, but is not".into()));
             }
             PendingLogin::Visitor(_)
             | PendingLogin::Imap { .. }
@@ -369,7 +369,7 @@ fn session_start(login: &Login) -> Result<(&'static str, SessionStart), Declined
     let refused = |why: String| Declined::Unavailable(why);
     let login = match login {
         Login::Imap { tag } => {
-            let tag = Tag::new(tag.as_bytes()).ok_or_else(|| refused("the edge sent no tag".into()))?;
+            let tag = Tag::new(tag.as_bytes()).ok_or_else(|| refused("the proxying node sent no tag".into()))?;
             PendingLogin::Imap { tag }
         }
         Login::Pop3 => PendingLogin::Pop3,

@@ -84,7 +84,7 @@ impl Backend {
             SharedSession::Listen { user } => {
                 let heard = self.visits.0.get(&user).map(|visiting| Arc::clone(&visiting.heard));
                 Some(Box::pin(async move {
-                    let ended = || Err(SharedSessionError::Broken("it is over".into()));
+                    let ended = || Err(SharedSessionError::Broken("the shared-mailbox session has ended".into()));
                     let heard = match heard {
                         Some(heard) => heard.lock().await.recv().await.unwrap_or_else(ended),
                         None => ended(),
@@ -142,7 +142,7 @@ async fn read_output(mut read: ReadHalf<Stream>, hear: &mpsc::Sender<Result<Byte
     let mut buffer = vec![0; READ_BYTES];
     loop {
         let why = match read.read(&mut buffer).await {
-            Ok(0) => "its account has another owner now, or it was ended there".to_owned(),
+            Ok(0) => "the shared account has moved, or its owner ended the session".to_owned(),
             Ok(count) => {
                 let octets = Bytes::copy_from_slice(buffer.get(..count).unwrap_or_default());
                 // If the originating session has left, discard the output but keep reading, so that the
@@ -227,7 +227,7 @@ impl Services {
             Ok(Ok(_)) if said.contains("share OK") => Ok(()),
             Ok(Ok(_)) => Err(SharedSessionError::Broken(said)),
             Ok(Err(error)) => Err(SharedSessionError::Broken(error.to_string())),
-            Err(_) => Err(SharedSessionError::Broken("it took too long".into())),
+            Err(_) => Err(SharedSessionError::Broken("the request timed out".into())),
         }
     }
 
@@ -274,7 +274,7 @@ impl Services {
             | BackendStep::Login(_)
             | BackendStep::Octets(..)
             | BackendStep::Recipient(_) => {
-                Err(SharedSessionError::NotBegun("an answer of the wrong kind".into()))
+                Err(SharedSessionError::NotBegun("the reply has an unexpected type".into()))
             }
         }
     }

@@ -80,7 +80,8 @@ impl Resolver {
             None => {
                 tracing::warn!(
                     names = ?options.own_names,
-                    "no certificate is configured: made one that no client will trust; set tls.certificate and tls.key"
+                    "no certificate is configured: generated a self-signed one that clients will \
+                     not trust; set tls.certificate and tls.key"
                 );
                 WatchedCertificate::self_signed(&options.own_names)?
             }
@@ -115,9 +116,9 @@ impl WatchedCertificate {
     }
 
     fn self_signed(names: &[String]) -> Result<Self> {
-        let made = rcgen::generate_simple_self_signed(names.to_vec()).context("cannot make a certificate")?;
+        let made = rcgen::generate_simple_self_signed(names.to_vec()).context("cannot generate a certificate")?;
         let key = PrivateKeyDer::try_from(made.signing_key.serialize_der())
-            .map_err(|error| anyhow::anyhow!("cannot make a key: {error}"))?;
+            .map_err(|error| anyhow::anyhow!("cannot generate a key: {error}"))?;
         let key = certified(vec![made.cert.der().clone()], key)?;
         Ok(Self {
             files: None,
@@ -135,7 +136,7 @@ impl WatchedCertificate {
             if modified != current.modified {
                 match read_pair(fs, keys, files) {
                     Ok(key) => {
-                        tracing::info!(certificate = %files.certificate.display(), "certificate read again");
+                        tracing::info!(certificate = %files.certificate.display(), "certificate reloaded");
                         *current = LoadedCertificate { key, modified, trouble: None };
                     }
                     Err(error) => {
@@ -169,7 +170,7 @@ fn read_pair(fs: &dyn Fs, keys: &KeyFiles, files: &CertificateFiles) -> Result<A
     let key = PrivateKeyDer::from_pem_slice(&pem)
         .with_context(|| format!("{} has no private key", files.key.display()))?;
     certified(chain, key).with_context(|| {
-        format!("{} and {} do not fit together", files.certificate.display(), files.key.display())
+        format!("{} and {} do not match", files.certificate.display(), files.key.display())
     })
 }
 

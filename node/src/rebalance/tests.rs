@@ -83,7 +83,7 @@ impl World {
                 assert!(self.may_own(to), "{to} is given {} buckets", buckets.len());
                 for bucket in buckets {
                     let place = &mut self.map[usize::from(bucket)];
-                    assert_eq!(*place, BucketPlacement::Free, "only what nobody holds is assigned");
+                    assert_eq!(*place, BucketPlacement::Free, "only unowned buckets are assigned");
                     *place = BucketPlacement::Owned(to);
                 }
             }
@@ -102,7 +102,7 @@ impl World {
             }
             BalancerAction::TakeBack { bucket } => {
                 let BucketPlacement::Draining { from, .. } = self.map[usize::from(bucket)] else {
-                    panic!("only what is under way is taken back")
+                    panic!("only moves in progress are cancelled")
                 };
                 self.map[usize::from(bucket)] = BucketPlacement::Owned(from);
                 self.handing.remove(&bucket);

@@ -22,7 +22,7 @@ impl NodeContext {
             );
         }
         if !self.locking.may_change() {
-            return Err("this node has lost touch with the majority of its site: its lease is over".into());
+            return Err("this node cannot reach a majority of its site: its lease has expired".into());
         }
         if !status.session_live {
             return Err("this node has no session with the coordination service".into());

@@ -406,7 +406,7 @@ async fn write_superblock(fs: &dyn Fs, config: &Config, block: &volume::Superblo
             return Err(error);
         }
         if !std::mem::replace(&mut is_told, true) {
-            tracing::error!("{error:#}: this node starts when the mail volume takes writes");
+            tracing::error!("{error:#}: this node starts when the mail volume accepts writes");
         }
         tokio::time::sleep(SUPERBLOCK_RETRY_DELAY).await;
     }
@@ -677,7 +677,7 @@ async fn drain(running: &NodeContext) {
         }
     };
     if tokio::time::timeout(running.config.limits.drain_timeout, empty).await.is_err() {
-        tracing::warn!(sessions = live.list().len(), "sessions are cut off: limits.drain_timeout has passed");
+        tracing::warn!(sessions = live.list().len(), "closing the remaining sessions: limits.drain_timeout has passed");
     }
 }
 

@@ -55,7 +55,7 @@ impl RunAs {
         let fs = DiskFs::new();
         if fs.read_dir(directory)?.is_empty() && owner(directory)? == 0 {
             chown(directory, Some(self.uid), Some(self.gid))
-                .with_context(|| format!("cannot give {} to node.run_as", directory.display()))?;
+                .with_context(|| format!("cannot change the owner of {} to node.run_as", directory.display()))?;
         }
         Ok(())
     }
@@ -63,16 +63,16 @@ impl RunAs {
     /// Makes this user the owner of a file or directory that root has just created.
     pub fn chown(self, path: &Path) -> Result<()> {
         chown(path, Some(self.uid), Some(self.gid))
-            .with_context(|| format!("cannot give {} to node.run_as", path.display()))
+            .with_context(|| format!("cannot change the owner of {} to node.run_as", path.display()))
     }
 
     /// Permanently switches all threads to this user. The user's supplementary groups, such as `ssl-cert`,
     /// apply.
     pub fn drop_privileges(self) -> Result<()> {
         let user = User::from_uid(self.uid)?.context("the user of node.run_as is gone")?;
-        initgroups(&CString::new(user.name)?, self.gid).context("cannot give up root's groups")?;
-        setgid(self.gid).context("cannot give up root's group")?;
-        setuid(self.uid).context("cannot give up root")?;
+        initgroups(&CString::new(user.name)?, self.gid).context("cannot drop root's supplementary groups")?;
+        setgid(self.gid).context("cannot drop root's group")?;
+        setuid(self.uid).context("cannot drop root privileges")?;
         if setuid(Uid::from_raw(0)).is_ok() {
             bail!("root privileges could be regained after dropping them; refusing to start");
         }

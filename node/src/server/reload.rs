@@ -29,14 +29,14 @@ static LEVEL: Mutex<Option<LogLevel>> = Mutex::new(None);
 pub fn reload(running: &Arc<NodeContext>) {
     match apply(running) {
         Ok(reloaded) => {
-            tracing::info!(applied = ?reloaded.applied, "configuration read again");
+            tracing::info!(applied = ?reloaded.applied, "configuration reloaded");
             for key in reloaded.needs_restart {
                 tracing::warn!(key, "changed in the configuration: takes effect when the node is restarted");
             }
         }
         Err(mistakes) => {
             for mistake in mistakes {
-                tracing::error!("configuration stays as it was: {mistake}");
+                tracing::error!("configuration not reloaded: {mistake}");
             }
         }
     }

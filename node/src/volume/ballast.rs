@@ -143,7 +143,7 @@ mod tests {
         look();
         assert!(fs.space(root).unwrap().available_bytes >= held);
         look();
-        assert!(!fs.exists(&store::paths::ballast(root)).unwrap(), "there is no room for it yet");
+        assert!(!fs.exists(&store::paths::ballast(root)).unwrap(), "the volume has no space for it yet");
         fs.unlink(&root.join("filler")).unwrap();
         drop(filler);
         look();

@@ -74,10 +74,10 @@ pub fn read(fs: &dyn Fs, root: &Path, site: &str) -> Result<Option<Superblock>> 
 /// Parses a superblock and checks its version and site. Also a fuzz target.
 pub fn parse(bytes: &[u8], root: &Path, site: &str) -> Result<Superblock> {
     let path = store::paths::superblock(root);
-    let text = std::str::from_utf8(bytes).with_context(|| format!("{} is garbled", path.display()))?;
+    let text = std::str::from_utf8(bytes).with_context(|| format!("{} is corrupt", path.display()))?;
     let block: Superblock = toml::from_str(text).with_context(|| {
         format!(
-            "{} is garbled: put back the one from a backup; it names the site and its incarnation",
+            "{} is corrupt: restore it from a backup; it names the site and its incarnation",
             path.display()
         )
     })?;

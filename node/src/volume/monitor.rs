@@ -104,7 +104,7 @@ impl VolumeMonitor {
                 let hangs_s = now.saturating_duration_since(since).as_secs();
                 Some(format!("the mail volume has not answered for {hangs_s} s"))
             }
-            None => seen.failure.as_ref().map(|why| format!("the mail volume takes no writes: {why}")),
+            None => seen.failure.as_ref().map(|why| format!("the mail volume rejects writes: {why}")),
         }
     }
 
@@ -153,8 +153,8 @@ impl VolumeMonitor {
         if let Some(writes) = found.writes {
             if writes.is_err() != seen.failure.is_some() {
                 match &writes {
-                    Ok(()) => tracing::info!("the mail volume takes writes again"),
-                    Err(why) => tracing::error!("the mail volume takes no writes: {why}"),
+                    Ok(()) => tracing::info!("the mail volume accepts writes again"),
+                    Err(why) => tracing::error!("the mail volume rejects writes: {why}"),
                 }
             }
             seen.failure = writes.err();
@@ -267,7 +267,7 @@ mod tests {
         let watch = VolumeMonitor::default();
         assert_eq!(watch.failure(time::now()), None);
         watch.finish(found(Err("disk full".into())));
-        assert_eq!(watch.failure(time::now()).as_deref(), Some("the mail volume takes no writes: disk full"));
+        assert_eq!(watch.failure(time::now()).as_deref(), Some("the mail volume rejects writes: disk full"));
         watch.finish(VolumeProbeResult { space: Ok(SPACE), writes: None, wire: None });
         assert!(watch.failure(time::now()).is_some(), "nothing was written");
         watch.finish(found(Ok(())));

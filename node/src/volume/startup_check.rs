@@ -57,12 +57,12 @@ pub fn examine_at_start(config: &Config, silent: mpsc::Sender<()>) -> Result<(),
     if is_temporarily_refused(&report) {
         if has_served(&DiskFs::new(), config) {
             tracing::error!(
-                "the mail volume takes no writes: mail can be read, but deliveries and changes \
-                 are refused"
+                "the mail volume rejects writes: mail can be read, but deliveries and changes are \
+                 refused"
             );
             return Ok(());
         }
-        tracing::error!("this node has not served the mail volume before, and waits until it takes writes");
+        tracing::error!("this node has not served the mail volume before, and waits until it accepts writes");
         while is_temporarily_refused(&report) {
             std::thread::sleep(RETRY_INTERVAL);
             report = self::report(config);

@@ -114,7 +114,7 @@ fn without_a_majority_sessions_are_read_only_until_the_time_limit() {
     }
     assert!(since.elapsed() >= Duration::from_secs(10), "{:?}", since.elapsed());
     let told = newcomer.join().unwrap();
-    assert!(told.contains("n NO [UNAVAILABLE]"), "nobody is let in: {told}");
+    assert!(told.contains("n NO [UNAVAILABLE]"), "logins are refused: {told}");
     let told = mta.join().unwrap();
     assert!(told.starts_with("451 "), "{told}");
 }

@@ -104,9 +104,9 @@ fn a_node_whose_volume_hangs_answers_what_needs_no_disk_and_refuses_the_rest_at_
     assert!(reply.starts_with("250 "), "{reply}");
     assert!(
         reader.request("i SELECT INBOX", "i OK ").contains("* 3 EXISTS"),
-        "what was refused is not there"
+        "the refused change is not stored"
     );
-    assert!(reader.request("j FETCH 1:2 FLAGS", "j OK ").contains("\\Flagged"), "what was begun is");
+    assert!(reader.request("j FETCH 1:2 FLAGS", "j OK ").contains("\\Flagged"), "the change in progress is stored");
     reader.request("k FETCH 3 BODY[]", "k OK ");
 }
 
@@ -204,7 +204,7 @@ fn a_node_on_a_read_only_volume_serves_reads_and_accepts_mail_once_it_is_writabl
     );
     let mut mta = mta(&node);
     assert!(send(&mut mta, ADA, &message("late", 100)).starts_with("451 "));
-    eventually("the reason", || node.running().ready().is_err_and(|why| why.contains("takes no writes")));
+    eventually("the reason", || node.running().ready().is_err_and(|why| why.contains("rejects writes")));
     volume.unwrap().set_read_only(false);
     assert!(send(&mut mta, ADA, &message("two", 100)).starts_with("250 "));
     client.request("e STORE 1 +FLAGS (\\Flagged)", "e OK ");

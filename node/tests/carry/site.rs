@@ -164,7 +164,7 @@ impl Site {
     /// Waits until a requested move has been cancelled, and checks that node `at` still owns the account.
     pub(crate) fn wait_for_cancelled_move(&self, user: &str, at: u8) {
         let bucket = account(user).bucket();
-        eventually("the end of the wish", || {
+        eventually("the end of the drain request", || {
             self.node(at).running().locking.placement(bucket) == BucketPlacement::Owned(NodeId(at))
         });
         assert!(self.is_owned_by(user, at));

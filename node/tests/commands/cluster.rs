@@ -48,7 +48,7 @@ fn a_command_about_an_account_runs_at_its_owner_wherever_it_is_typed() {
         assert_eq!(table.lines().count(), 1 + 2 * USERS, "one line of names: {table}");
     }
     let refused = nodes.roost(1, &["fetch", "-A", "nonsense", "all"]).fails(64);
-    assert_eq!(refused.lines().count(), 1, "a mistake is told once: {refused}");
+    assert_eq!(refused.lines().count(), 1, "an error is reported once: {refused}");
     nodes.roost(2, &["fetch", "ghost@example.org", "uid", "all"]).fails(67);
     let verified = nodes.roost(3, &["verify", "-A", "--json"]).json();
     assert!(
@@ -181,7 +181,7 @@ fn a_node_is_added_and_removed_by_command() {
     nodes.roost(1, &["cluster", "add", "4"]).fails(64);
     nodes.roost_once(1, &["cluster", "add", "4", "--address", nodes.peer(4)]).fails(75);
     nodes.launch(4);
-    eventually("it waits to be let in", || nodes.log(4).contains("cluster add 4").then_some(()));
+    eventually("the node waits to be added", || nodes.log(4).contains("cluster add 4").then_some(()));
     let added = nodes.roost(2, &["cluster", "add", "4", "--address", nodes.peer(4), "--json"]).json();
     assert_eq!((&added["node"], &added["voters"]), (&4.into(), &4.into()));
     nodes.wait_ready(4);
@@ -213,7 +213,7 @@ fn certificates_between_nodes_are_read_again_on_sighup() {
     assert_eq!(nodes.status(3)["nodes"][1]["unreachable"], Value::Null);
     std::fs::write(nodes.path("pki/a-2.pem"), "garbage").unwrap();
     hang_up(&nodes);
-    eventually("refused", || nodes.log(2).contains("configuration stays as it was").then_some(()));
+    eventually("refused", || nodes.log(2).contains("configuration not reloaded").then_some(()));
     assert!(nodes.roost(2, &["config", "reload"]).fails(78).contains("cluster.tls.certificate"));
     assert_eq!(nodes.status(3)["nodes"][1]["unreachable"], Value::Null);
 }
@@ -271,7 +271,7 @@ fn buckets_are_spread_at_the_start_and_after_a_crash() {
     assert!(owned.iter().all(|buckets| *buckets > 30_000), "{owned:?}");
     let log = nodes.log(other) + &nodes.log(6 - dead - other);
     assert!(log.contains("assigning unowned buckets to a node"), "{log}");
-    assert!(!log.contains("openraft"), "what consensus says is put in a sentence: {log}");
+    assert!(!log.contains("openraft"), "Raft events are logged as sentences: {log}");
 }
 
 #[test]
@@ -312,8 +312,8 @@ fn an_account_is_moved_and_a_node_is_drained_by_command() {
     nodes.roost(1, &["cluster", "move", &ada, "9"]).fails(68);
     nodes.roost(1, &["cluster", "drain", &to.to_string(), "--no-wait"]).ok();
     let refused = || nodes.roost(1, &["cluster", "move", &ada, &to.to_string()]).code == 65;
-    eventually("a node that is being emptied is given nothing", || refused().then_some(()));
-    eventually("it is being emptied", || {
+    eventually("a draining node gets no buckets", || refused().then_some(()));
+    eventually("the node is draining", || {
         let row = nodes.status(1)["nodes"][to - 1].clone();
         (row["draining"] == true && row["buckets"].as_u64()? + 20 < before[to - 1]).then_some(())
     });

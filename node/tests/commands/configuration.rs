@@ -12,7 +12,7 @@ fn config_errors_are_reported_with_file_line_and_a_suggestion() {
     );
     let said = run(&["config", "check", &path], b"").fails(78);
     assert!(said.contains(&format!("{path}:3:1: ")) && said.contains("state_dir"), "{said}");
-    assert!(said.contains(&format!("{path}:6:")), "all mistakes are told at once: {said}");
+    assert!(said.contains(&format!("{path}:6:")), "all errors are reported at once: {said}");
     let missing = run(&["config", "check", "/nowhere/roost.toml"], b"").fails(78);
     assert!(missing.contains("/nowhere/roost.toml"), "{missing}");
     let ran = run(&["config", "check", "--json", &path], b"");

@@ -77,7 +77,7 @@ fn a_message_removed_at_one_site_and_moved_at_the_other_can_be_explained() {
     let name = format!("Work/{}", found["uid"]);
     assert_eq!(b.roost(&["explain", ADA, &name, "--json"]).json()["messages"][0]["guid"], guid);
 
-    let told = eventually("both sites tell of it", || a.conflicts().first().cloned());
+    let told = eventually("both sites report the conflict", || a.conflicts().first().cloned());
     assert_eq!((told["row"].as_u64(), &told["became"]), (Some(14), &"it is in Work".into()));
     assert_eq!(b.conflicts(), [told]);
     let counted = [&a, &b].map(|site| site.metric(CONFLICTS, "row=14"));

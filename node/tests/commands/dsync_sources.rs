@@ -164,7 +164,7 @@ fn a_message_that_the_server_silently_omits_is_named_and_never_removed() {
         let node = Node::start();
         for _ in 0..2 {
             let report = incomplete(node.dsync("sync", &old.gate, &[]));
-            assert!(report.contains("UID 2 there cannot be read"), "{report}");
+            assert!(report.contains("UID 2 cannot be read at the source"), "{report}");
             assert_eq!(contents(&node), "INBOX: 11 13");
         }
         old.recover();

@@ -124,7 +124,7 @@ fn throttle_limits_the_read_rate_from_servers_and_stores() {
     // 600 KiB at 80 KiB/s take over seven seconds, but there is no wait after the last bytes.
     let (took, told) = timed(&|| node.dsync("sync", &gate, &["--throttle", "80"]));
     assert!(took > Duration::from_millis(6500), "{} octets in {took:?}", gate.server_bytes());
-    assert!(told.contains("INBOX: 30 of 30 messages\n"), "what takes so long tells how far it is: {told}");
+    assert!(told.contains("INBOX: 30 of 30 messages\n"), "a long run reports its progress: {told}");
     // At 200 KiB/s they take three seconds.
     let home = old.path("mail/example.org/ada");
     let (took, _) = timed(&|| node.dsync_path("sync", &home, GRACE, &["--throttle", "200"]));

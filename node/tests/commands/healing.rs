@@ -58,21 +58,21 @@ const STATE_FILES: &[DamageCase] = &[
         DamageTiming::Stopped("maildir"),
         |node| edit(&newest(node, "c"), |all| all[40] ^= 0xff),
         "checkpoint",
-        [".ckp", "garbled", NOTHING],
+        [".ckp", "corrupt", NOTHING],
     ),
     case(
         "checkpoint cut off",
         DamageTiming::Stopped("mdbox"),
         |node| edit(&newest(node, "c"), |all| all.truncate(50)),
         "checkpoint",
-        [".ckp", "cut off", NOTHING],
+        [".ckp", "truncated", NOTHING],
     ),
     case(
         "checkpoint gone",
         DamageTiming::Stopped("sdbox"),
         |node| fs::remove_file(newest(node, "c")).unwrap(),
         "checkpoint",
-        [".ckp", "is gone", NOTHING],
+        [".ckp", "is missing", NOTHING],
     ),
     case(
         "journal's tail torn",
@@ -86,14 +86,14 @@ const STATE_FILES: &[DamageCase] = &[
         DamageTiming::Killed("maildir"),
         garble_journal,
         "journal_garbled",
-        [".seg", "garbled at", "Lost: changes after record"],
+        [".seg", "corrupt at", "Lost: changes after record"],
     ),
     case(
         "all of our own files gone",
         DamageTiming::Stopped("maildir"),
         lose_state,
         "journal_gone",
-        [".roost/j", "is gone", "Lost: what only"],
+        [".roost/j", "is missing", "Lost: what only"],
     ),
     case(
         "old backup put back",
@@ -217,7 +217,7 @@ const OTHERS: &[DamageCase] = &[
         DamageTiming::Stopped("mdbox"),
         garble_cache,
         "cache",
-        [".cache", "garbled", NOTHING],
+        [".cache", "corrupt", NOTHING],
     ),
 ];
 

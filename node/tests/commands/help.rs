@@ -100,7 +100,7 @@ fn the_top_level_help_lists_exactly_the_known_commands() {
     expected.dedup();
     expected.push("help");
     assert_eq!(shown, expected);
-    assert!(help.contains("75 try again"), "exit codes are told: {help}");
+    assert!(help.contains("75 try again"), "exit codes are documented: {help}");
 }
 
 #[test]

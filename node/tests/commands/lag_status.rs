@@ -45,10 +45,10 @@ fn the_lag_alarm_fires_after_a_minute_and_clears_when_the_peer_catches_up() {
     b.roost(&["replication", "resume", "a"]).ok();
     eventually("it has caught up", || a.log().contains(CAUGHT_UP).then_some(()));
     assert_eq!(b.inbox_count(ADA), MESSAGES + 1, "nothing is missing any more");
-    eventually("the numbers say so", || {
+    eventually("the metrics show it", || {
         (a.site_b_metric("accounts_behind") == 0.0 && a.site_b_metric("changes_behind") == 0.0).then_some(())
     });
-    assert_eq!([LATE, CAUGHT_UP].map(|line| a.log().matches(line).count()), [1, 1], "each is said once");
+    assert_eq!([LATE, CAUGHT_UP].map(|line| a.log().matches(line).count()), [1, 1], "each is logged once");
     assert!(a.site_b_metric("sent_operations_total") > MESSAGES as f64);
     let sent = |class| a.metric("roost_replication_sent_bytes_total", &format!("site=b class={class}"));
     assert!(sent("fresh") + sent("bulk") > (MESSAGES * "Subject: m0\r\n\r\nhello\r\n".len()) as f64);
@@ -129,5 +129,5 @@ pub(crate) fn replicate_without_body(a: &Node, b: &Node) {
 fn pending_bodies_are_counted_with_their_age_and_hidden_from_clients() {
     let Pair { a, b, _pki } = pair([("", ""), ("", "")]);
     replicate_without_body(&a, &b);
-    assert_eq!(a.inbox_count(ADA), 0, "nobody is shown what is not there");
+    assert_eq!(a.inbox_count(ADA), 0, "clients do not see a message without a body");
 }

@@ -324,7 +324,7 @@ fn mail_in_an_old_store_is_copied_moved_and_deleted_beside_new_mail() {
         text(bodies[1]).split("\r\nh OK").next().unwrap().trim_end_matches([')', '\r', '\n'])
     );
     node.roost(&["verify", ADA]).ok();
-    assert!(store == files(&node), "whoever goes back finds the store as it was");
+    assert!(store == files(&node), "the legacy store is unchanged, so a rollback works");
 }
 
 #[test]

@@ -168,7 +168,7 @@ fn expunged_messages_are_listed_and_brought_back() {
     client.request("d STORE 1:110 +FLAGS.SILENT (\\Deleted \\Flagged)", "d OK ");
     client.request("e EXPUNGE", "e OK ");
     let told = |line: &str| line.contains("many messages were removed") && line.contains("110");
-    eventually("the log tells it", || node.log().lines().any(told).then_some(()));
+    eventually("the log reports it", || node.log().lines().any(told).then_some(()));
 
     let subjects = |query: &[&str]| {
         let words = [&["fetch", "--expunged", "--json", ADA, "uid hdr.subject"], query].concat();

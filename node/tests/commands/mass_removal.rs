@@ -148,7 +148,7 @@ fn a_mass_removal_inferred_from_a_peer_waits_for_operator_confirmation() {
     let said = std::thread::scope(|scope| {
         let sync = scope.spawn(|| dsync(&["sync", "--yes"]));
         // Without `replication retry`, site b could take up to a minute to try again.
-        eventually("the word is given", || a.log().contains("overrode the removal guard").then_some(()));
+        eventually("the removal is confirmed", || a.log().contains("overrode the removal guard").then_some(()));
         eventually("site b has tried again", || {
             b.roost(&["replication", "retry", ADA]).ok();
             sync.is_finished().then_some(())
@@ -160,7 +160,7 @@ fn a_mass_removal_inferred_from_a_peer_waits_for_operator_confirmation() {
     assert_eq!(["INBOX", "Papers"].map(|name| shown[name].messages.len()), [1, 0]);
     let over = "removal guard cleared; the peer site's state is merged again";
     eventually("the alarm is over", || (guarded() == 0.0 && a.log().contains(over)).then_some(()));
-    assert_eq!(a.alarms(GUARDED).len(), 1, "it was said once, however often site b tried");
+    assert_eq!(a.alarms(GUARDED).len(), 1, "it is logged once, however often site b retried");
 }
 
 #[test]

@@ -154,7 +154,7 @@ fn three_sites_have_the_same_mail_though_two_of_them_never_reach_each_other() {
         let fetched = ["fetch", "--json", ADA, "uid guid hdr.subject", "mailbox", "INBOX"];
         site.roost(&fetched).json().as_array().unwrap().clone()
     };
-    eventually("all have everything, under the same numbers", || {
+    eventually("all sites have every message under the same UIDs", || {
         let all = sites.each_ref().map(inbox);
         (all[0].len() == 3 && all.iter().all(|one| *one == all[0])).then_some(())
     });
@@ -171,7 +171,7 @@ fn among_three_sites_a_message_goes_over_each_link_once() {
         let round_trip = || site.metric("roost_replication_round_trip_seconds", other);
         for _ in 0..2 {
             let last = round_trip();
-            eventually("another greeting is answered", || (round_trip() != last).then_some(()));
+            eventually("another heartbeat is answered", || (round_trip() != last).then_some(()));
         }
     }
     let sent = || -> f64 {
@@ -185,7 +185,7 @@ fn among_three_sites_a_message_goes_over_each_link_once() {
     let text = "All mail and no delete makes a mailbox long and dull.\n".repeat(20_000);
     sites[0].save(ADA, "INBOX", &format!("Subject: long\n\n{text}"));
     eventually("all have it", || sites.iter().all(|site| site.count() == 1).then_some(()));
-    eventually("nobody is behind", || {
+    eventually("no account is behind", || {
         let told =
             |site: &Node| site.roost(&["replication", "status"]).ok().ends_with("no account is behind\n");
         sites.iter().all(told).then_some(())
@@ -396,9 +396,9 @@ fn an_account_that_one_site_cannot_open_holds_up_no_other() {
     eventually("the other account goes on", || (b.inbox_count(GRACE) == 2).then_some(()));
     std::fs::remove_file(home).unwrap();
     a.roost(&["replication", "retry", ADA]).ok();
-    eventually("and this one, once it is mended", || (b.count() == 1).then_some(()));
+    eventually("this account resumes once it is repaired", || (b.count() == 1).then_some(()));
     let over = "an account that was parked is replicated again";
-    eventually("that is told, too", || (a.log().contains(over) && parked(&a) == 0.0).then_some(()));
+    eventually("that is logged too", || (a.log().contains(over) && parked(&a) == 0.0).then_some(()));
     assert_eq!(is_told(&a), 1);
 }
 
@@ -436,7 +436,7 @@ fn a_wiped_site_is_refilled_from_its_peer_without_losing_mail() {
     let kept = kept.map(|(uid, subject)| (uid.to_owned(), subject.to_owned()));
     assert!(
         kept.iter().all(|kept| all.contains(kept)),
-        "what clients know by a number has it still: {all:?}"
+        "messages that clients have seen keep their UIDs: {all:?}"
     );
     let subjects: BTreeSet<&str> = all.iter().map(|(_, subject)| subject.as_str()).collect();
     assert_eq!(subjects, BTreeSet::from(["one", "two", "three", "four", "five"]));

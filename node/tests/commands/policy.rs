@@ -87,7 +87,7 @@ fn sites_connected_through_a_third_share_one_uid_sequence() {
         site.roost(&fetched).json().as_array().unwrap().clone()
     };
     let agree = |count| {
-        eventually("all have everything, under the same numbers", || {
+        eventually("all sites have every message under the same UIDs", || {
             let all = [&a, &b, &c].map(inbox);
             (all[0].len() == count && all.iter().all(|one| *one == all[0])).then_some(())
         });

@@ -68,7 +68,7 @@ fn synchronized_sites_send_nothing_and_write_nothing() {
     let round_trip = || a.metric("roost_replication_round_trip_seconds", "site=b");
     for _ in 0..HEARTBEATS {
         let last = round_trip();
-        eventually("another greeting is answered", || (round_trip() != last).then_some(()));
+        eventually("another heartbeat is answered", || (round_trip() != last).then_some(()));
     }
     assert_eq!(sites.map(|(site, other)| activity(site, other)), before);
 }

@@ -37,7 +37,7 @@ fn a_renamed_user_keeps_the_mail_at_both_sites_and_a_new_user_of_the_old_name_ca
     client.read_until("* BYE");
     assert!(b.deliver_to(LOVELACE, "three").starts_with("250 "));
     eventually("it is at the other site", || (a.inbox_count(LOVELACE) == 3).then_some(()));
-    assert!(a.deliver_to(ADA, "four").starts_with("550 "), "nobody is called so");
+    assert!(a.deliver_to(ADA, "four").starts_with("550 "), "no user has that name");
 
     // A new user gets the old name.
     let new = format!("{ADA}:{{PLAIN}}other::::::");

@@ -148,7 +148,7 @@ fn failover_and_failback_by_the_runbook_lose_no_acknowledged_mail() {
         (ran.code == 0).then_some(ran.stdout)
     });
     assert_eq!(said.matches("the same here and at site a").count(), 2, "{said}");
-    eventually("site a shows all that was ever acknowledged, under the numbers that clients know", || {
+    eventually("site a shows all acknowledged mail under the UIDs that clients know", || {
         (inbox(&a) == known).then_some(())
     });
     assert_eq!(count_of(&a, GRACE), 1, "also what nobody has touched since");

@@ -82,9 +82,9 @@ fn every_node_shows_the_same_mail_and_killing_the_owner_loses_none() {
     }
     let after = shown(&demo, others[0]);
     assert_eq!(shown(&demo, others[1]), after);
-    assert_eq!(&after[..before.len()], &before[..], "what was there is there under its UIDs");
+    assert_eq!(&after[..before.len()], &before[..], "existing messages keep their UIDs");
     let new: Vec<&str> = after[before.len()..].iter().map(|(_, subject)| subject.as_str()).collect();
-    assert_eq!(new, ["after-1", "after-2"], "and what came is there once");
+    assert_eq!(new, ["after-1", "after-2"], "each new message is stored once");
 }
 
 /// Reads until `wanted` appears or the connection ends.

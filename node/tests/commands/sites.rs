@@ -86,7 +86,7 @@ fn mail_flags_and_expunges_replicate_both_ways_with_the_same_uids() {
     demo.deliver(A2, GRACE, "from a");
     let both = demo.converge(GRACE, before + 2);
     let uids: Vec<_> = both.iter().map(|(uid, ..)| *uid).collect();
-    assert_eq!(uids, [1, 2, 3, 4, 5], "nobody was renumbered");
+    assert_eq!(uids, [1, 2, 3, 4, 5], "no message was renumbered");
     demo.roost(B1, &["flags", "add", "--json", GRACE, "\\Flagged", "uid", "1"]);
     demo.roost(A1, &["expunge", "--json", GRACE, "uid", "2"]);
     eventually("what was done at either site is seen at both", || {
@@ -152,7 +152,7 @@ fn partitioned_sites_both_accept_mail_and_converge_afterwards() {
     let both = demo.converge(ADA, 7);
     println!("the same again after {:?}", healed.elapsed());
     let uids: std::collections::BTreeSet<_> = both.iter().map(|(uid, ..)| uid).collect();
-    assert_eq!(uids.len(), both.len(), "no number stands for two messages");
+    assert_eq!(uids.len(), both.len(), "no UID names two messages");
     assert!(["Flagged", "Seen"].iter().all(|flag| both[0].1.contains(flag)), "{both:?}");
     assert_eq!(subjects(&both)[1..], ["a0", "a1", "a2", "b0", "b1", "b2"]);
     // Site a's new messages are renumbered, because site b had already shown higher UIDs (R-U5).

@@ -22,11 +22,11 @@ fn the_home_site_assigns_uids_without_its_peer() {
     assert!(home(&[ADA, "b"]).ok().contains("0 mailboxes are numbered at site b from now on"));
     assert!(home(&[ADA, "c"]).fails(64).contains("site c is not among [[replication.site]] here"));
     assert!(a.deliver_to(ADA, "two").starts_with("250 "));
-    eventually("site b has numbered it", || (uids(&a) == [1, 2] && uids(&b) == [1, 2]).then_some(()));
+    eventually("site b has assigned its UID", || (uids(&a) == [1, 2] && uids(&b) == [1, 2]).then_some(()));
     b.roost(&["replication", "pause", "a"]).ok();
     a.wait_for_peers(false);
     assert!(b.deliver_to(ADA, "three").starts_with("250 "));
     assert_eq!(uids(&b), [1, 2, 3], "at once, and without a gap");
     b.roost(&["replication", "resume", "a"]).ok();
-    eventually("site a has it under the same number", || (uids(&a) == [1, 2, 3]).then_some(()));
+    eventually("site a has it under the same UID", || (uids(&a) == [1, 2, 3]).then_some(()));
 }

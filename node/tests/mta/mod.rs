@@ -59,7 +59,7 @@ impl Mta {
     }
 
     pub(crate) fn wait_for_rcpt(&self) {
-        self.asked.recv_timeout(Duration::from_secs(60)).expect("nobody asks the MTA");
+        self.asked.recv_timeout(Duration::from_secs(60)).expect("no connection reached the MTA");
     }
 }
 

@@ -58,7 +58,7 @@ mod tests {
         assert!(!running.observe(7, 5_000, 1_000), "nobody knows what was before");
         assert!(running.observe(7, 5_500, 1_500));
         assert!(running.observe(7, 65_400, 61_500), "a minute later, by a clock that is not quite as fast");
-        assert!(!running.observe(7, 30_000, 62_000), "the machine was put back");
+        assert!(!running.observe(7, 30_000, 62_000), "the machine was rolled back");
         assert!(!running.observe(8, 4_000_000, 62_500), "another node");
         assert!(running.observe(7, 31_000, 63_000), "who was heard before that one was");
         assert!(!running.observe(7, 7_231_000, 7_263_000), "nobody knows what was in two hours");

@@ -52,7 +52,7 @@ const OWNER_WAIT: Duration = Duration::from_secs(5);
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Sent to a peer whose message bodies were refused for lack of space. Its operations have been applied.
-pub(crate) const FULL: &str = "the mail volume is full: messages are taken when there is room";
+pub(crate) const FULL: &str = "the mail volume is full: message bodies are accepted when it has free space";
 /// The sender matches this prefix and then checks whether it still has the user itself.
 pub(crate) const NO_USER: &str = "there is no user";
 const UNEXPECTED_REPLY: &str = "unexpected reply from the account";

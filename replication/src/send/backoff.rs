@@ -263,7 +263,7 @@ mod tests {
         let waits: Vec<_> = (0..9).map(|_| pace.record_refusal("no such user".into()).as_millis()).collect();
         assert_eq!(waits, [250, 1_000, 2_000, 4_000, 8_000, 16_000, 32_000, 60_000, 60_000]);
         assert_eq!(pace.parked(), Some("no such user"));
-        assert!(pace.record_ack(1), "that it goes on is told once");
+        assert!(pace.record_ack(1), "the resumption is logged once");
         assert!(!pace.record_ack(2));
         assert_eq!((pace.parked(), pace.last_error()), (None, None));
     }

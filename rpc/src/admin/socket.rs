@@ -26,7 +26,7 @@ pub enum BindError {
     InUse(PathBuf),
     #[error("{} is not a socket; remove it, or configure another path for the admin socket", .0.display())]
     NotASocket(PathBuf),
-    #[error("cannot make the admin socket {}: {source}", path.display())]
+    #[error("cannot create the admin socket {}: {source}", path.display())]
     Failed {
         path: PathBuf,
         #[source]

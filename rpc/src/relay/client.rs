@@ -96,7 +96,7 @@ pub async fn deliver(
         }
         Ok(Err(status)) if is_connect_error(&status) => return Err(DeliverError::NotStored(text(&status))),
         Ok(Err(status)) => return Err(DeliverError::Unknown(text(&status))),
-        Err(_) => return Err(DeliverError::Unknown(format!("nothing within {} s", within.as_secs()))),
+        Err(_) => return Err(DeliverError::Unknown(format!("no reply within {} s", within.as_secs()))),
     };
     let outcomes: Vec<_> = delivered.outcomes.into_iter().map(Outcome::from_wire).collect();
     if outcomes.len() == envelope.recipients.len() {

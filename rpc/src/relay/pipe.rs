@@ -261,7 +261,7 @@ impl AsyncWrite for Pipe {
         let mut state = this.shared.lock();
         let count = {
             if state.over {
-                return Poll::Ready(Err(io::Error::new(io::ErrorKind::BrokenPipe, "the call is over")));
+                return Poll::Ready(Err(io::Error::new(io::ErrorKind::BrokenPipe, "the call has ended")));
             }
             let count = bytes.len().min(state.credit).min(DATA_BYTES_MAX);
             if count == 0 || state.paused {
@@ -378,7 +378,7 @@ fn handle_frame(
             }
             shared.end(PipeStatus::Moved(MovedSession { blob, unread }));
         }
-        frame::Frame::Open(_) | frame::Frame::Admission(_) => return Err("a second opening"),
+        frame::Frame::Open(_) | frame::Frame::Admission(_) => return Err("a second Open frame"),
     }
     Ok(())
 }

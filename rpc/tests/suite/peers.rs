@@ -474,7 +474,7 @@ async fn garbage_and_plain_text_are_refused_with_advice() {
     stream.write_all(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n").await.unwrap();
     eventually("a refusal", || !served.refused.lock().unwrap().is_empty()).await;
     let said = served.refused.lock().unwrap()[0].clone();
-    assert!(said.contains("spoke no TLS"), "{said}");
+    assert!(said.contains("did not start TLS"), "{said}");
 }
 
 #[tokio::test]

@@ -195,7 +195,7 @@ fn postfix_authenticates_clients_through_the_sasl_socket() -> anyhow::Result<()>
         Ok(smtp.command(&format!("AUTH PLAIN {response}")))
     };
     login(&password(0))?.context("the right password is refused")?;
-    let Err(Failure::Refused(told)) = login("wrong")? else { panic!("a wrong password is taken") };
+    let Err(Failure::Refused(told)) = login("wrong")? else { panic!("a wrong password is accepted") };
     assert!(told.starts_with("535"), "{told}");
     Ok(())
 }

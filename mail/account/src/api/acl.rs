@@ -20,7 +20,8 @@ pub struct Grant {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum GrantRefused {
     #[error(
-        "{0:?} cannot stand in an access list: a name has 1 to {IDENTIFIER_BYTES_MAX} octets and no control characters"
+        "{0:?} is not valid in an access list: a name has 1 to {IDENTIFIER_BYTES_MAX} octets and \
+         no control characters"
     )]
     BadIdentifier(String),
     #[error("a mailbox has at most {IDENTIFIERS_MAX} names in its access list")]

@@ -304,7 +304,7 @@ pub enum Refused {
     #[error("not stored: {0}")]
     NotStored(String),
     /// The change was written and may or may not be committed. Close the connection; never answer NO (L-CM2).
-    #[error("whether the change was made is not known")]
+    #[error("the outcome of the change is unknown")]
     Unknown,
     /// The node is stopping, or the account is closed for repair. Nothing was done.
     #[error("account is not available: {0}")]

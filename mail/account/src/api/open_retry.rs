@@ -152,7 +152,7 @@ mod tests {
         let waits: Vec<_> = at.windows(2).map(|pair| (pair[1] - pair[0]).as_millis()).collect();
         assert_eq!(waits[..7], [100, 200, 400, 800, 1600, 3200, 5000]);
         assert!(waits[7..].iter().all(|wait| *wait <= 5000));
-        assert_eq!(at.last(), Some(&(start + RETRY_PERIOD)), "the last look is when the time is over");
+        assert_eq!(at.last(), Some(&(start + RETRY_PERIOD)), "the last retry is at the deadline");
         assert!(patience.is_lost());
         assert_eq!(patience.remaining(start + RETRY_PERIOD), None);
     }

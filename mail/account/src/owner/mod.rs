@@ -389,7 +389,7 @@ impl Owner {
     pub(crate) fn mark_failed(&mut self, failure: &CommitFailure) {
         self.broken = Some(match failure {
             CommitFailure::NotStored { .. } => "a change could not be stored",
-            CommitFailure::Unknown(_) => "whether a change was stored is not known",
+            CommitFailure::Unknown(_) => "the outcome of a commit is unknown",
             CommitFailure::Deposed => "another node owns the account",
         });
     }

@@ -335,7 +335,7 @@ impl LoadedAccount {
         };
         // The next checkpoint begins a segment that replaces the lost one.
         start.found.records_since_checkpoint = CHECKPOINT_AT_ONCE;
-        let wrong = "the newest segment of the journal is gone, cut off or garbled";
+        let wrong = "the newest segment of the journal is missing, truncated or corrupt";
         let done = "the account is read from its checkpoint, which holds every acknowledged change";
         start.healed.push(Healed::new(DamageKind::JournalGarbled, file.display(), wrong, done));
         Ok(Some(start))
@@ -363,7 +363,7 @@ impl LoadedAccount {
         expected: Option<&Mark>,
     ) -> Result<Self, OpenError> {
         let loss = JournalLoss {
-            what: format!("segment {} is garbled at {}", garbled.segment, garbled.offset),
+            what: format!("segment {} is corrupt at {}", garbled.segment, garbled.offset),
             segment: Some(garbled.segment),
             after: garbled.after.iter().map(|entry| entry.record.clone()).collect(),
             after_lsns: garbled.after.iter().map(|entry| entry.lsn).collect(),

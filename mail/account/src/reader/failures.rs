@@ -43,7 +43,7 @@ pub(crate) fn open_checked(format: &dyn Format, id: MailboxId, message: &Message
     let size = body.size()?;
     // A file with converted line endings is shorter, but has the same wire form.
     if size < message.size && body.read_wire(message.wire_size.saturating_sub(1), 1)?.is_empty() {
-        let what = format!("the file is cut off after {size} of {} octets", message.size);
+        let what = format!("the file is truncated after {size} of {} octets", message.size);
         let source = std::io::Error::new(ErrorKind::UnexpectedEof, what);
         return Err(Error::new("read message in", body.file().path(), source));
     }

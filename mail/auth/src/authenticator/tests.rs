@@ -109,7 +109,7 @@ async fn nologin_and_allow_nets_are_enforced() {
     assert_eq!(
         login(&site, "off", "wrong").await,
         LoginOutcome::BadCredentials,
-        "only who knows the password is told"
+        "only a client with the right password learns this"
     );
     let near = site.auth.login("near", &Password::new("secret"), &from("192.0.2.9"), start()).await;
     assert!(matches!(near.outcome, LoginOutcome::Ok(_)));

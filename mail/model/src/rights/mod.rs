@@ -121,7 +121,7 @@ pub enum RightsUpdate {
 
 /// A letter that does not denote a right.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("`{0}` is no right: there are l r s w i p k x t e a, and c and d of the old standard")]
+#[error("`{0}` is not a right: use l r s w i p k x t e a, or the obsolete c and d")]
 pub struct NoSuchRight(pub char);
 
 impl Rights {
@@ -283,7 +283,7 @@ mod tests {
         assert_eq!(
             list.rights_of(&who("$staff", &[])).to_string(),
             "l",
-            "who is called like a group is not in it"
+            "a user named like a group is not its member"
         );
     }
 

@@ -230,7 +230,7 @@ impl World {
                     return trouble;
                 }
                 let Some(incoming) = self.incoming.take() else {
-                    return Some(BackendReply::Spooled(Err(SpoolFailed::Failed("nothing was begun".into()))));
+                    return Some(BackendReply::Spooled(Err(SpoolFailed::Failed("no message is being spooled".into()))));
                 };
                 Some(BackendReply::Spooled(Ok(Arc::new(incoming.finish().unwrap()))))
             }

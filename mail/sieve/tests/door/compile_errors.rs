@@ -22,8 +22,8 @@ fn each_error_has_a_line_number_and_a_hint() {
         [
             "line 2: ':copy' needs 'require \"copy\";' at the start of the script",
             "line 3: there is no command 'magic'",
-            "line 4: 'header': what to compare with is missing",
-            "line 5: 'redirect': \"nobody\" is no address; write it as \"name@example.org\"",
+            "line 4: 'header': the key list is missing",
+            "line 5: 'redirect': \"nobody\" is not an address; write it as \"name@example.org\"",
             "line 6: there is no command 'size'",
         ]
     );
@@ -33,14 +33,14 @@ fn each_error_has_a_line_number_and_a_hint() {
 fn common_errors_have_specific_messages() {
     for (script, expected) in [
         ("stop\nkeep;", "line 1: ';' is missing after 'stop', before 'keep'"),
-        ("keep;\nrequire \"copy\";", "line 2: 'require' must stand before all other commands"),
+        ("keep;\nrequire \"copy\";", "line 2: 'require' must come before all other commands"),
         ("else { keep; }", "line 1: 'else' must follow the block of an 'if'"),
         ("if true keep;", "line 1: a block in braces must follow 'if'"),
         ("if true, false { keep; }", "line 1: ';' is missing after 'if', before ','"),
         ("if not (true, false) { keep; }", "line 1: 'not' takes one test; join several with anyof(...)"),
         (
             "if header :foo \"a\" \"b\" { keep; }",
-            "line 1: 'header' knows no ':foo', or not together with the others",
+            "line 1: 'header' does not accept ':foo', or not with the other tags",
         ),
         ("if size 100 { keep; }", "line 1: 'size': write ':over' or ':under' before the size"),
         ("keep \"x\";", "line 1: 'keep' takes no text \"x\" here"),
@@ -51,7 +51,8 @@ fn common_errors_have_specific_messages() {
         ),
         (
             "if header :comparator \"i;x\" \"a\" \"b\" {}",
-            "line 1: 'header': there is no comparator \"i;x\", but i;octet, i;ascii-casemap and i;ascii-numeric",
+            "line 1: 'header': there is no comparator \"i;x\"; use i;octet, i;ascii-casemap or \
+             i;ascii-numeric",
         ),
         (
             "require \"regex\"; if header :regex \"a\" \"(\" {}",

@@ -113,8 +113,8 @@ fn a_failed_script_leaves_the_header_unchanged() {
 #[test]
 fn invalid_field_names_and_values_are_errors() {
     for (line, expected) in [
-        ("addheader \"X:\" \"1\";", "\"X:\" is no name of a header field; write it as \"X-Spam\""),
-        ("deleteheader \"X A\";", "\"X A\" is no name of a header field; write it as \"X-Spam\""),
+        ("addheader \"X:\" \"1\";", "\"X:\" is not a header field name; write it as \"X-Spam\""),
+        ("deleteheader \"X A\";", "\"X A\" is not a header field name; write it as \"X-Spam\""),
         ("deleteheader :last \"X\";", "':last' needs an ':index' before it"),
     ] {
         let mistakes = check(format!("require \"editheader\";\n{line}").as_bytes()).unwrap_err().to_string();
@@ -124,7 +124,7 @@ fn invalid_field_names_and_values_are_errors() {
     let long = format!("require \"editheader\"; addheader \"X\" \"{}\";", "a".repeat(2049));
     assert!(check(long.as_bytes()).unwrap_err().to_string().contains("2048 octets"));
     let script = "require [\"editheader\", \"variables\"]; set \"n\" \"X:\"; addheader \"${n}\" \"1\";";
-    assert!(Ada::default().summary(script, ROADRUNNER).contains("is no name of a header field"));
+    assert!(Ada::default().summary(script, ROADRUNNER).contains("is not a header field name"));
 }
 
 #[test]

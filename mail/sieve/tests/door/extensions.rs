@@ -209,7 +209,7 @@ fn a_script_that_cannot_be_included_is_named_with_the_reason() {
         ("include :optional \"broken\";", "script \"broken\" cannot be included: line 3: x"),
         (
             "include \"me\";",
-            "in script \"me\", line 1: in script \"you\", line 1: script \"me\" is included by itself",
+            "in script \"me\", line 1: in script \"you\", line 1: script \"me\" includes itself",
         ),
     ] {
         let does = ada.summary(&format!("require \"include\";\n{line}"), ROADRUNNER);

@@ -122,20 +122,20 @@ fn a_message_is_filed_by_its_attachment_name() {
 #[test]
 fn misused_mime_commands_are_compile_errors() {
     for (line, expected) in [
-        ("break;", "'break': it stands in no 'foreverypart'"),
+        ("break;", "'break': it is not inside 'foreverypart'"),
         (
             "foreverypart :name \"a\" { break :name \"b\"; }",
-            "'break': it stands in no 'foreverypart :name \"b\"'",
+            "'break': it is not inside 'foreverypart :name \"b\"'",
         ),
-        ("extracttext \"a\";", "'extracttext': it stands in no 'foreverypart'"),
+        ("extracttext \"a\";", "'extracttext': it is not inside 'foreverypart'"),
         (
             "foreverypart { extracttext \"a b\"; }",
-            "'extracttext': \"a b\" is no name: use letters, digits and '_'",
+            "'extracttext': \"a b\" is not a valid name: use letters, digits and '_'",
         ),
         ("foreverypart;", "'foreverypart': a block in braces must follow, and no test"),
         ("foreverypart true { }", "'foreverypart': a block in braces must follow, and no test"),
         ("if header :anychild \"a\" \"b\" { }", "'header': ':anychild' needs ':mime' beside it"),
-        ("if header :type \"a\" \"b\" { }", "'header' knows no ':type', or not together with the others"),
+        ("if header :type \"a\" \"b\" { }", "'header' does not accept ':type', or not with the other tags"),
         (
             "if header :mime :type :subtype \"a\" \"b\" { }",
             "'header': only one of :type, :subtype, :contenttype and :param can be used",

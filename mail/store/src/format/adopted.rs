@@ -229,7 +229,7 @@ impl Format for AdoptedStore {
     fn legacy_store(&self) -> Result<Option<LegacyStore>> {
         let Some(at) = self.location()? else { return Ok(None) };
         if self.home.configured_store().is_some() && Location::recognise(&*self.fs, &at.root)?.is_none() {
-            let what = "the store that the account began with is not there: mount its volume, or put it back";
+            let what = "the account's adopted store is missing: mount its volume, or restore it";
             return Err(Error::new("take over", &at.root, std::io::Error::other(what)));
         }
         let mut store = dovecot::read(&*self.fs, at)?;
@@ -244,7 +244,7 @@ impl Format for AdoptedStore {
             other => other,
         };
         if let Some(other) = other {
-            let what = format!("there is mail in {}, too: move away what was not in use", other.display());
+            let what = format!("there is mail in {}, too: move the unused store away", other.display());
             return Err(Error::new("take over", &at.root, std::io::Error::other(what)));
         }
         if at.root == self.home.maildir() && at.layout != Layout::Guids {

@@ -120,7 +120,7 @@ impl Cache {
         let is_news = self.has_damage() && !self.is_told.swap(true, Ordering::Relaxed);
         let done = "its values are parsed from the messages again on demand";
         is_news
-            .then(|| Healed::new(DamageKind::Cache, self.path.display(), "the field cache is garbled", done))
+            .then(|| Healed::new(DamageKind::Cache, self.path.display(), "the field cache is corrupt", done))
     }
 
     /// Stores values with one write, and returns true if all were stored. A failure is harmless, because the

@@ -40,7 +40,7 @@ pub struct CheckpointRef {
 pub enum CheckpointError {
     #[error("checkpoint {} is missing", .0.display())]
     Missing(PathBuf),
-    #[error("checkpoint {} is garbled: {}", .0.display(), .1)]
+    #[error("checkpoint {} is corrupt: {}", .0.display(), .1)]
     Garbled(PathBuf, &'static str),
     #[error("checkpoint {} was written by a newer version ({})", .0.display(), .1)]
     Newer(PathBuf, u32),
@@ -266,7 +266,7 @@ fn decode(path: &Path, bytes: Vec<u8>) -> Result<Decoded, CheckpointError> {
     let garbled = |what| CheckpointError::Garbled(path.to_owned(), what);
     let mut bytes = Bytes::from(bytes);
     if bytes.len() < HEADER_BYTES {
-        return Err(garbled("it is cut short"));
+        return Err(garbled("it is truncated"));
     }
     if bytes.split_to(MAGIC.len()) != MAGIC[..] {
         return Err(garbled("its magic number is wrong"));

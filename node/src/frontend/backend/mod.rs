@@ -552,7 +552,7 @@ impl Services {
         let unavailable = |why: String| BackendStep::Opened(Err(LoginFailed::Unavailable(why)));
         let record = match self.auth.lookup(&open.user).await {
             Ok(Some(record)) => record,
-            Ok(None) => return unavailable("the user is gone".into()),
+            Ok(None) => return unavailable("the user no longer exists".into()),
             Err(error) => return unavailable(error.to_string()),
         };
         let (account, until) = (account_id(&record.account), time::now() + OWNER_WAIT);
@@ -658,7 +658,7 @@ fn ready(ticket: Ticket, answer: BackendReply) -> BackendFuture {
 }
 
 fn not_logged_in() -> BackendReply {
-    BackendReply::Account(Err(account::Refused::Unavailable("nobody is logged in".into())))
+    BackendReply::Account(Err(account::Refused::Unavailable("no user is logged in".into())))
 }
 
 #[cfg(test)]

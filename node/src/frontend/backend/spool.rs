@@ -41,7 +41,7 @@ impl Backend {
     /// volume.
     pub(super) fn spool_finish(&mut self, ticket: Ticket, earlier: Vec<Arc<Spooled>>) -> BackendFuture {
         let Some(incoming) = self.incoming.take() else {
-            let failed = SpoolFailed::Failed("nothing was begun".into());
+            let failed = SpoolFailed::Failed("no message is being spooled".into());
             return ready(ticket, BackendReply::Spooled(Err(failed)));
         };
         if self.services.registry.is_full() {

@@ -209,13 +209,13 @@ fn row_40_mail_for_a_user_missing_at_the_peer_is_accepted_and_reported_until_bot
     });
     for site in [&a, &b] {
         std::fs::write(site.path("users"), &others).unwrap();
-        eventually("who is deleted at both sites has his mail refused for good", || {
+        eventually("mail for a user deleted at both sites is rejected permanently", || {
             site.deliver_to(ADA, "refused").starts_with("550 ").then_some(())
         });
         // Mail that site b accepts between the two deletions is never seen by a user.
         b.deliver_to(ADA, "between");
     }
-    eventually("nothing is left to be done about him", || {
+    eventually("no work is pending for that user", || {
         b.roost(&["replication", "status"]).ok().ends_with("no account is behind\n").then_some(())
     });
 }

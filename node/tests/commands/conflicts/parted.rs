@@ -80,7 +80,7 @@ fn run_phase(
 /// Partitions the sites, and waits until each assigns UIDs on its own.
 fn partition(sites: [&Node; 2]) {
     let mut sessions = sites.map(|site| Session::login_as(&ImapAddr::Unix(site.path("run/imap")), PROBE));
-    eventually("both know who numbers the probe", || {
+    eventually("both sites know the home of the probe mailbox", || {
         let plan = sites[0].roost(&["dsync", "plan", "--json", "--with", "b", PROBE]);
         (plan.code == 0 && plan.json()["same"] == true).then_some(())
     });
@@ -88,7 +88,7 @@ fn partition(sites: [&Node; 2]) {
     sites[0].wait_for_peers(false);
     for session in &mut sessions {
         session.append("INBOX", "", "17-Jul-2019 02:44:25 -0700", "Subject: probe\r\n\r\nx\r\n");
-        eventually("a site numbers by itself", || {
+        eventually("a site assigns UIDs itself", || {
             let shown = session.request("STATUS INBOX (MESSAGES)");
             (number_after(&shown, "MESSAGES ") == 1).then_some(())
         });

@@ -152,7 +152,7 @@ fn row_37_a_script_that_one_site_edits_survives_its_deletion_at_the_other() {
     assert_eq!(
         pair.a.metric("roost_replication_conflicts_total", "row=37"),
         1.0,
-        "whoever edited it noticed"
+        "the site that edited it noticed"
     );
 }
 
@@ -177,16 +177,16 @@ fn row_38_the_later_activation_wins_and_a_missing_active_script_is_reported() {
     reconnect(&pair);
     both_show(&pair, vec!["t".to_owned()], |site| scripts(site).list());
     // The activation may reach site b only after both sites list the same scripts.
-    eventually("the missing script is told of", || {
+    eventually("the missing script is reported", || {
         let told = pair.b.roost(&["sieve", "list", ADA]).ok();
         (told == "t\ns is active and missing: all mail comes into INBOX\n").then_some(())
     });
     let missing = "Sieve script s: site b deleted it, site a activated it; it is active and missing";
-    eventually("and stands among the conflicts", || {
+    eventually("it is listed among the conflicts", || {
         pair.a.roost(&["replication", "conflicts", ADA]).ok().contains(missing).then_some(())
     });
     assert!(pair.b.deliver_to(ADA, "Q1").starts_with("250 "));
     eventually("it is in INBOX", || (pair.b.inbox_count(ADA) == 1).then_some(()));
-    let wanted = format!("Sieve script \"s\" of {ADA}: it is active, and is not there");
+    let wanted = format!("Sieve script \"s\" of {ADA}: the active script is missing");
     assert!(pair.b.log().contains(&wanted), "{}", pair.b.log());
 }

@@ -336,7 +336,7 @@ fn journal_problem(setup: &Setup, shown: &Snapshot) -> Option<String> {
         start.healed.iter().find(|healed| healed.kind == DamageKind::Checkpoint)
     {
         return Some(format!(
-            "{file}: {wrong}; it is made again by --repair, or when the account is opened next"
+            "{file}: {wrong}; --repair rebuilds it, as does the next opening of the account"
         ));
     }
     let lsn = start.found.mark.map_or(0, |mark| mark.lsn);

@@ -218,7 +218,7 @@ impl Owner {
                 self.check_healthy()?;
                 all = false;
                 self.log_failure(
-                    "a mailbox directory cannot be taken over",
+                    "a mailbox directory cannot be adopted",
                     &format!("{}: {refused}", found.name),
                 );
             }

@@ -58,7 +58,7 @@ impl Owner {
             "the previous server may have assigned greater UIDs in mailbox {name} than its store \
              records"
         );
-        let done = "new messages get UIDs a million higher";
+        let done = "the UIDs of new messages are raised by one million";
         self.report_damage(Healed::new(
             DamageKind::FormerStore,
             self.setup.home.home().display(),
@@ -69,7 +69,7 @@ impl Owner {
 
     /// Reports legacy data that is skipped. The last argument describes what is lost.
     pub(crate) fn report_skipped(&mut self, file: &Path, wrong: impl Display, lost: &str) {
-        let done = "it is left out, and the file stays as it is";
+        let done = "it is skipped, and the file is not changed";
         self.report_damage(
             Healed::new(DamageKind::LeftOut, file.display(), wrong.to_string(), done).with_loss(lost),
         );
@@ -178,12 +178,12 @@ pub(crate) fn checkpoint(setup: &Setup, pin: &CheckpointPin) -> Healed {
 
 /// The report for an unusable checkpoint file whose `.twin` copy was read instead.
 pub(crate) fn twin(setup: &Setup, file: &Path) -> Healed {
-    unusable_checkpoint(setup, file, "its twin is read, and a new one is written")
+    unusable_checkpoint(setup, file, "its second copy is read, and a new checkpoint is written")
 }
 
 pub(crate) fn unusable_checkpoint(setup: &Setup, file: &Path, done: &str) -> Healed {
     let is_gone = matches!(setup.fs.exists(file), Ok(false));
-    let wrong = if is_gone { "the checkpoint is gone" } else { "the checkpoint is garbled or cut off" };
+    let wrong = if is_gone { "the checkpoint is missing" } else { "the checkpoint is corrupt or truncated" };
     Healed::new(DamageKind::Checkpoint, file.display(), wrong, done)
 }
 

@@ -184,7 +184,7 @@ impl Owner {
     /// there was one.
     pub(crate) fn detect_lost_journal(&mut self, now: Now) -> Result<(), OpenError> {
         if self.setup.format.outlives_journal(now.unix_us)? {
-            let (file, wrong) = (self.setup.home.journal(), "the account's journal is gone");
+            let (file, wrong) = (self.setup.home.journal(), "the account's journal is missing");
             let done = "the account is rebuilt from the message files, and no UID is reused";
             let lost = "what only the journal recorded, such as scripts and mdbox flags, unless another site \
              has it";

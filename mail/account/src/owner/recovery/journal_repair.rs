@@ -30,7 +30,7 @@ impl Owner {
     }
 
     fn journal_damage(&self) -> Option<Healed> {
-        let wrong = "a segment of the journal is garbled, cut off or gone";
+        let wrong = "a segment of the journal is corrupt, truncated or missing";
         self.log
             .damaged_segment()
             .map(|file| Healed::new(DamageKind::JournalGarbled, file.display(), wrong, REPAIR_ACTION))

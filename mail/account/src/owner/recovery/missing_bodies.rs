@@ -233,7 +233,7 @@ impl Owner {
         if back.is_empty() {
             return;
         }
-        tracing::info!(account = %self.setup.account, mailbox = %id, messages = back.len(), "lost message files are back");
+        tracing::info!(account = %self.setup.account, mailbox = %id, messages = back.len(), "the missing message files are present again");
         let stamp = self.stamp(now);
         for some in back.chunks(OP_ENTRIES_MAX) {
             let bases: Vec<&str> = some.iter().map(|message| &*message.base).collect();

@@ -204,7 +204,7 @@ fn two_stores_in_one_home_block_adoption_until_the_operator_chooses() {
     put(&world, "/mail/ada/Maildir/new/1600000001.M9P1.h", &wire("left behind"));
     for _ in ["first", "again"] {
         let Err(OpenError::NotStored(refused)) = world.try_open() else { panic!("one was taken") };
-        assert!(refused.contains("/mail/ada/Maildir") && refused.contains("move away"), "{refused}");
+        assert!(refused.contains("/mail/ada/Maildir") && refused.contains("move the unused store away"), "{refused}");
     }
     world.fs.unlink(Path::new("/mail/ada/Maildir/new/1600000001.M9P1.h")).unwrap();
     assert_eq!(picture(&world.open()).texts("INBOX"), [(7, "old")]);
@@ -217,7 +217,7 @@ fn two_legacy_stores_in_one_home_block_adoption() {
     let text = "2 M1e C6b0267f4\n\x01\x02N                  000000000000000A\n0123456789\n\x01\x03\n\n";
     put(&world, "/mail/ada/sdbox/mailboxes/INBOX/dbox-Mails/u.1", text);
     let Err(OpenError::NotStored(refused)) = world.try_open() else { panic!("one was taken") };
-    assert!(refused.contains("move away"), "{refused}");
+    assert!(refused.contains("move the unused store away"), "{refused}");
 }
 
 #[test]

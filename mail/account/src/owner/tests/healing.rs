@@ -226,7 +226,7 @@ fn verification_reports_a_missing_checkpoint() {
     }
     let found = verified(&mut owner, world.now).problems;
     assert!(
-        matches!(&found[..], [Problem::Journal { what }] if what.contains("checkpoint is gone")),
+        matches!(&found[..], [Problem::Journal { what }] if what.contains("checkpoint is missing")),
         "{found:?}"
     );
 }

@@ -276,7 +276,7 @@ fn is_unchanged(left: &Metadata, right: &Metadata) -> bool {
 fn warnings(path: &Path, remarks: &[LineWarning]) -> Vec<String> {
     let mut warnings: Vec<String> = remarks.iter().take(WARNINGS_MAX).map(|remark| remark.at(path)).collect();
     if remarks.len() > WARNINGS_MAX {
-        warnings.push(format!("{}: {} more lines like that", path.display(), remarks.len() - WARNINGS_MAX));
+        warnings.push(format!("{}: {} more lines have errors", path.display(), remarks.len() - WARNINGS_MAX));
     }
     warnings
 }

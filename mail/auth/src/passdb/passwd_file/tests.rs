@@ -83,7 +83,7 @@ fn a_broken_line_is_reported_and_affects_no_other_user() {
 #[test]
 fn a_user_with_an_unusable_hash_exists_but_cannot_log_in() {
     let (users, broken) = parsed("ada:{NOPE}abc\nbob:*\ncid:!$6$x$y\ndan::\neve:\n");
-    assert_eq!(broken.len(), 1, "a lock is no mistake: {broken:?}");
+    assert_eq!(broken.len(), 1, "a locked password is not an error: {broken:?}");
     assert!(broken[0].reason.contains("NOPE") && !broken[0].reason.contains("abc"));
     assert_eq!(users.len(), 5);
     assert!(users.values().all(|entry| entry.password == Secret::Never));
@@ -129,7 +129,7 @@ fn a_change_of_the_file_is_seen_by_the_next_lookup() {
     assert!(!file.supports_scram(ScramDigest::Sha256));
 
     DiskFs::new().unlink(&path).unwrap();
-    assert!(file.lookup(&user("bob")).is_err(), "a missing file is trouble of ours, not an unknown user");
+    assert!(file.lookup(&user("bob")).is_err(), "a missing file is a temporary failure, not an unknown user");
 }
 
 #[test]

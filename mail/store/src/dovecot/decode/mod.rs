@@ -99,7 +99,7 @@ impl DecodedMessage {
     pub(crate) fn check_length(&self) -> Result<()> {
         let (Body::AsItIs(stored) | Body::Packed { stored, .. }) = &self.body;
         if stored.file.metadata()?.length < stored.offset.saturating_add(stored.length) {
-            return Err(invalid(stored.file.path(), "the message ends before it should"));
+            return Err(invalid(stored.file.path(), "the message is truncated"));
         }
         Ok(())
     }
@@ -116,7 +116,7 @@ impl DecodedMessage {
             Source::Attached(attached) => attached.read_at(buffer, skip)?,
         };
         if count == 0 && !buffer.is_empty() {
-            return Err(invalid(self.body.path(), "the message ends before it should"));
+            return Err(invalid(self.body.path(), "the message is truncated"));
         }
         Ok(count)
     }

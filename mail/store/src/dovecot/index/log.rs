@@ -44,7 +44,7 @@ impl<'a> Log<'a> {
         let (Some(index_id), Some(sequence), Some(previous_sequence), Some(previous_size)) =
             (field(4), field(8), field(12), field(16))
         else {
-            return Err("its header is cut off");
+            return Err("its header is truncated");
         };
         if header_size < HEADER_BYTES_MIN || header_size > bytes.len() {
             return Err("invalid header size");

@@ -30,10 +30,10 @@ pub(super) fn parse(bytes: &[u8]) -> Result<Snapshot, &'static str> {
     let (Some(header_size), Some(record_size), Some(count)) =
         (u32_at(bytes, 4), u32_at(bytes, 8), u32_at(bytes, 32))
     else {
-        return Err("its header is cut off");
+        return Err("its header is truncated");
     };
     let (header_size, record_size, count) = (header_size as usize, record_size as usize, count as usize);
-    let header = bytes.get(..header_size).ok_or("its header is cut off")?;
+    let header = bytes.get(..header_size).ok_or("its header is truncated")?;
     if record_size < RECORD_BYTES_MIN {
         return Err("invalid record size");
     }
@@ -62,7 +62,7 @@ pub(super) fn parse(bytes: &[u8]) -> Result<Snapshot, &'static str> {
         }
     }
     if there < count {
-        damage = Some("it is cut off in the middle of its messages");
+        damage = Some("it is truncated in the middle of its message records");
     }
     let modseq = index.header(KnownExtension::Modseq);
     index.highest_modseq = u64_at(modseq, 0).unwrap_or(0);

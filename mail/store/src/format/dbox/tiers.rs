@@ -168,8 +168,9 @@ impl StorageTiers {
 
     fn unreachable_error(&self, alternative: &Path) -> Error {
         let what = format!(
-            "old mail was moved there, and is out of reach: mount the volume. If its files are elsewhere now, write that \
-             directory into {}; if they are gone for good, remove this file",
+            "the alternative storage holds old mail and is unavailable: mount the volume. If its \
+             files have moved, write their directory into {}; if they are permanently lost, \
+             remove this file",
             self.root.join(ALTERNATIVE_FILE).display()
         );
         Error::new(

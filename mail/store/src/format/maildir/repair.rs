@@ -43,7 +43,7 @@ pub(super) fn repair_names(
                         DuplicateNameOutcome::SameFile(other) => {
                             // Do not unlink it. Another owner may have removed the other name in the meantime.
                             hold.move_in(&other, &base, i64::try_from(now_unix_us / 1_000_000).unwrap_or(0))?;
-                            let (wrong, done) = ("one message has two names", "this one is taken away");
+                            let (wrong, done) = ("one message has two names", "this name is removed");
                             Some(Healed::new(DamageKind::TwoFiles, other.display(), wrong, done))
                         }
                     },

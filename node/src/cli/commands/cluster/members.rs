@@ -232,7 +232,7 @@ pub(super) async fn declare_dead(context: &Context, node: u8) -> Result<Exit, Fa
     let before = known(&running.locking, node)?;
     let alive = |why: &str| Err(Failure::new(Exit::Data, format!("node {node} is not dead: {why}")));
     if node == running.config.node.id {
-        return alive("it is the one that you are talking to");
+        return alive("it is the node that received this command");
     }
     let asked = forward::query_node(context, node, &["cluster", "status", "--json"]);
     match tokio::time::timeout(ALIVE_WAIT, asked).await {

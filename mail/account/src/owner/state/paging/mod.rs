@@ -151,7 +151,7 @@ fn decode<T: DeserializeOwned>(octets: &[u8]) -> Option<T> {
 }
 
 fn corruption_report(file: &Path) -> Healed {
-    let (wrong, done) = ("a copy of the index is garbled or cut off", "it is rebuilt from the checkpoint");
+    let (wrong, done) = ("a copy of the index is corrupt or truncated", "it is rebuilt from the checkpoint");
     Healed::new(DamageKind::Cache, file.display(), wrong, done)
 }
 

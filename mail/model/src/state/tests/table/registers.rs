@@ -35,7 +35,7 @@ fn row_33_concurrent_rights_grant_only_what_both_grant() {
     w.a.set_acl(w.m, "-v", Some("l"));
     w.b.set_acl(w.m, "-v", Some("r"));
     w.sync();
-    assert_eq!(rights(&w.a, w.m), owned(&[("-v", "lr"), ("u", "lr")]), "what is taken away adds up (I13)");
+    assert_eq!(rights(&w.a, w.m), owned(&[("-v", "lr"), ("u", "lr")]), "negative rights accumulate (I13)");
     w.a.set_acl(w.m, "u", Some("lrs"));
     w.b.set_acl(w.m, "u", None);
     w.sync();
